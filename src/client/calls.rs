@@ -500,8 +500,9 @@ struct Tries<'a> {
     perhaps_applied: bool,
     /// An earlier call has sent this mutation. Only a node that judges it finds out what became of that.
     sent_before: bool,
-    /// The last words of a node that could not reach enough others.
-    unavailable: Option<(RequestError, Receipt)>,
+    /// The last words of a node that answered and that another try may change, before all others those of one that could not reach enough
+    /// replicas.
+    refusal: Option<(RequestError, Receipt)>,
 }
 
 impl<'a> Tries<'a> {
@@ -522,7 +523,7 @@ impl<'a> Tries<'a> {
             asked: None,
             perhaps_applied: false,
             sent_before: false,
-            unavailable: None,
+            refusal: None,
         }
     }
 
@@ -666,8 +667,11 @@ impl<'a> Tries<'a> {
         if miss.node_failed {
             self.calls.refresh_when_older(REFRESH_GAP);
         }
-        if let Some((RequestError::Unavailable { .. }, _)) = &miss.refused {
-            self.unavailable = miss.refused.clone();
+        if let Some((error, _)) = &miss.refused
+            && error.retryable()
+            && (matches!(error, RequestError::Unavailable { .. }) || !self.is_unavailable())
+        {
+            self.refusal = miss.refused.clone();
         }
         let pause = routing::backoff(self.attempts, BACKOFF_BASE, BACKOFF_CAP, entropy::random_u64());
         let Some(pause) = self.hope(pause).filter(|pause| *pause < self.left()) else {
@@ -698,11 +702,16 @@ impl<'a> Tries<'a> {
         if self.calls.pool.is_closed() {
             return None;
         }
-        if self.unavailable.is_none() || self.others_to_try() > 0 {
+        if !self.is_unavailable() || self.others_to_try() > 0 {
             return Some(pause);
         }
         let moment = (self.timeout / UNAVAILABLE_SHARES).saturating_sub(entropy::instant() - self.began);
         (!moment.is_zero()).then_some(pause.min(moment))
+    }
+
+    /// Has a node said that it cannot reach enough replicas?
+    fn is_unavailable(&self) -> bool {
+        matches!(&self.refusal, Some((RequestError::Unavailable { .. }, _)))
     }
 
     fn is_way_round(&self) -> bool {
@@ -719,7 +728,7 @@ impl<'a> Tries<'a> {
 
     fn give_up(&mut self, miss: Miss, op_id: Option<OpId>) -> ClientError {
         // That somebody else did not answer is no news beside it.
-        let refusal = miss.refused.or(self.unavailable.take());
+        let refusal = miss.refused.or(self.refusal.take());
         let is_judged = refusal.as_ref().is_some_and(|(error, _)| is_judgement(error));
         let perhaps_applied = self.perhaps_applied || self.sent_before && !is_judged;
         let outcome = if perhaps_applied { Outcome::Unknown } else { Outcome::NotApplied };

@@ -530,21 +530,19 @@ async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
         }
         assert_eq!(asked(&cluster, "get a").await, (0, "x".to_owned()));
 
-        // Not known whether it happened: the exit code says so, the message how to find out. When the nodes that are silent happen to
-        // be tried first, or are known to be away before the write is sent on, then nothing happened, and that is said as well.
+        // Not known whether it happened: the exit code says so, the message how to find out. When the node that is silent happens to be
+        // tried first, or is known to be away before the write is sent on, then nothing happened, and that is said as well.
         let mut message = String::new();
         for round in 1.. {
-            cluster.pause(2);
             cluster.pause(3);
             let unknown = run(&cluster, "incr n 5 --write all --owners --timeout 1s").await;
-            cluster.resume(2);
             cluster.resume(3);
             message.clone_from(&unknown.err);
             if unknown.code == 3 {
                 break;
             }
             unknown.expect(1);
-            assert!(round < 10, "never met a silent owner: {message}");
+            assert!(round < 20, "never sent on to a silent owner: {message}");
             until("all are up again", PATIENCE, async || {
                 run(&cluster, "get n --read all --owners --timeout 5s").await.code == 0
             })

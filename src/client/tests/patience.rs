@@ -210,3 +210,17 @@ async fn only_who_is_there_and_answers_is_waited_for_to_the_end() {
         tokio::time::timeout(FIRST_TRY, all()).await.expect("nobody waits for who is not there, or is stuck");
     }
 }
+
+#[tokio::test]
+async fn what_a_node_said_is_told_though_the_last_one_asked_was_silent() {
+    let cluster = Cluster::new();
+    let client = cluster.client_with(|options| options.seeds = vec![address("n1")]).await;
+    let said = RequestError::Timeout { needed: 3, got: 1, missing: vec!["n2".into(), "n3".into()], mutation: false };
+    cluster.mood("n1", Mood::Refuses(said.clone()));
+    cluster.mood("n2", Mood::Silent);
+    cluster.mood("n3", Mood::Silent);
+    for _ in 0..6 {
+        let error = client.clone().within(Duration::from_secs(1)).get("a").await.expect_err("two are away");
+        assert_eq!(error.refusal(), Some(&said), "{error}");
+    }
+}
