@@ -15,8 +15,8 @@ use crate::wire::status::SyncStatus;
 
 /// Pulls under way in one lane.
 const PULLS_MAX: usize = 32;
-/// Of these, those that are answered as fast as can be, from the log: a page costs whoever answers, and whoever takes it, as much time as some
-/// hundred requests, which wait meanwhile. Full syncs have a pace of their own.
+/// Of these, those that are answered as fast as can be, from the log: requests wait for a page where it is read, and where it is taken. Full
+/// syncs have a pace of their own.
 const LOG_PULLS_MAX: usize = 2;
 /// A pull that is not answered for this long is given up and may be sent to somebody else.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
@@ -40,6 +40,8 @@ pub struct Exchange {
     ready: BTreeSet<(Partition, NodeId)>,
     /// Nothing is pulled from logs before this, in monotonic microseconds; 0: it may be at once.
     rests_until_us: u64,
+    /// How long each peer has taken for a page of its log at least, in microseconds.
+    quickest_us: BTreeMap<NodeId, u64>,
     /// Peers that have not answered a pull in time: others are asked first.
     silent: BTreeSet<NodeId>,
     /// Peers whose reports are acted on at once, and for how many ends of rounds yet.
@@ -51,6 +53,7 @@ pub struct Exchange {
 
 struct Pull {
     from: NodeId,
+    asked_us: u64,
     deadline_us: u64,
     /// A whole partition is asked for.
     whole: bool,
@@ -81,6 +84,8 @@ impl Exchange {
         self.returned.insert(peer, 2);
         self.hear_anew(peer);
         self.silent.remove(&peer);
+        // It may be another way away.
+        self.quickest_us.remove(&peer);
     }
 
     /// What a peer has told does not count as told since it returned: it is to say it again.
@@ -222,9 +227,20 @@ impl Exchange {
         let free = || self.ready.iter().filter(|(partition, _)| !self.pulls.contains_key(partition));
         let next = *free().find(|(_, peer)| !self.silent.contains(peer)).or_else(|| free().next())?;
         self.ready.remove(&next);
-        let pull = Pull { from: next.1, deadline_us: now_us + PULL_TIMEOUT_US, whole: false, full: None, due: None };
+        let deadline_us = now_us + PULL_TIMEOUT_US;
+        let pull = Pull { from: next.1, asked_us: now_us, deadline_us, whole: false, full: None, due: None };
         self.pulls.insert(next.0, pull);
         Some(next)
+    }
+
+    /// For how long the page that has just come was held up by what others wanted: it took longer than the quickest of its peer, and than its own
+    /// work, `work_us`.
+    pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
+        let Some(pull) = self.pulls.get(&partition) else { return 0 };
+        let took_us = now_us.saturating_sub(pull.asked_us);
+        let quickest_us = self.quickest_us.entry(pull.from).or_insert(took_us);
+        *quickest_us = took_us.min(*quickest_us);
+        took_us.saturating_sub(*quickest_us + work_us)
     }
 
     /// Nothing is pulled from logs for so much longer.
@@ -523,6 +539,26 @@ mod tests {
         assert!(exchange.stable(Partition(0), &upto(9), others.into_iter()).is_empty(), "one has said nothing yet");
         exchange.take_report(NodeId(3), Partition(0), upto(4), &upto(9));
         assert_eq!(exchange.stable(Partition(0), &upto(9), others.into_iter()), upto(4));
+    }
+
+    #[test]
+    fn a_page_is_held_up_by_what_its_peer_and_its_own_work_do_not_explain() {
+        let (near, far) = (NodeId(2), NodeId(3));
+        let mut exchange = Exchange::default();
+        [near, far].iter().for_each(|peer| exchange.peer_returned(*peer));
+        let mut pull = |peer, asked_us: u64, took_us: u64, work_us| {
+            exchange.take_report(peer, Partition(1), upto(1), &upto(0));
+            assert_eq!(exchange.next_pull(asked_us), Some((Partition(1), peer)));
+            let held_up_us = exchange.held_up_us(Partition(1), asked_us + took_us, work_us);
+            exchange.end_pull(Partition(1));
+            held_up_us
+        };
+        assert_eq!(pull(near, 0, 1_000, 0), 0, "nobody knows better yet");
+        assert_eq!(pull(far, 10_000, 100_000, 50), 0);
+        assert_eq!(pull(near, 200_000, 9_000, 3_000), 5_000);
+        assert_eq!(pull(far, 300_000, 101_000, 3_000), 0, "it is only far away");
+        assert_eq!(pull(near, 500_000, 500, 0), 0);
+        assert_eq!(pull(near, 600_000, 1_000, 0), 500);
     }
 
     #[test]

@@ -38,6 +38,11 @@ pub struct LogPage {
     pub trimmed: bool,
 }
 
+/// A page has no more bytes, about: some 200 rows, which take a few milliseconds where they are read and where they are taken.
+const PAGE_BYTES_MAX: usize = 32 << 10;
+/// What an entry of the log takes in it at least.
+const ENTRY_BYTES_MIN: usize = 64;
+
 impl Replica {
     /// Log rows that `have` lacks, about `bytes_max` of them. Rows show the present, so each brings the entries of all dots in it
     /// that the asker lacks into the same page, and one whose dot is gone the entry that removed it: should that be lost here before
@@ -61,9 +66,11 @@ impl Replica {
         let mut removers = None;
         // What is sent, and what is read for it: rows that several entries tell alike go once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
+        let sent_max = bytes_max.min(PAGE_BYTES_MAX);
+        let entries_max = (sent_max / ENTRY_BYTES_MIN).max(1);
         let mut told = BTreeSet::new();
-        for &(incarnation, last) in &greatest {
-            let first = have.upto(incarnation) + 1;
+        let mut unread: Vec<_> = greatest.iter().rev().map(|&(one, last)| (one, have.upto(one) + 1, last)).collect();
+        while let Some((incarnation, first, last)) = unread.pop() {
             if first > last || page.more {
                 continue;
             }
@@ -86,14 +93,16 @@ impl Replica {
                         return false;
                     }
                 }
-                wanted.len() < 4096
+                wanted.len() < entries_max
             })?;
             if let Some(error) = damaged {
                 return Err(error);
             }
-            page.more |= wanted.len() >= 4096;
+            let cut_at = wanted.get(entries_max - 1).map(|(dot, _)| dot.counter);
             for (dot, entry) in wanted {
-                if bytes > bytes_max || bytes_read > bytes_max.saturating_mul(READ_FOR_SENT) {
+                // What removed dots has been searched for: as many as fit go by that.
+                let sent_max = if removers.is_some() { bytes_max } else { sent_max };
+                if bytes > sent_max || bytes_read > bytes_max.saturating_mul(READ_FOR_SENT) {
                     page.more = true;
                     break;
                 }
@@ -154,6 +163,11 @@ impl Replica {
                     page.more = true;
                     break;
                 }
+            }
+            if let Some(counter) = cut_at {
+                // The next page would search for removals anew, so this one reads on until it is full.
+                page.more |= removers.is_none() || page.entries.len() >= bytes_max / ENTRY_BYTES_MIN;
+                unread.push((incarnation, counter + 1, last));
             }
         }
         Ok(page)
@@ -396,6 +410,23 @@ mod tests {
             effects.into_iter().map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
         });
         delta.unwrap().mutations.iter().map(|mutation| mutation.dot).collect()
+    }
+
+    #[test]
+    fn a_page_is_small_unless_removals_were_searched_for_it() {
+        let store = MemoryStore::default();
+        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
+        let key = Key::new("k");
+        let path = |number: u64| Path::new(Component::Member, number.to_string());
+        let add = |number| Effect { path: path(number), removes: Vec::new(), put: Some(Put::Birth { life: Life(0) }) };
+        let added = change(&mut replica, &mut turn, &key, None, (0..1_500).map(add).collect());
+        let page = replica.log_page(&turn, Partition(0), &Context::default(), 1 << 20, usize::MAX).unwrap();
+        assert!(page.more && page.entries.len() <= PAGE_BYTES_MAX / ENTRY_BYTES_MIN);
+
+        change(&mut replica, &mut turn, &key, None, vec![Effect { path: path(0), removes: vec![added[0]], put: None }]);
+        let page = replica.log_page(&turn, Partition(0), &Context::default(), 1 << 20, usize::MAX).unwrap();
+        assert_eq!((page.entries.len(), page.more), (1_501, false));
     }
 
     /// What removed a member lies far behind what added it. Found by reading: the whole log was read for it with every page.

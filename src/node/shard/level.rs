@@ -24,12 +24,22 @@ const ENTER_PAUSE_US: u64 = 5_000;
 /// member that is back then leaves most of the machines to the requests.
 const LOG_ROW_PAUSE_US: u64 = 100;
 
+/// A page that was held up came where there is more to do than can be done, and each further one holds up the requests in turn: the pause is so many
+/// times as long. Without it a cluster at its limit fell behind further by the second until all was level, and requests were lost.
+const HELD_UP_PAUSES: u64 = 4;
+/// No longer than that for each row that it brought: however much there is to do, the replicas come level.
+const HELD_UP_ROW_PAUSE_US_MAX: u64 = 1_250;
+
+/// Nobody has asked for anything for so long: a member that is back may take all that there is.
+const IDLE_US: u64 = 20_000;
+
 /// A round is made in parts, each for some of the partitions: requests wait for one of them, not for all.
 pub(super) const ROUND_PARTS: u16 = 8;
 
-/// Entries of the log dropped in one turn, about, and the pause between two.
+/// Entries of the log dropped in one turn, about, and the pause between two: longer when a partition had many.
 const TRIMMED_AT_ONCE: u64 = 256;
 const TRIM_PAUSE_US: u64 = 1_000;
+const TRIMMED_ENTRY_PAUSE_US: u64 = 10;
 
 impl Shard {
     /// See [`Exchange::is_to_bring`](crate::node::exchange::Exchange::is_to_bring).
@@ -179,7 +189,11 @@ impl Shard {
             }
         }
         self.stats.add("log_trimmed_total", dropped);
-        self.trim_at_us = if self.trims.is_empty() { u64::MAX } else { now.mono_us + TRIM_PAUSE_US };
+        self.trim_at_us = if self.trims.is_empty() {
+            u64::MAX
+        } else {
+            now.mono_us + TRIM_PAUSE_US.max(dropped * TRIMMED_ENTRY_PAUSE_US)
+        };
         Ok(())
     }
 
@@ -275,11 +289,14 @@ impl Shard {
             }
             return Ok(());
         }
+        let work_us = taken * LOG_ROW_PAUSE_US;
+        let held_up_us = self.exchange.held_up_us(partition, now.mono_us, work_us);
         match more && taken > 0 {
             true => self.exchange.pull_more(partition),
             false => self.exchange.end_pull(partition),
         }
-        let pause_us = if std::mem::take(&mut self.is_asked) { taken * LOG_ROW_PAUSE_US } else { 0 };
+        let held_up_us = (held_up_us * HELD_UP_PAUSES).min(taken * HELD_UP_ROW_PAUSE_US_MAX);
+        let pause_us = if now.mono_us < self.asked_us + IDLE_US { work_us + held_up_us } else { 0 };
         self.exchange.rest(now.mono_us, pause_us);
         self.pull_next(now, turn, out)
     }

@@ -121,8 +121,8 @@ pub struct Shard {
     scrub_at_us: u64,
     /// Before this no further page of a full sync is asked for.
     page_at_us: u64,
-    /// Somebody has asked for something since the last page came from a log.
-    is_asked: bool,
+    /// When somebody last asked for something, in monotonic microseconds.
+    asked_us: u64,
     scans: BTreeMap<Ticket, Scanning>,
     deliveries: Deliveries,
     /// By where the hint lies; and which acknowledgement is for which.
@@ -197,7 +197,7 @@ impl Shard {
                 interval_us => now.mono_us + interval_us / 2 + mix64(incarnation.0) % (interval_us / 2 + 1),
             },
             page_at_us: 0,
-            is_asked: false,
+            asked_us: 0,
             scans: BTreeMap::new(),
             deliveries: Deliveries::default(),
             collapses: BTreeMap::new(),
@@ -228,11 +228,14 @@ impl Shard {
             self.refuse(input, out);
             return Ok(());
         }
-        self.is_asked |= match &input {
+        let asks = match &input {
             Input::Request { .. } | Input::Scan { .. } => true,
             Input::Message { message, .. } => matches!(message.body, Body::Replicate { .. } | Body::Read { .. }),
             _ => false,
         };
+        if asks {
+            self.asked_us = now.mono_us;
+        }
         match input {
             Input::Request { ticket, request, sole } => {
                 let (coordinator, mut desk) = self.desk(now, turn, out);
