@@ -208,7 +208,8 @@ where
                 connection.finish(finished, &mut started);
                 progress = true;
             }
-            if progress {
+            // Nobody waits for the next where none is under way, and the clock is not free.
+            if progress && !running.is_empty() {
                 running.answered_us = clock::mono_us();
             }
             started.drain(..).for_each(|(ticket, work)| running.start(ticket, work));
