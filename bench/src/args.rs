@@ -39,16 +39,19 @@ pub struct Cli {
 pub enum Verb {
     /// Measure
     Run(Box<RunArgs>),
-    /// Put earlier runs into one report, over each other
+    /// Put earlier runs into one report, over each other; or make that of one again
     Compare(CompareArgs),
-    /// Show the scenarios that are shipped
-    Scenarios,
+    /// Show the scenarios that are shipped, and how to write one
+    Scenarios {
+        /// Print the text of this one
+        name: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct CompareArgs {
     /// Folders that runs have left behind, or their results.json; the first is what the others are compared with
-    #[arg(required = true, num_args = 2.., value_name = "RUN")]
+    #[arg(required = true, num_args = 1.., value_name = "RUN")]
     pub runs: Vec<PathBuf>,
     /// The folder for the report
     #[arg(long, value_name = "DIR")]
@@ -87,7 +90,8 @@ pub struct RunArgs {
     #[arg(long)]
     pub title: Option<String>,
 
-    /// Nodes to load: quic://HOST:PORT,... or resp://HOST:PORT,...; without it a cluster is started here
+    /// Nodes to load: quic://HOST:PORT,... or resp://HOST:PORT,...; without it a cluster is started here. With Redis's protocol the password is
+    /// taken from REDISCLI_AUTH, and TLS is not spoken
     #[arg(long, value_parser = address, help_heading = "Target")]
     pub target: Option<Address>,
     /// The folder with ca.crt, client.crt and client.key, for quic:// (with resp:// for --quic: to ask nodes how they are)
@@ -195,7 +199,7 @@ pub fn parse(typed: Vec<String>) -> Result<Cli, String> {
     let cli = Cli::try_parse_from(&typed).map_err(complain)?;
     let run = match &cli.verb {
         Some(Verb::Run(run)) => run.clone(),
-        Some(Verb::Scenarios | Verb::Compare(_)) => return Ok(cli),
+        Some(Verb::Scenarios { .. } | Verb::Compare(_)) => return Ok(cli),
         None => {
             let words = [typed.first().map_or("tidewater-bench", String::as_str), "run", "canonical"];
             return parse(words.map(String::from).into());
@@ -205,10 +209,52 @@ pub fn parse(typed: Vec<String>) -> Result<Cli, String> {
     let text = scenarios::find(name)?;
     let schedule = schedule::parse(&text).map_err(|error| format!("{name}: {error}"))?;
     let (program, rest) = typed.split_at(2.min(typed.len()));
-    let words = program.iter().chain(&schedule.options).chain(rest);
+    let options = fitting(&schedule.options, rest);
+    let words = program.iter().chain(options).chain(rest);
     Cli::try_parse_from(words).map_err(|error| match wrong_options(&text) {
         Some(wrong) => format!("{name}: {wrong}"),
         None => complain(error),
+    })
+}
+
+/// What a scenario may say that does not go with what was typed, and cannot be typed away.
+fn unfitting(typed: &[String]) -> Vec<&'static str> {
+    let workload =
+        |read_share, delete_share| Some(Workload::named(value_of(typed, "--workload")?, read_share, delete_share));
+    let options = [
+        ("--read-share", matches!(workload(Some(0.5), 0.0), Some(Err(_)))),
+        ("--delete-share", matches!(workload(None, 0.5), Some(Err(_)))),
+        // Reading the latest keys is what makes YCSB D.
+        (
+            "--distribution",
+            matches!(workload(None, 0.0), Some(Ok(load)) if load.scans() || matches!(load.distribution, Distribution::Latest)),
+        ),
+        ("--rate", value_of(typed, "--pipeline").is_some_and(|depth| depth != "1")),
+        ("--pipeline", value_of(typed, "--rate").is_some()),
+    ];
+    options.into_iter().filter_map(|(option, is_unfit)| is_unfit.then_some(option)).collect()
+}
+
+/// A scenario's options without those that go with something else than what was typed.
+fn fitting<'a>(options: &'a [String], typed: &[String]) -> Vec<&'a String> {
+    let name = |word: &'a String| word.split_once('=').map_or(word.as_str(), |(name, _)| name);
+    let replaced = unfitting(typed);
+    let (mut fitting, mut words) = (Vec::new(), options.iter());
+    while let Some(word) = words.next() {
+        if !replaced.contains(&name(word)) {
+            fitting.push(word);
+        } else if !word.contains('=') {
+            words.next();
+        }
+    }
+    fitting
+}
+
+/// What follows the option, or its sign.
+fn value_of<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
+    words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(option)? {
+        "" => words.get(at + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
     })
 }
 
@@ -459,8 +505,25 @@ mod tests {
     #[test]
     fn what_is_typed_wins_over_the_scenario() {
         let run = run("run counters --keys 7 --duration 5m --workload mix");
-        assert_eq!((run.keys, run.workload.as_str(), run.read_share), (7, "mix", Some(0.3)));
+        assert_eq!((run.keys, run.workload.as_str()), (7, "mix"));
         assert_eq!(run.duration, Some(Duration::from_secs(300)));
+    }
+
+    /// Found by trying: the canonical scenario could not be run with a workload of YCSB, nor with pipelines.
+    #[test]
+    fn what_a_scenario_says_of_its_own_load_is_left_out_with_another() {
+        for (name, _) in scenarios::SHIPPED {
+            for load in ["a", "c", "counter", "siblings", "e"] {
+                let run = run(&format!("run {name} --workload {load}"));
+                assert!(run.checked_workload().is_ok(), "{name} {load}: {:?}", run.checked_workload());
+            }
+            let run = run(&format!("run {name} --pipeline=8"));
+            assert!(run.checked_workload().is_ok() && run.rate.is_none(), "{name}");
+        }
+        assert!(run("run flapping --workload a").delete_share > 0.0, "without deletes nothing could be seen to return");
+        assert_eq!(run("run counters --keys 7").read_share, Some(0.3));
+        assert_eq!(run("run counters --workload counter").read_share, Some(0.3), "it is that of the scenario");
+        assert_eq!(run("run counters --workload mix --read-share 0.7").read_share, Some(0.7));
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub struct Setting {
     pub value_bytes: String,
     /// Callers, each with one request or pipeline under way.
     pub connections: u32,
+    /// Requests that each sends at once; `None`: one, or it is not known, as of earlier runs.
+    #[serde(default)]
+    pub pipeline: Option<u32>,
     /// Native clients whose connections they share; `None`: each has its own, or it is not known, as of earlier runs.
     #[serde(default)]
     pub clients: Option<u32>,

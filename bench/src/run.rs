@@ -573,7 +573,7 @@ fn majority_while(consistency: Consistency, replicas: u8, nodes: usize, zones: u
 fn drawn(workload: &Workload, distribution: Distribution, protocol: Protocol) -> String {
     match protocol {
         _ if !workload.scans() => distribution.to_string(),
-        Protocol::Native => "scans of uniformly drawn partitions".into(),
+        Protocol::Native => "scans from uniformly drawn places, within a partition".into(),
         Protocol::Resp => "scans on and on through all keys".into(),
     }
 }
@@ -597,6 +597,7 @@ fn setting(plan: &Plan, subject: &Subject, measured: &Measured, (warm_up_s, meas
         distribution: drawn(&plan.workload, distribution, args.protocol()),
         value_bytes: if least == most { least.to_string() } else { format!("{least} to {most}") },
         connections: args.connections,
+        pipeline: (args.pipeline > 1).then_some(args.pipeline),
         clients: args.client_count().map(|clients| clients as u32),
         offered_rate: measured.offered_rate,
         highest_rate: measured.highest_rate,
@@ -696,6 +697,6 @@ mod tests {
         };
         assert_eq!(told("a", Protocol::Resp), "zipfian 0.99");
         assert!(told("e", Protocol::Resp).contains("through all keys"));
-        assert!(told("e", Protocol::Native).contains("partitions"));
+        assert!(told("e", Protocol::Native).contains("within a partition"));
     }
 }

@@ -179,6 +179,12 @@ async fn resp_door(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)
         if !is_tidewater && args.names_consistency() {
             return Err(format!("{address} is not Tidewater and knows no levels: leave them out, or use --wait").into());
         }
+        if is_tidewater && args.wait > 0 {
+            return Err(format!(
+                "{address} is Tidewater, where a write waits by its level: use --write-level, not --wait"
+            )
+            .into());
+        }
         let manner = Manner {
             // The server's own deadline comes first, so that its word is heard.
             timeout: args.timeout + Duration::from_millis(500),

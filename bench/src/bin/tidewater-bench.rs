@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use bench::args::{self, CompareArgs, RunArgs, Verb};
 use bench::cluster::Outcome;
-use bench::faults::scenarios::{SHIPPED, heading};
+use bench::faults::scenarios::{self, LANGUAGE, SHIPPED, heading};
 use bench::report::live::{Live, View};
 use bench::report::{self, State, Verdict};
 use bench::results::Results;
@@ -20,12 +20,8 @@ fn main() -> ExitCode {
         Ok(cli) => match cli.verb {
             Some(Verb::Run(args)) => start(&args, &words),
             Some(Verb::Compare(args)) => compare(&args),
-            Some(Verb::Scenarios) | None => {
-                for (name, text) in SHIPPED {
-                    println!("{name:10} {}", heading(text));
-                }
-                return ExitCode::SUCCESS;
-            }
+            Some(Verb::Scenarios { name }) => scenarios(name.as_deref()),
+            None => scenarios(None),
         },
         Err(message) => {
             eprintln!("tidewater-bench: {message}");
@@ -94,6 +90,19 @@ fn finish(results: &Results, folder: &Path) -> Outcome<()> {
     print!("{}", report::summary(results));
     println!("\nreport      {}", written.page.display());
     Ok(())
+}
+
+/// One as it is written, to be changed; or all by name, and how one's own is written.
+fn scenarios(name: Option<&str>) -> Outcome<bool> {
+    if let Some(name) = name {
+        print!("{}", scenarios::find(name)?);
+        return Ok(true);
+    }
+    for (name, text) in SHIPPED {
+        println!("{name:10} {}", heading(text));
+    }
+    println!("\n`scenarios NAME` prints one. A file of your own is written so:\n\n{LANGUAGE}");
+    Ok(true)
 }
 
 fn compare(args: &CompareArgs) -> Outcome<bool> {

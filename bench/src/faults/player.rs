@@ -428,9 +428,12 @@ mod tests {
         player.begin(0).await.expect("it can");
         assert_eq!(health(&player), Health::Hurt);
         player.take(look(2, Some(1_000), false), false);
+        while player.world.now_us() == calm_us {}
         player.end(0, true).await.expect("it can");
         assert_eq!((health(&player), player.world.health.worst_since(calm_us)), (Health::Healing, Health::Hurt));
         let healing_us = player.world.now_us();
+        // What ends within the same microsecond has not been.
+        while player.world.now_us() == healing_us {}
         let healed_us = (player.played.healings[0].healed_at_s * 1e6) as u64;
         player.take(look(healed_us + 1_000, None, false), false);
         player.take(look(healed_us + 2_000, Some(500), false), false);

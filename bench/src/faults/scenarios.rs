@@ -14,6 +14,9 @@ pub const SHIPPED: [(&str, &str); 8] = [
     ("wipe", include_str!("../../scenarios/wipe.txt")),
 ];
 
+/// How scenarios are written.
+pub const LANGUAGE: &str = include_str!("language.txt");
+
 /// The text of the scenario that is called so, or of the file.
 pub fn find(name: &str) -> Result<String, String> {
     if let Some((_, text)) = SHIPPED.iter().find(|(known, _)| *known == name) {

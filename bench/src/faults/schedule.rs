@@ -1,23 +1,6 @@
 //! The language of scenarios. One line, one fault:
 //!
-//! ```text
-//! # comment
-//! with --workload mix --duration 60s          options of the run; those on the command line win
-//! at 10s partition n1 | n2,n3 for 20s         nobody on one side hears anybody on another
-//! at 10s cut n1 -> n2 for 20s                 n2 hears nothing from n1
-//! at 10s delay n1 | n2,n3 20ms jitter 5ms for 20s
-//! at 10s loss n1 | n2,n3 5% for 20s
-//! at 10s duplicate n1 | n2,n3 5% for 20s
-//! at 10s reorder n1 | n2,n3 for 20s           packets overtake each other by up to 20 ms
-//! at 10s pause n1 for 5s                      the process stands still
-//! at 10s kill n1 for 20s                      as by kill -9, then started again
-//! at 10s wipe n1 for 20s                      the same, and its disk is lost
-//! at 10s restart n1                           stopped in order and started
-//! at 10s clock n1 +1h for 20s                 its wall clock is wrong
-//! ```
-//!
-//! Times count from the beginning of the measured part. Without `for` a fault lasts until the end of the run. Nodes that somebody else
-//! started are killed and wiped without it: they are away until they have been started again there.
+#![doc = concat!("```text\n", include_str!("language.txt"), "```")]
 
 use std::fmt;
 use std::time::Duration;

@@ -11,19 +11,19 @@ use crate::results::{FORMAT, Results};
 /// A file of results is not larger; a run of a day has a tenth of it.
 const FILE_BYTES_MOST: u64 = 256 << 20;
 
-/// Reads two or more results (files, or folders with a `results.json`) and writes one report of them into `out`. The
-/// first is what the others are compared with.
+/// Reads results (files, or folders with a `results.json`) and writes one report of them into `out`. The first is what the others are compared
+/// with; one by itself gets its page again.
 pub fn compare(paths: &[PathBuf], out: &Path) -> Result<Written, String> {
-    if paths.len() < 2 || paths.len() > RUNS_MOST {
+    if paths.is_empty() || paths.len() > RUNS_MOST {
         return Err(format!(
-            "a comparison is of 2 to {RUNS_MOST} runs, {} given: name their folders or their results.json",
+            "a report is of 1 to {RUNS_MOST} runs, {} given: name their folders or their results.json",
             paths.len()
         ));
     }
     for path in paths {
         if same(folder_of(path), out) {
             return Err(format!(
-                "{}: the comparison would replace the report of this run: choose another folder for it",
+                "{}: it would replace the report of this run: choose another folder for it",
                 out.display()
             ));
         }

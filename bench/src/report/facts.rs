@@ -57,13 +57,16 @@ pub fn load_warning(own_thread_share: f64) -> Option<String> {
     })
 }
 
-/// "64 callers", and what they share.
+/// "64 callers", what they share, and how much each asks at once.
 pub fn callers(setting: &Setting) -> String {
-    let callers = words::plural(u64::from(setting.connections), "caller", "callers");
-    match setting.clients {
-        Some(clients) => format!("{callers} over {}", words::plural(u64::from(clients), "client", "clients")),
-        None => callers,
+    let mut told = words::plural(u64::from(setting.connections), "caller", "callers");
+    if let Some(clients) = setting.clients {
+        told += &format!(" over {}", words::plural(u64::from(clients), "client", "clients"));
     }
+    if let Some(requests) = setting.pipeline {
+        told += &format!(", {requests} requests at once each");
+    }
+    told
 }
 
 /// What was asked for per second.

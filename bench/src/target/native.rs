@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidewater::data::consistency::{Ack, Consistency, Level, Receipt};
 use tidewater::data::decimal::Decimal;
-use tidewater::data::id::{NodeId, Partition};
+use tidewater::data::id::{NodeId, Partition, mix64};
 use tidewater::data::op::{Condition, Op, Outcome as Effect, Reply, RequestError, SetExpiry};
 use tidewater::{Client, ClientError};
 
@@ -35,7 +35,8 @@ impl Native {
 
     async fn scan(&self, call: &Call) -> Answer {
         let partition = Partition((call.number % u32::from(self.partitions)) as u16);
-        match self.client.scan_page(partition, None, call.part).await {
+        // From a drawn place on, as in YCSB: the beginnings of the partitions alone would fit any cache.
+        match self.client.scan_page(partition, Some(mix64(call.number.into())), call.part).await {
             Ok(page) => {
                 let keys = page.keys.iter().filter_map(|(key, _)| Name::parse(call.value.run, &key.bytes));
                 Answer::plain(Ok(Told::Keys(keys.collect())))

@@ -11,6 +11,9 @@ use tokio::net::TcpStream;
 /// A reply longer than this is not one.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
+/// Where the password is, as for `redis-cli`. Not an option: reports tell the command line.
+const PASSWORD: &str = "REDISCLI_AUTH";
+
 /// A connection. After an error it must be thrown away: replies no longer fit their commands.
 pub struct Wire {
     stream: TcpStream,
@@ -22,9 +25,22 @@ pub struct Wire {
 
 impl Wire {
     pub async fn open(address: &str) -> io::Result<Self> {
+        Self::open_with(address, std::env::var(PASSWORD).ok().as_deref()).await
+    }
+
+    async fn open_with(address: &str, password: Option<&str>) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, out: Vec::with_capacity(1 << 10), input: BytesMut::with_capacity(16 << 10), taken: 0 })
+        let (out, input) = (Vec::with_capacity(1 << 10), BytesMut::with_capacity(16 << 10));
+        let mut wire = Self { stream, out, input, taken: 0 };
+        // A server without passwords says so, and answers all the same.
+        if let Some(password) = password
+            && let Err(said) = wire.ask_text(&[b"AUTH", password.as_bytes()]).await?
+            && said.starts_with("WRONGPASS")
+        {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("the password in {PASSWORD}: {said}")));
+        }
+        Ok(wire)
     }
 
     /// Where commands are put before they are sent.
@@ -136,6 +152,26 @@ mod tests {
         let mut out = Vec::new();
         command(&mut out, &[b"SET", b"a", b""]);
         assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$0\r\n\r\n");
+    }
+
+    #[tokio::test]
+    async fn a_wrong_password_is_told_and_one_that_nobody_wants_is_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let server = tokio::spawn(async move {
+            for reply in ["+OK\r\n", "-ERR AUTH without any password configured\r\n", "-WRONGPASS invalid\r\n"] {
+                let (mut stream, _) = listener.accept().await.expect("a connection");
+                let mut asked = [0; 64];
+                let length = stream.read(&mut asked).await.expect("a command");
+                assert_eq!(&asked[..length], b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n");
+                stream.write_all(reply.as_bytes()).await.expect("a reader");
+            }
+        });
+        assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
+        assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
+        let error = Wire::open_with(&address, Some("secret")).await.err().expect("it is wrong").to_string();
+        assert!(error.contains(PASSWORD) && error.contains("WRONGPASS"), "{error}");
+        server.await.expect("a server");
     }
 
     #[tokio::test]

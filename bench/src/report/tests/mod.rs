@@ -308,9 +308,11 @@ fn a_comparison_refuses_what_it_cannot_compare() {
     assert!(fs::read_to_string(written.page).expect("a page").contains("2 runs compared"));
     assert_eq!(lines(&within("both").join("slices.csv")).len(), 41);
     assert!(within("both").join("results-2.json").exists());
+    let again = compare(&both[..1], &within("again")).expect("the page of one run").page;
+    assert!(fs::read_to_string(again).expect("a page").contains("<h1>a</h1>"));
 
     let refused = |paths: &[PathBuf], out: &str| compare(paths, &within(out)).expect_err("refused");
-    assert!(refused(&both[..1], "x").contains("2 to 6 runs, 1 given"));
+    assert!(refused(&[], "x").contains("1 to 6 runs, 0 given"));
     assert!(refused(&both, "a").contains("choose another folder"));
     assert!(refused(&[within("a"), within("none")], "x").contains("name a folder that a run has written"));
     let put = |text: &str| fs::write(within("odd.json"), text).expect("written");

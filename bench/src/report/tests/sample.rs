@@ -142,6 +142,7 @@ fn setting(title: &str, measured_s: f64) -> Setting {
         distribution: "zipfian 0.99".to_owned(),
         value_bytes: "100".to_owned(),
         connections: 64,
+        pipeline: None,
         clients: Some(2),
         offered_rate: Some(8_000.0),
         highest_rate: Some(16_000.0),
