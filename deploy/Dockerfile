@@ -9,9 +9,11 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# ARM's kernels have pages of 4 to 64 KiB, and jemalloc runs where they are no larger than what it was built for.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --locked --release -p tidewater -p bench --bin tidewater --bin tidewater-bench \
+    if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
+ && cargo build --locked --release -p tidewater -p bench --bin tidewater --bin tidewater-bench \
  && install -D -m 755 -t /out target/release/tidewater target/release/tidewater-bench
 
 FROM debian:bookworm-slim
