@@ -15,6 +15,7 @@
 //! - `outage`: what an outage of real nodes costs (seconds, bytes)
 //! - `compare`: Tidewater beside Redis Cluster, the same load in turn (ratios of throughput and of CPU)
 //! - `deletes`: what becomes of many deletes while an owner is away (seconds, rows, bytes on disk)
+//! - `growth`: what many keys and large sets cost beside few and small ones (ratios of CPU, memory, seconds to start)
 //!
 //! Nothing here asserts a time: machines differ, and a busy one more so. Figures are given as the least and the median of many
 //! short rounds. What other processes took of the machine meanwhile is printed below them: they make caches colder, but also
@@ -32,6 +33,7 @@ use crate::cluster::Outcome;
 pub mod args;
 pub mod check;
 pub mod cluster;
+pub mod each;
 pub mod faults;
 pub mod load;
 pub mod machine;

@@ -12,10 +12,17 @@ fn bench(words: &[&str]) -> Output {
     Command::new(PROGRAM).args(words).output().expect("the program was built for this test")
 }
 
+fn has_nodes() -> bool {
+    let is_there = Path::new(PROGRAM).with_file_name("tidewater").exists();
+    if !is_there {
+        eprintln!("left out: there is no tidewater beside {PROGRAM}");
+    }
+    is_there
+}
+
 /// A run with these words that leaves its results in this folder; `None`: there is no node to run.
 fn prepared(port: &str, words: &[&str], out: &Path) -> Option<Command> {
-    if !Path::new(PROGRAM).with_file_name("tidewater").exists() {
-        eprintln!("left out: there is no tidewater beside {PROGRAM}");
+    if !has_nodes() {
         return None;
     }
     let usual = ["--port", port, "--keys", "300", "--connections", "8", "--warm-up", "500ms", "--out"];
@@ -134,4 +141,15 @@ fn what_cannot_be_run_is_refused_before_anything_begins() {
     assert_eq!(bench(&["run", "--keys", "0"]).status.code(), Some(2));
     let listed = bench(&["scenarios"]);
     assert!(String::from_utf8_lossy(&listed.stdout).contains("canonical"));
+}
+
+#[test]
+fn growth_finds_what_it_wrote_and_starts_nodes_again() {
+    if !has_nodes() {
+        return;
+    }
+    let words = "--port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1".split(' ');
+    let ended = Command::new(env!("CARGO_BIN_EXE_growth")).args(words).output().expect("it was built for this test");
+    let told = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(ended.status.success() && told.contains("first answer after a stop in order"), "{told}");
 }

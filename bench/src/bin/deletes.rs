@@ -8,22 +8,18 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bench::cluster::{Cluster, NODES, Outcome};
+use bench::each::{Each, noise};
 use bench::{told_to_stop, unless};
 use tidewater::cli::status::Census;
 use tidewater::data::consistency::{Consistency, Level};
-use tidewater::data::id::{hash64, mix64};
-use tidewater::{Client, ClientError};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 /// The node that is away.
 const VICTIM: usize = 2;
-const CALLERS: usize = 64;
 /// Below a node's folder: what RocksDB keeps.
 const ENGINE: &str = "store";
 /// The last delete row must have gone by then.
@@ -113,54 +109,6 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     }
     println!("  compacted       {}", sizes(&cluster)?);
     if returned > 0 { Err(format!("{returned} deleted values returned").into()) } else { Ok(()) }
-}
-
-/// Bytes that do not compress.
-fn noise(key: &str, bytes: usize) -> Vec<u8> {
-    let mut state = hash64(key.as_bytes());
-    (0..bytes)
-        .map(|_| {
-            state = mix64(state.wrapping_add(1));
-            state as u8
-        })
-        .collect()
-}
-
-/// Calls for every key, many at a time.
-struct Each {
-    keys: usize,
-    client: Client,
-}
-
-impl Each {
-    /// The sum of what came of it.
-    async fn call<F, A>(&self, call: F) -> Outcome<u64>
-    where
-        F: Fn(Client, String) -> A + Clone + Send + Sync + 'static,
-        A: Future<Output = Result<u64, ClientError>> + Send,
-    {
-        let next = Arc::new(AtomicU64::new(0));
-        let keys = self.keys as u64;
-        let mut callers = JoinSet::new();
-        for _ in 0..CALLERS {
-            let (next, client, call) = (next.clone(), self.client.clone(), call.clone());
-            callers.spawn(async move {
-                let mut sum = 0;
-                loop {
-                    let at = next.fetch_add(1, Ordering::Relaxed);
-                    if at >= keys {
-                        return Ok::<u64, ClientError>(sum);
-                    }
-                    sum += call(client.clone(), format!("key:{at:08}")).await?;
-                }
-            });
-        }
-        let mut sum = 0;
-        while let Some(done) = callers.join_next().await {
-            sum += done??;
-        }
-        Ok(sum)
-    }
 }
 
 /// The bytes of each node's store.
