@@ -10,10 +10,10 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 VENV := $(abspath $(TARGET_DIR))/redis-py
 export TIDEWATER_PYTHON := $(VENV)/bin/python
 
-.PHONY: help setup setup-build setup-test build demo test lint bench bench-compare bench-micro bench-floor bench-outage bench-deletes clean
+.PHONY: help setup setup-build setup-test build release demo test lint bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth clean
 
 help: ## what there is
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: setup-build setup-test ## install what is missing to build and test
 
@@ -49,6 +49,9 @@ endef
 build: setup-build
 	cargo build --workspace --bins
 
+release: build ## the fastest programs, for production: built anew for what they do under load (a quarter of an hour)
+	deploy/release.sh $(TARGET_DIR)
+
 demo: build ## a real three-node cluster takes real data, loses a node, goes on, comes level (about a minute after the build)
 	$(TARGET_DIR)/debug/tidewater demo
 
@@ -77,6 +80,9 @@ bench-outage: build ## what an outage of 60 s costs, by kill -9, SIGSTOP and a c
 
 bench-deletes: build ## what becomes of 100,000 deletes while an owner is away (about 3 minutes)
 	cargo run -p bench --bin deletes
+
+bench-growth: build ## ten million keys and a set of a million beside small ones: CPU, memory, time to start (about 10 minutes)
+	$(TARGET_DIR)/debug/growth $(ARGS)
 
 clean: ## remove what was built
 	cargo clean

@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Builds the programs for production: once to see where they spend their time under load, and again for what that showed (profile-guided
+# optimisation). That costs a quarter of an hour and saves a tenth to a seventh of the CPU that a request takes.
+#
+#   deploy/release.sh [TARGET_DIR]      leaves tidewater, tidewater-bench and compare in TARGET_DIR/dist
+#
+# `make build` has to come before: RocksDB is taken from there. The cluster that is measured is on loopback, at ports 18101 to 18303.
+set -euo pipefail
+target=$(realpath "${1:-${CARGO_TARGET_DIR:-$(dirname "$0")/../target}}")
+cd "$(dirname "$0")/.."
+export CARGO_TARGET_DIR="$target/guided"
+host=$(rustc -vV | sed -n 's/^host: //p')
+programs="$CARGO_TARGET_DIR/$host/release"
+work="$CARGO_TARGET_DIR/work"
+
+# The format of a profile changes with LLVM: rustc's own tool reads what its programs write.
+merge="$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata"
+[ -x "$merge" ] || rustup component add llvm-tools || true
+[ -x "$merge" ] || merge=$(command -v llvm-profdata) || { echo "llvm-profdata is missing: rustup component add llvm-tools"; exit 1; }
+
+library=$(ls -t "$target"/debug/build/librocksdb-sys-*/out/librocksdb.a 2>/dev/null | head -n 1) || true
+[ -n "$library" ] || { echo "RocksDB has not been compiled in $target: run make build first"; exit 1; }
+ROCKSDB_LIB_DIR=$(dirname "$library")
+export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+
+# ARM's kernels have pages of 4 to 64 KiB, and jemalloc runs where they are no larger than what it was built for.
+[[ $host != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16
+
+# With --target the flags are for the programs only, and not for what runs while they are built.
+build() { RUSTFLAGS="$1" cargo build --locked --release --target "$host" -p tidewater -p bench "${@:2}"; }
+
+rm -rf "$work"
+mkdir -p "$work"
+echo "1 of 3: building programs that count what they do"
+build "-Cprofile-generate=$work/counts" --bin tidewater --bin tidewater-bench
+
+echo "2 of 3: a cluster of three under load, for two minutes"
+"$programs/tidewater" dev --data "$work/data" --resp-port 18101 --quic-port 18201 --http-port 18301 >"$work/dev.log" 2>&1 &
+cluster=$!
+trap 'kill -INT $cluster 2>/dev/null; wait $cluster || true' EXIT
+tls="$work/data/tls"
+nodes() { echo "$1://127.0.0.1:${2}1,127.0.0.1:${2}2,127.0.0.1:${2}3"; }
+for _ in $(seq 60); do
+	"$programs/tidewater" status --connect 127.0.0.1:18203 --tls-dir "$tls" >/dev/null 2>&1 && break
+	kill -0 $cluster 2>/dev/null || { cat "$work/dev.log"; exit 1; }
+	sleep 1
+done
+load() {
+	"$programs/tidewater-bench" run --warm-up 1s --verify-keys 1000 --out "$work/run" "$@" >"$work/load.log" 2>&1 || { cat "$work/load.log"; exit 1; }
+	grep throughput "$work/load.log"
+}
+resp() { load --target "$(nodes resp 1810)" "$@"; }
+quic() { load --target "$(nodes quic 1820)" --tls-dir "$tls" "$@"; }
+resp --duration 15s
+resp --duration 8s --rate 30% --warm-up 5s
+resp --duration 8s --read-share 1 --read-level one
+resp --duration 4s --read-share 1
+resp --duration 4s --workload counter
+resp --duration 4s --workload set
+resp --duration 4s --workload map
+quic --duration 8s
+quic --duration 4s --workload siblings
+# Nodes write down what they counted when they end in order.
+trap - EXIT
+kill -INT $cluster
+wait $cluster
+"$merge" merge -o "$work/profile" "$work/counts"
+
+echo "3 of 3: building them for that"
+build "-Cprofile-use=$work/profile" --bin tidewater --bin tidewater-bench --bin compare
+install -D -t "$target/dist" "$programs/tidewater" "$programs/tidewater-bench" "$programs/compare"
+rm -rf "$work"
+echo "They are in $target/dist."
