@@ -15,8 +15,13 @@ use crate::cluster::Outcome;
 use crate::load::world::World;
 use crate::results::{FaultSpan, Healing, Health};
 
-/// How often nodes are asked how they are, and how often it is seen that the load has been cut short.
+/// How often nodes are asked how they are at most, and how often it is seen that the load has been cut short.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// While their latency is measured and nothing is timed by their answers: a node goes through all its partitions for one, and asking five times
+/// a second added a fifth to the p99.
+const GLANCE_EVERY: Duration = Duration::from_secs(1);
+/// The first seconds that are measured say how much is usually under way, should a fault come early.
+const USUAL_S: f64 = 2.0;
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Under load as little must be under way as before in so many looks one after the other.
 const CALM_LOOKS: u32 = 5;
@@ -53,7 +58,15 @@ pub async fn look(client: Client, world: Arc<World>, tell: watch::Sender<Option<
         let look = Look { at_us: world.now_us(), level: census.is_level(), behind: census.behind(), hints };
         tell.send_replace(Some(look));
         sleep(LOOK_EVERY).await;
+        while world.now_us() < look.at_us + between_looks(&world).as_micros() as u64 {
+            sleep(LOOK_EVERY / 4).await;
+        }
     }
+}
+
+fn between_looks(world: &World) -> Duration {
+    let is_measured = world.at_s(world.now_us()) >= USUAL_S && world.left_us() > 0;
+    if is_measured && world.health.now() != Health::Healing { GLANCE_EVERY } else { LOOK_EVERY }
 }
 
 /// What was played.
@@ -452,5 +465,20 @@ mod tests {
         assert!(!player.take(look(healed_us + 11_000, Some(7), false), true), "level is level when nobody writes");
         let hints = Look { hints: 1, ..look(healed_us + 12_000, Some(1), false) };
         assert!((0..9).all(|_| !player.take(hints, false)), "hints are kept for somebody");
+    }
+
+    #[test]
+    fn nodes_are_asked_seldom_unless_something_is_timed_by_it() {
+        let mut world = World::sample(Workload::named("mix", None, 0.0).expect("it is known"), 1);
+        assert_eq!(between_looks(&world), LOOK_EVERY, "nobody knows yet what is usual");
+        world.began -= Duration::from_secs_f64(USUAL_S);
+        for (health, between) in
+            [(Health::Hurt, GLANCE_EVERY), (Health::Healing, LOOK_EVERY), (Health::Calm, GLANCE_EVERY)]
+        {
+            world.health.note(world.now_us(), health);
+            assert_eq!(between_looks(&world), between, "{health:?}");
+        }
+        world.end_now();
+        assert_eq!(between_looks(&world), LOOK_EVERY);
     }
 }
