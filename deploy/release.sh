@@ -64,6 +64,7 @@ quic --duration 4s --workload siblings
 trap - EXIT
 kill -INT $cluster
 wait $cluster
+grep -q "All are stopped" "$work/dev.log" || { cat "$work/dev.log"; echo "a node was ended by force, and its counts are lost: try again"; exit 1; }
 "$merge" merge -o "$work/profile" "$work/counts"
 
 echo "3 of 3: building them for that"

@@ -133,7 +133,7 @@ pub struct RunArgs {
     /// uniform, zipfian, zipfian:EXPONENT or latest; without it what fits the workload. Not for e, whose scans draw no keys
     #[arg(long, help_heading = "Load")]
     pub distribution: Option<Distribution>,
-    /// Bytes of a value: 100, or drawn from 10..1000
+    /// Bytes of a value: 100, or drawn from 100..1000; 16 at least
     #[arg(long, default_value = "100", value_parser = sizes, help_heading = "Load")]
     pub value_bytes: (u32, u32),
     /// Callers, each with one request (or pipeline) under way. With Redis's protocol each has connections of its own, with the native client
@@ -229,7 +229,7 @@ fn unfitting(typed: &[String]) -> Vec<&'static str> {
             "--distribution",
             matches!(workload(None, 0.0), Some(Ok(load)) if load.scans() || matches!(load.distribution, Distribution::Latest)),
         ),
-        ("--rate", value_of(typed, "--pipeline").is_some_and(|depth| depth != "1")),
+        ("--rate", value_of(typed, "--pipeline").is_some()),
         ("--pipeline", value_of(typed, "--rate").is_some()),
     ];
     options.into_iter().filter_map(|(option, is_unfit)| is_unfit.then_some(option)).collect()
@@ -250,9 +250,9 @@ fn fitting<'a>(options: &'a [String], typed: &[String]) -> Vec<&'a String> {
     fitting
 }
 
-/// What follows the option, or its sign.
+/// What follows the option, or its sign; where it stands twice the last counts.
 fn value_of<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
-    words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(option)? {
+    words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix(option)? {
         "" => words.get(at + 1).map(String::as_str),
         rest => rest.strip_prefix('='),
     })
@@ -520,6 +520,8 @@ mod tests {
             let run = run(&format!("run {name} --pipeline=8"));
             assert!(run.checked_workload().is_ok() && run.rate.is_none(), "{name}");
         }
+        assert!(run("run canonical --pipeline 1").rate.is_none());
+        assert!(run("run canonical --workload mix --workload a").checked_workload().is_ok());
         assert!(run("run flapping --workload a").delete_share > 0.0, "without deletes nothing could be seen to return");
         assert_eq!(run("run counters --keys 7").read_share, Some(0.3));
         assert_eq!(run("run counters --workload counter").read_share, Some(0.3), "it is that of the scenario");

@@ -140,20 +140,20 @@ impl Cluster {
         self.nodes[at].kill()
     }
 
-    /// Asks a node to stop in order, and waits for it without holding up anybody else; by force after half a minute.
-    pub async fn stop_gently(&mut self, at: usize) -> Outcome<()> {
+    /// Asks a node to stop in order, and waits for it without holding up anybody else; by force after half a minute, and then it is false.
+    pub async fn stop_gently(&mut self, at: usize) -> Outcome<bool> {
         self.signal(at, libc::SIGTERM)?;
         let began = Instant::now();
         while let Some(child) = &mut self.nodes[at].child
             && child.try_wait()?.is_none()
         {
             if began.elapsed() > Duration::from_secs(30) {
-                return self.kill(at);
+                return self.kill(at).map(|()| false);
             }
             sleep(Duration::from_millis(20)).await;
         }
         self.nodes[at].child = None;
-        Ok(())
+        Ok(true)
     }
 
     /// The processes that run.

@@ -151,7 +151,9 @@ async fn keys(options: &Options) -> Outcome<()> {
     large.kill(0)?;
     println!("  first answer after kill -9: {:.2} s", restart(&mut large, 0).await?.as_secs_f64());
     large.until_level().await?;
-    large.stop_gently(1).await?;
+    if !large.stop_gently(1).await? {
+        return Err("a node had to be killed, since it did not stop in order".into());
+    }
     println!("  first answer after a stop in order: {:.2} s", restart(&mut large, 1).await?.as_secs_f64());
     Ok(())
 }

@@ -304,7 +304,9 @@ fn healings(results: &[Results], labels: &[String]) -> Markup {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         for one in &run.healings {
-            let level = one.level_after_s.map_or_else(|| "not seen before the end".to_owned(), words::seconds);
+            let level = one
+                .level_after_s
+                .map_or_else(|| "not seen before the next fault or the end".to_owned(), words::seconds);
             let most = one.behind.iter().map(|(_, behind)| *behind).max();
             let most = most.map_or_else(|| words::NONE.to_owned(), words::count);
             rows.push(with_run(labels, at, vec![words::seconds(one.healed_at_s), level, most]));

@@ -164,7 +164,7 @@ fn staleness(text: &mut String, results: &Results) {
 fn healing(text: &mut String, results: &Results) {
     for (at, one) in results.healings.iter().enumerate().take(LINES_MOST) {
         let level = one.level_after_s.map_or_else(
-            || "not seen level before the end".to_owned(),
+            || "not seen level before the next fault or the end".to_owned(),
             |level_s| format!("level after {}", words::seconds(level_s)),
         );
         let behind = match one.behind.iter().map(|(_, behind)| *behind).max() {
