@@ -18,7 +18,7 @@ pub enum ClientError {
         /// Each address and what went wrong there.
         tried: Vec<(String, String)>,
     },
-    /// A node refused the request, or could not meet it, on the last try.
+    /// A node refused the request, or could not meet it: on the last try, or on an earlier one if the last had no answer.
     #[error("{error}")]
     Refused {
         error: RequestError,
@@ -26,7 +26,7 @@ pub enum ClientError {
         outcome: Outcome,
         /// What to name a repetition of this mutation, so that it counts once.
         op_id: Option<OpId>,
-        /// What the last try achieved.
+        /// What the try achieved that was refused.
         receipt: Box<Receipt>,
         attempts: u32,
     },
