@@ -18,6 +18,8 @@ const PULLS_MAX: usize = 32;
 /// Of these, those that are answered as fast as can be, from the log: requests wait for a page where it is read, and where it is taken. Full
 /// syncs have a pace of their own.
 const LOG_PULLS_MAX: usize = 2;
+/// One more for each so long that a peer is away: a page costs nobody anything while it travels.
+const FAR_US: u64 = 20_000;
 /// A pull that is not answered for this long is given up and may be sent to somebody else.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
 /// After this many rounds everything is reported again, whatever was told before.
@@ -38,9 +40,11 @@ pub struct Exchange {
     pulls: BTreeMap<Partition, Pull>,
     /// What is to be pulled, and from whom, as soon as there is room.
     ready: BTreeSet<(Partition, NodeId)>,
+    /// Of the last pull. The next is for a partition behind it: those that fall behind anew all the time must not keep the others waiting.
+    pulled: Option<Partition>,
     /// Nothing is pulled from logs before this, in monotonic microseconds; 0: it may be at once.
     rests_until_us: u64,
-    /// How long each peer has taken for a page of its log at least, in microseconds.
+    /// How long each peer has lately taken for a page of its log at least, in microseconds.
     quickest_us: BTreeMap<NodeId, u64>,
     /// Peers that have not answered a pull in time: others are asked first.
     silent: BTreeSet<NodeId>,
@@ -122,6 +126,10 @@ impl Exchange {
         self.rounds += 1;
         if self.rounds.is_multiple_of(REFRESH_ROUNDS) {
             self.reported.clear();
+            // A way that has become longer is learnt, but slowly: a peer that has too much to do must not pass for one that is far away.
+            self.quickest_us
+                .values_mut()
+                .for_each(|quickest_us| *quickest_us = (*quickest_us * 2).min(PULL_TIMEOUT_US));
         }
         let silent = &mut self.silent;
         self.pulls.retain(|_, pull| {
@@ -219,14 +227,18 @@ impl Exchange {
             return None;
         }
         self.rests_until_us = 0;
+        let first = (Partition(self.pulled.map_or(0, |pulled| pulled.0.wrapping_add(1))), NodeId(0));
+        let in_turn = || self.ready.range(first..).chain(self.ready.range(..first));
+        // One that does not answer, as when only the link to it is cut, must not keep from asking others that have the same.
+        let free = || in_turn().filter(|(partition, _)| !self.pulls.contains_key(partition));
+        let next = *free().find(|(_, peer)| !self.silent.contains(peer)).or_else(|| free().next())?;
         let from_log = self.pulls.values().filter(|pull| !pull.whole).count();
-        if from_log >= LOG_PULLS_MAX || self.pulls.len() >= PULLS_MAX {
+        let travelling = self.quickest_us.get(&next.1).map_or(0, |quickest_us| quickest_us / FAR_US) as usize;
+        if from_log >= LOG_PULLS_MAX + travelling || self.pulls.len() >= PULLS_MAX {
             return None;
         }
-        // One that does not answer, as when only the link to it is cut, must not keep from asking others that have the same.
-        let free = || self.ready.iter().filter(|(partition, _)| !self.pulls.contains_key(partition));
-        let next = *free().find(|(_, peer)| !self.silent.contains(peer)).or_else(|| free().next())?;
         self.ready.remove(&next);
+        self.pulled = Some(next.0);
         let deadline_us = now_us + PULL_TIMEOUT_US;
         let pull = Pull { from: next.1, asked_us: now_us, deadline_us, whole: false, full: None, due: None };
         self.pulls.insert(next.0, pull);
@@ -559,6 +571,45 @@ mod tests {
         assert_eq!(pull(far, 300_000, 101_000, 3_000), 0, "it is only far away");
         assert_eq!(pull(near, 500_000, 500, 0), 0);
         assert_eq!(pull(near, 600_000, 1_000, 0), 500);
+    }
+
+    #[test]
+    fn a_partition_that_lags_again_and_again_keeps_no_other_waiting() {
+        let peer = NodeId(2);
+        let mut exchange = Exchange::default();
+        exchange.peer_returned(peer);
+        let pulled = [(); 4].map(|()| {
+            (0..3).for_each(|at| exchange.take_report(peer, Partition(at), upto(1), &upto(0)));
+            let (partition, _) = exchange.next_pull(0).expect("all three lag");
+            exchange.end_pull(partition);
+            partition.0
+        });
+        assert_eq!(pulled, [0, 1, 2, 0]);
+    }
+
+    #[test]
+    fn more_is_asked_at_once_of_who_is_far_away_and_a_longer_way_is_learnt() {
+        let peer = NodeId(2);
+        let mut exchange = Exchange::default();
+        exchange.peer_returned(peer);
+        (0..100).for_each(|at| exchange.take_report(peer, Partition(at), upto(1), &upto(0)));
+        // How many pages were asked for, and for how long the last of them counts as held up.
+        let pull_all = |exchange: &mut Exchange, took_us| {
+            let asked: Vec<_> = std::iter::from_fn(|| exchange.next_pull(0)).collect();
+            let mut held_up_us = 0;
+            for (partition, _) in &asked {
+                held_up_us = exchange.held_up_us(*partition, took_us, 0);
+                exchange.end_pull(*partition);
+            }
+            (asked.len(), held_up_us)
+        };
+        assert_eq!(pull_all(&mut exchange, 1_000), (LOG_PULLS_MAX, 0));
+        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX, 5 * FAR_US - 1_000));
+        (0..REFRESH_ROUNDS).for_each(|_| exchange.begin_round(0));
+        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX, 5 * FAR_US - 2_000), "it may only be busy");
+        (0..6 * REFRESH_ROUNDS).for_each(|_| exchange.begin_round(0));
+        assert_eq!(pull_all(&mut exchange, 5 * FAR_US).1, 0);
+        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX + 5, 0));
     }
 
     #[test]

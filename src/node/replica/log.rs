@@ -38,13 +38,15 @@ pub struct LogPage {
     pub trimmed: bool,
 }
 
-/// A page has no more bytes, about: some 200 rows, which take a few milliseconds where they are read and where they are taken.
-const PAGE_BYTES_MAX: usize = 32 << 10;
+/// So many usual pages make one of the largest: each has some 200 rows then, which take a few milliseconds where they are read and where they
+/// are taken.
+const PAGES_IN_LARGEST: usize = 8;
 /// What an entry of the log takes in it at least.
 const ENTRY_BYTES_MIN: usize = 64;
 
 impl Replica {
-    /// Log rows that `have` lacks, about `bytes_max` of them. Rows show the present, so each brings the entries of all dots in it
+    /// Log rows that `have` lacks: about `bytes_max` of them where removals had to be searched for, else an eighth of that.
+    /// Rows show the present, so each brings the entries of all dots in it
     /// that the asker lacks into the same page, and one whose dot is gone the entry that removed it: should that be lost here before
     /// the next page, nobody could tell a third what has become of the dot. Where that comes to more than `whole_max`, which is all that
     /// can be sent at once, or where what removed a dot would have to be searched for among too many, the asker is told to take the partition
@@ -66,7 +68,7 @@ impl Replica {
         let mut removers = None;
         // What is sent, and what is read for it: rows that several entries tell alike go once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
-        let sent_max = bytes_max.min(PAGE_BYTES_MAX);
+        let sent_max = bytes_max / PAGES_IN_LARGEST;
         let entries_max = (sent_max / ENTRY_BYTES_MIN).max(1);
         let mut told = BTreeSet::new();
         let mut unread: Vec<_> = greatest.iter().rev().map(|&(one, last)| (one, have.upto(one) + 1, last)).collect();
@@ -421,11 +423,11 @@ mod tests {
         let path = |number: u64| Path::new(Component::Member, number.to_string());
         let add = |number| Effect { path: path(number), removes: Vec::new(), put: Some(Put::Birth { life: Life(0) }) };
         let added = change(&mut replica, &mut turn, &key, None, (0..1_500).map(add).collect());
-        let page = replica.log_page(&turn, Partition(0), &Context::default(), 1 << 20, usize::MAX).unwrap();
-        assert!(page.more && page.entries.len() <= PAGE_BYTES_MAX / ENTRY_BYTES_MIN);
+        let page = replica.log_page(&turn, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
+        assert!(page.more && page.entries.len() <= (32 << 10) / ENTRY_BYTES_MIN);
 
         change(&mut replica, &mut turn, &key, None, vec![Effect { path: path(0), removes: vec![added[0]], put: None }]);
-        let page = replica.log_page(&turn, Partition(0), &Context::default(), 1 << 20, usize::MAX).unwrap();
+        let page = replica.log_page(&turn, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
         assert_eq!((page.entries.len(), page.more), (1_501, false));
     }
 

@@ -27,7 +27,7 @@ const LOG_ROW_PAUSE_US: u64 = 100;
 /// A page that was held up came where there is more to do than can be done, and each further one holds up the requests in turn: the pause is so many
 /// times as long. Without it a cluster at its limit fell behind further by the second until all was level, and requests were lost.
 const HELD_UP_PAUSES: u64 = 4;
-/// No longer than that for each row that it brought: however much there is to do, the replicas come level.
+/// No longer than that for each row that it brought: however much there is to do, a lane takes some 700 rows a second.
 const HELD_UP_ROW_PAUSE_US_MAX: u64 = 1_250;
 
 /// Nobody has asked for anything for so long: a member that is back may take all that there is.
