@@ -45,6 +45,8 @@
 //! - **Superseded before it came.** A removal may name a dot that has not arrived. That dot is *dead* here, not *seen*: it will not be put,
 //!   but the message that carries it is still needed, because it may itself supersede others. Exchange asks for what is not seen, so
 //!   no such message is missed (`node::replica`).
+//! - **A removal names a little more than stands**: also what the entries that it takes had superseded, and what an owner that was asked still
+//!   holds of the same rows, since an owner may have missed the write in between (`node::coordinator::merge`).
 //! - **Counters** are running totals per incarnation over a floor of what was removed. One row is written by one incarnation only, a
 //!   later total contains every earlier one, and a removal raises the floor to just what it saw. An increment that may have been sent
 //!   before stands in a row under its operation id instead, and is void where a total is known to contain it. Nothing needs folding,

@@ -39,6 +39,26 @@ fn a_stand_ins_old_hint_brings_nothing_back() {
     assert_eq!(read.result.unwrap(), Reply::Members(Vec::new()));
 }
 
+/// Found by the simulator: a removal named the last addition only, and an owner that had missed that one acknowledged it and told the member.
+#[test]
+fn a_removal_takes_what_an_owner_holds_who_missed_that_it_was_added_again() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let view = View::new(layout.clone());
+    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let member = || vec![Bytes::from_static(b"x")];
+    // It is not asked, and the entry tells what it superseded; or it is, and tells itself what no entry does any more.
+    for (coordinator, missed) in [(owners[0], 1), (owners[2], 2)] {
+        let mut cluster = Cluster::new(&layout);
+        for added in 0..=missed {
+            assert!(cluster.ask(owners[0], Op::SetAdd { members: member() }).result.is_ok());
+            cluster.behind = (added < missed).then_some(owners[2]);
+        }
+        assert_eq!(cluster.ask(coordinator, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
+        let read = cluster.read(owners[2], Level::Count(1), Op::SetMembers);
+        assert_eq!(read, Some(Reply::Members(Vec::new())), "it had missed {missed}");
+    }
+}
+
 /// Found by reading: it waited until its deadline for nobody.
 #[test]
 fn where_no_stand_in_makes_up_for_an_owner_that_is_told_at_once() {

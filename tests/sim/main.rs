@@ -16,6 +16,7 @@ const KEPT: &[(&str, Aim, &[u64])] = &[
         &[0, 33, 117, 295],
     ),
     ("'nothing happened', said of a mutation that another coordinator was doing", Aim::Usual, &[31, 2730]),
+    ("an owner that had missed a second addition kept the first when the member was removed", Aim::Hints, &[359]),
     ("a retried increment counted twice", Aim::Usual, &[22, 98, 179, 299, 978, 2308, 7585]),
     (
         "flags read along with strings by some replicas only, and taken for removed",

@@ -10,25 +10,25 @@ use tidewater::sim::plan::Aim;
 use tidewater::sim::{self, SimOptions};
 
 /// Seeds that are tried for each.
-const SEEDS_MAX: u64 = 6_000;
+const SEEDS_MAX: u64 = 10_000;
 
 /// In which worlds a bug is looked for, and the first seed that saw it when this was last written down (what `tidewater sim --aim AIM
 /// --plant BUG --first` finds). It is tried first. A change of the protocol changes what comes of every seed: then the search is made
 /// again, and what is printed belongs here.
 const SEEN_AT: &[(Planted, Aim, u64)] = &[
     (Planted::PagesOfOne, Aim::Usual, 11),
-    (Planted::CountsNotTold, Aim::Resets, 77),
+    (Planted::CountsNotTold, Aim::Resets, 123),
     (Planted::MixedForgotten, Aim::Usual, 0),
     (Planted::OldRowsHeld, Aim::Usual, 0),
     (Planted::IncarnationResumed, Aim::Usual, 6),
     (Planted::RepliesBeforeCommit, Aim::Usual, 50),
     (Planted::SeenNotAsked, Aim::Usual, 0),
     (Planted::PeersSeenFromOneKey, Aim::Usual, 0),
-    (Planted::DeadForgotten, Aim::Usual, 2),
+    (Planted::DeadForgotten, Aim::Usual, 9),
     (Planted::RemovesUnseen, Aim::Usual, 3),
     (Planted::RepairsNotSeen, Aim::FullSyncs, 13),
-    (Planted::RemovalsUnnamed, Aim::Usual, 0),
-    (Planted::AbsenceRemoves, Aim::Usual, 67),
+    (Planted::RemovalsUnnamed, Aim::Usual, 4),
+    (Planted::AbsenceRemoves, Aim::Usual, 10),
     (Planted::LogDroppedEarly, Aim::Usual, 64),
     (Planted::SyncTrustedEarly, Aim::Usual, 1),
     (Planted::SyncTrustedLate, Aim::FullSyncs, 3),
@@ -44,16 +44,16 @@ const SEEN_AT: &[(Planted, Aim, u64)] = &[
     (Planted::DeadlinesForgotten, Aim::Usual, 0),
     (Planted::FloorNotAsked, Aim::Removals, 25),
     (Planted::ReadErrorsHidden, Aim::Usual, 28),
-    (Planted::NotStampedAgain, Aim::FullSyncs, 225),
+    (Planted::NotStampedAgain, Aim::FullSyncs, 372),
     (Planted::StampedAgainLate, Aim::Stalls, 168),
     (Planted::StandInsCountAnew, Aim::Hints, 61),
     (Planted::HintsDoubted, Aim::Hints, 47),
-    (Planted::FloorsCountedOn, Aim::Resets, 133),
+    (Planted::FloorsCountedOn, Aim::Hints, 579),
     (Planted::SyncRowsNotSeen, Aim::FullSyncs, 3),
     (Planted::WritesAmidSync, Aim::FullSyncs, 421),
     (Planted::DeadNotSent, Aim::FullSyncs, 281),
     (Planted::TalliesNotAsked, Aim::Hints, 159),
-    (Planted::DotsUsedTwice, Aim::Retries, 187),
+    (Planted::DotsUsedTwice, Aim::Retries, 49),
     (Planted::SyncSourceTrusted, Aim::LostSources, 11),
     (Planted::HintsHoldNothing, Aim::Usual, 0),
     (Planted::LifeReopenedEarly, Aim::OldDisks, 6071),

@@ -534,6 +534,7 @@ impl Coordinator {
             self.release_key(desk, &mut running)?;
             return self.replicate(desk, running, payload, reply, 0);
         }
+        merge::name_superseded(&mut delta, &object, &surplus);
         let size = largest_payload(&delta);
         if size > desk.options.value_size_max {
             let error = RequestError::ValueTooLarge { size, limit: desk.options.value_size_max };

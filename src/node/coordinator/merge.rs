@@ -1,6 +1,6 @@
 //! Joins what replicas answered into one object, and tells who lacked what.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId};
@@ -97,6 +97,20 @@ pub fn surplus(held: &[(NodeId, Held)], merged: &Object) -> Vec<Effect> {
             Effect { path: path.clone(), removes, put: None }
         })
         .collect()
+}
+
+/// Has removals name, beside the entries that they take, what those had taken the place of: as far as they tell it themselves, and as far as
+/// somebody still holds it ([`surplus`], in its order). An owner that missed the later entry would else acknowledge the removal and go on
+/// telling the earlier one.
+pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
+    let effects = delta.mutations.iter_mut().flat_map(|mutation| &mut mutation.effects);
+    for Effect { path, removes, .. } in effects.filter(|effect| effect.put.is_none()) {
+        let Some(row) = merged.rows.get(path) else { continue };
+        let told = removes.iter().flat_map(|dot| row.removed_by(*dot));
+        let held = surplus.binary_search_by(|one| one.path.cmp(path)).map_or(&[][..], |at| &surplus[at].removes);
+        let superseded: BTreeSet<Dot> = told.chain(held).copied().filter(|dot| !removes.contains(dot)).collect();
+        removes.extend(superseded);
+    }
 }
 
 /// The components of which a glance shows the first rows only.
