@@ -630,8 +630,8 @@ mod tests {
             (Some(210), None),
             "both have to be made up for"
         );
-        assert_eq!(exchange.next_pull(210), Some((partitions[0], peer)), "where it was");
-        assert_eq!((exchange.pulls_due_us(), exchange.next_pull(210)), (None, Some((partitions[1], peer))));
+        assert_eq!(exchange.next_pull(210), Some((partitions[1], peer)), "each in turn");
+        assert_eq!((exchange.pulls_due_us(), exchange.next_pull(210)), (None, Some((partitions[0], peer))));
         exchange.rest(300, 100);
         assert_eq!(exchange.pulls_due_us(), None, "nothing waits");
     }
