@@ -1,0 +1,188 @@
+//! Stored values and wire messages keep the bytes that commit 20b9660 gave them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tidewater::data::clock::{Hlc, Stamp};
+use tidewater::data::consistency::{Ack, Consistency, Level, Receipt};
+use tidewater::data::context::Context;
+use tidewater::data::decimal::Decimal;
+use tidewater::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
+use tidewater::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
+use tidewater::data::op::{
+    Condition, DeadlineCondition, Key, Kind, Op, Outcome, Reply, Request, RequestError, Response, ScanPage,
+    ScanRequest, SetExpiry, Whereabouts,
+};
+use tidewater::data::path::{Component, Path};
+use tidewater::data::row::{Birth, Deadline, Floor, Life, Put, Register, Retried, Row, Sibling, Tally};
+use tidewater::node::replica::LogEntry;
+use tidewater::node::replica::recent::Known;
+use tidewater::ring::layout::{Layout, Member};
+use tidewater::wire::client::{ClientMessage, ServerMessage};
+use tidewater::wire::fault::{ClockFault, Doom, FaultCounts, FaultOrder, FaultStatus, NetworkFault, PeerFault};
+use tidewater::wire::message::{
+    Answer, Body, Collection, Count, Counted, Fence, Kept, LogRow, PeerMessage, Question, Reading, Refusal, RepairRow,
+    Role, Rows, Scope, Strays, ToldPage,
+};
+use tidewater::wire::packed_log::PackedLog;
+use tidewater::wire::status::{
+    AbsenceStatus, HeldStatus, KeyStatus, NodeStatus, PeerStatus, RequestStatus, ScrubStatus, SyncStatus,
+};
+
+use tidewater::data::id::hash64;
+use tidewater::data::mutation::context_token;
+use tidewater::data::path::{key_prefix, row_key};
+use tidewater::node::fence::Fences;
+use tidewater::node::membership::{Membership, SwimOptions};
+use tidewater::node::replica::objects::Objects;
+use tidewater::node::replica::{Replica, Turn, packed};
+use tidewater::node::timekeeping;
+use tidewater::storage::{Batch, MemoryStore, Space, Storage};
+use tidewater::wire::codec;
+use tidewater::wire::frame::FrameWriter;
+
+use crate::release::{assert_matches, from_hex, read, to_hex};
+
+/// Decodes `bytes` as a `T`, and returns the value re-encoded and as JSON.
+fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(String, String), String> {
+    let value: T = codec::decode(bytes, usize::MAX).map_err(|error| error.to_string())?;
+    Ok((to_hex(&codec::encode(&value)), serde_json::to_string(&value).map_err(|error| error.to_string())?))
+}
+
+/// `encodings.txt` has a line `type hex JSON` for each serializable struct and each enum variant. The encoding is
+/// positional, so a round trip alone would miss two swapped fields of one type; the field names in the JSON catch that.
+#[test]
+fn every_stored_type_and_message_keeps_its_bytes() {
+    macro_rules! round_trips {
+        ($($name:ident)*) => {
+            BTreeMap::from([$((stringify!($name), round_trip::<$name> as fn(&[u8]) -> _)),*])
+        };
+    }
+    let types = round_trips! {
+            Hlc Stamp Level Consistency Ack Receipt Context Decimal NodeId Incarnation StoreId Dot Partition Namespace
+            OpId Effect Mutation Delta Basis Entry Key SetExpiry Condition DeadlineCondition Kind Op Request Reply
+            Outcome RequestError Response ScanRequest ScanPage Whereabouts Component Path Life Register Birth Sibling
+            Tally Floor Retried Deadline Row Put LogEntry Known Layout Member ClientMessage ServerMessage FaultOrder
+            NetworkFault FaultStatus PeerFault ClockFault Doom FaultCounts PeerMessage Body Fence Question Answer Kept
+            Counted ToldPage Count Strays Refusal Role Scope Collection Reading Rows RepairRow LogRow PackedLog
+            RequestStatus NodeStatus PeerStatus AbsenceStatus SyncStatus HeldStatus ScrubStatus KeyStatus
+    };
+    let samples = read("encodings.txt");
+    for name in types.keys() {
+        assert!(samples.lines().any(|line| line.split(' ').next() == Some(*name)), "no sample of {name}");
+    }
+    for line in samples.lines() {
+        let [name, hex, json] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("malformed line: {line}") };
+        assert_eq!(types[name](&from_hex(hex)), Ok((hex.to_owned(), json.to_owned())), "the encoding of {name}");
+    }
+}
+
+#[test]
+fn version_numbers_are_unchanged() {
+    assert_eq!(tidewater::storage::folder::FORMAT, 6);
+    assert_eq!(tidewater::net::tls::PROTOCOL, 5);
+    assert_eq!(codec::PROTOCOL_VERSION, 5);
+}
+
+/// Checkpoints, pre-removed dots and fences have no public type, so this test loads them from raw keys and values.
+#[test]
+fn private_metadata_loads_from_its_released_bytes() {
+    let checkpoint = [
+        "05",               // encoding version
+        "010703010809",     // seen: dots 1 to 3 of incarnation 7, and dot 9 of incarnation 8
+        "01070200",         // log_start: dots 1 to 2 of incarnation 7
+        "0b",               // newest
+        "05",               // marks: has retries, bootstrapping
+        "01",               // ends
+        "0102030405060708", // mixed
+        "07",               // spender
+        "0c",               // spent
+        "0d",               // promised
+        "0e",               // dropped
+        "00",               // unsure
+    ];
+    let mut batch = Batch::new();
+    batch.put(Space::Meta, from_hex("730002"), from_hex(&checkpoint.concat()));
+    batch.put(Space::Meta, from_hex(&format!("640002{:016x}{:016x}", 8, 20)), Bytes::new());
+    batch.put(Space::Meta, from_hex(&format!("66{:016x}{:016x}", 21, 22)), Bytes::new());
+    batch.put(Space::Meta, from_hex(&format!("61{:016x}{:016x}0000", 23, 21)), Bytes::new());
+    let store = MemoryStore::new();
+    store.commit(&batch, false).unwrap();
+    let turn = Turn::new(&store as &dyn Storage);
+
+    let mut replica = Replica::new(Incarnation(7), 8, Objects::new(0, 0));
+    let state = replica.state(&turn, Partition(2)).unwrap();
+    assert_eq!(state.seen, Context::from_iter([dot(7, 1), dot(7, 2), dot(7, 3), dot(8, 9)]));
+    assert_eq!(state.log_start, Context::from_iter([dot(7, 1), dot(7, 2)]));
+    assert_eq!((state.newest, state.spent, state.promised, state.dropped), (Hlc(11), 12, Hlc(13), Hlc(14)));
+    assert!(state.retries && state.counted && state.novice && state.ends && !state.unsure);
+    assert_eq!(to_hex(&codec::encode(&state.mixed)), "050102030405060708");
+    assert_eq!(Vec::from_iter(state.dead.iter().copied()), [dot(8, 20)]);
+
+    let fences = Fences::load(&turn, 0, 0, 1).unwrap();
+    assert_eq!(fences.all(), [Fence { node: NodeId(21), store: StoreId(22) }]);
+    assert!(fences.waits());
+}
+
+/// Covers the bytes that are built by hand instead of by the codec.
+#[test]
+fn row_keys_digests_frames_and_datagrams_keep_their_bytes() {
+    let mut actual = String::new();
+    let mut record = |name: &str, bytes: &[u8]| writeln!(actual, "{name} {}", to_hex(bytes)).unwrap();
+
+    let key = Key { namespace: Namespace(3), bytes: "key".into() };
+    let (generation, op_id) = (Life(4), OpId::new(1_700_000_000_000, [6; 10]));
+    let paths = [
+        Path::new(Component::Register, ""),
+        Path::deadline(generation),
+        Path::tally(None, generation, Incarnation(5)),
+        Path::retry(None, generation, op_id),
+        Path::new(Component::Flag, ""),
+        Path::new(Component::Sibling, "dot"),
+        Path::new(Component::Field, "field"),
+        Path::tally(Some(b"field"), generation, Incarnation(5)),
+        Path::retry(Some(b"field"), generation, op_id),
+        Path::new(Component::Member, "member"),
+    ];
+    for path in &paths {
+        record(&format!("row-key-{:?}", path.component), &row_key(&key_prefix(Partition(2), &key), path));
+    }
+    record("scan-cursor", &paths[9].place().unwrap().to_be_bytes());
+    record("hash64", &hash64(b"tidewater").to_be_bytes());
+    record("node-id", &NodeId::from_name("n1").0.to_be_bytes());
+    record("sibling-context", &context_token(&key, &[dot(7, 1), dot(8, 9)]));
+    record("context-digest", &Context::from_iter([dot(7, 1), dot(8, 9)]).digest().to_be_bytes());
+    let row = Row::born(Put::Birth { life: generation }, dot(7, 2), &[dot(7, 1)]);
+    record("read-digest", &packed::digest(&BTreeMap::from([(paths[9].clone(), row)])).to_be_bytes());
+
+    let mut frames = FrameWriter::new(100);
+    frames.push(&Bytes::from("payload")).unwrap();
+    record("frame", &frames.take().pieces.concat());
+    record("clock-datagram", &timekeeping::tell(1_700_000_000_000));
+
+    // Node 1 receives a SWIM packet from node 2. The header of its reply is recorded; the gossip after it may vary.
+    let identity = |node: u64| format!("{node:016x}{:016x}{:08x}{:016x}", 10 + node, 0, 20 + node);
+    let requests = [
+        ("ping", "00070000".to_owned(), 1, 61),
+        ("ping-request", format!("02{}070000", identity(3)), 3, 89),
+        ("indirect-ping", format!("03{}070000", identity(3)), 4, 89),
+        ("indirect-ack", format!("04{}070000", identity(3)), 5, 89),
+        ("announce", "06".to_owned(), 7, 60),
+    ];
+    for (name, request, reply_kind, header_bytes) in requests {
+        let members = [1, 2, 3].map(NodeId);
+        let mut swim = Membership::new(NodeId(1), 11, StoreId(21), &members, SwimOptions::default(), 1);
+        swim.handle_datagram(0, NodeId(2), &from_hex(&format!("02{}0000{}{request}", identity(2), identity(1))));
+        let mut sent = std::iter::from_fn(|| swim.poll_transmit());
+        let reply = sent.find(|(_, packet)| packet[59] == reply_kind);
+        record(&format!("swim-reply-to-{name}"), reply.as_ref().map_or(&[][..], |(_, packet)| &packet[..header_bytes]));
+    }
+    assert_matches("derived.txt", &actual);
+}
+
+fn dot(incarnation: u64, counter: u64) -> Dot {
+    Dot { incarnation: Incarnation(incarnation), counter }
+}
