@@ -68,6 +68,10 @@ const LOG_TABLES: u64 = 8;
 /// With less memory than this RocksDB writes out every few thousand rows: 32 MiB.
 const MEMORY_BYTES_MIN: usize = 32 << 20;
 
+/// The format of RocksDB's table files. RocksDB raises its default over time; with the default, a dependency update
+/// could write tables that earlier Tidewater releases cannot read. Version 7 needs RocksDB 10.4 or later.
+const TABLE_FORMAT_VERSION: i32 = 7;
+
 /// How much the engine may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RocksOptions {
@@ -520,6 +524,7 @@ fn space_options(
     buffers: &WriteBufferManager,
 ) -> Options {
     let mut tables = BlockBasedOptions::default();
+    tables.set_format_version(TABLE_FORMAT_VERSION);
     tables.set_block_cache(cache);
     // Indexes and filters grow with the data: they live in the cache, where they count and can be dropped, but after the
     // blocks, since without them a read costs a block per table. Those of the newest tables, asked at each read, stay.
