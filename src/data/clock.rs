@@ -1,6 +1,6 @@
-//! Time as data: both clocks are handed in, and the hybrid logical clock is arithmetic on them.
+//! Timestamps and the hybrid logical clock (HLC). Callers pass in the current time; this module never reads a clock.
 //!
-//! LWW order, expiry and the age of operation ids go by the wall clock; timeouts by the monotonic one.
+//! Last-writer-wins order, expiry and the age of operation IDs use the wall clock. Timeouts use the monotonic clock.
 
 use std::fmt;
 
@@ -8,25 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use super::id::Incarnation;
 
-/// Both clocks of one machine at one moment.
+/// A reading of a machine's monotonic clock and wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Now {
-    /// Microseconds on a clock that never goes back; its zero means nothing.
+    /// Microseconds on the monotonic clock, from an arbitrary origin.
     pub mono_us: u64,
-    /// Milliseconds since 1970 as this node believes; may jump both ways.
+    /// Unix time in milliseconds according to this node. It may jump in either direction.
     pub wall_ms: u64,
 }
 
-/// A hybrid logical time: milliseconds since 1970 in the upper 48 bits, a logical count in the lower 16.
-/// Source: Kulkarni et al., "Logical Physical Clocks", 2014.
+/// A hybrid logical timestamp: Unix milliseconds in the upper 48 bits and a logical counter in the lower 16. See
+/// Kulkarni et al., "Logical Physical Clocks", 2014.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Hlc(pub u64);
 
 impl Hlc {
+    /// Returns the earliest timestamp in the given Unix millisecond.
     pub fn from_wall_ms(wall_ms: u64) -> Self {
         Self(wall_ms << 16)
     }
 
+    /// Returns the timestamp's Unix time in milliseconds.
     pub fn wall_ms(self) -> u64 {
         self.0 >> 16
     }
@@ -38,48 +40,57 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// What has ended by now? Values end by the wall clock. All clocks may have been ahead, though, when a floor was agreed on: what had ended below
-/// that may have been let go elsewhere, and so has ended here. What was written since is stamped above it and goes by the clock alone.
+/// The point in time at which expiry is evaluated.
+///
+/// Values normally expire by the wall clock. But the GC watermark can be ahead of it, if all clocks were fast when the
+/// watermark was agreed. Other replicas may already have garbage-collected values that expired below the watermark, so
+/// this replica treats them as expired too. Later writes have timestamps above the watermark and follow the clock
+/// alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AsOf {
+    /// The wall clock as Unix time in milliseconds.
     pub wall_ms: u64,
-    /// See [`Cut::floor`](crate::node::floor::Cut::floor); 0 when the clock is past it.
+    /// The partition's GC watermark, or 0 if the wall clock has passed it.
     pub floor: Hlc,
 }
 
 impl AsOf {
-    /// Has what was given this deadline, by a write of this stamp?
+    /// Returns true if a value has expired, given its expiry `at_ms` and the timestamp of the write that set that
+    /// expiry.
     pub fn has_ended(self, stamp: Stamp, at_ms: u64) -> bool {
         at_ms <= self.wall_ms || stamp.hlc < self.floor && at_ms <= self.floor.wall_ms()
     }
 
-    /// Is there anything that has ended though the clock does not say so?
+    /// Returns true if the wall clock is behind the GC watermark, so values may be expired before the clock says so.
     pub fn is_behind(self) -> bool {
         self.floor.wall_ms() > self.wall_ms
     }
 }
 
-/// Orders the writes of a register: unique per write, because one incarnation never gives the same time twice.
+/// The last-writer-wins timestamp of a write. It is unique, because an incarnation never issues the same time twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct Stamp {
+    /// The time of the write.
     pub hlc: Hlc,
+    /// The writer, which breaks ties.
     pub incarnation: Incarnation,
 }
 
-/// Owners refuse stamps that are further ahead, unless they are told to bear with more.
+/// The default limit on how far a timestamp may be ahead of a replica's clock before the replica rejects it.
 const NEAR_MS: u64 = 500;
 
-/// The clock that mints stamps.
+/// A hybrid logical clock, which issues the timestamps of writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HybridClock {
     last: Hlc,
 }
 
 impl HybridClock {
-    /// A time above everything this clock gave or observed, and above `observed`: `max(wall, last, observed) + 1`.
+    /// Returns a timestamp later than `observed` and than the clock's last timestamp, and no earlier than the wall
+    /// clock.
     ///
-    /// What must come above a stamp of a clock that was far ahead does so, and leaves this one where it is: others would refuse all that is
-    /// stamped by it from then on.
+    /// If `observed` is far ahead of the wall clock, the result exceeds it but this clock does not advance to it.
+    /// Replicas would otherwise reject every later timestamp from this clock.
     pub fn tick(&mut self, now: Now, observed: Hlc) -> Hlc {
         let own = self.next(now);
         let given = own.max(Hlc(observed.0 + 1));
@@ -87,13 +98,14 @@ impl HybridClock {
         given
     }
 
-    /// What it would give by itself. Whoever must come above more sees to it that no time is given twice: this clock may not go along.
+    /// Returns the next timestamp without advancing the clock. A caller that needs a later one must ensure uniqueness
+    /// itself, because [`tick`](Self::tick) does not always advance to the timestamp it returns.
     pub fn next(&self, now: Now) -> Hlc {
         Hlc(Hlc::from_wall_ms(now.wall_ms).0.max(self.last.0 + 1))
     }
 
-    /// Has the wall clock been set back by so much that others would refuse what this clock gives? Then it begins anew, as after a restart.
-    /// `bound_ms`: how far ahead they bear with.
+    /// Resets the clock, as a restart would, if the wall clock was set back so far that replicas would reject this
+    /// clock's timestamps. `bound_ms` is the lead that replicas tolerate. Returns true if the clock was reset.
     pub fn begins_anew(&mut self, now: Now, bound_ms: u64) -> bool {
         let is_ahead = self.last.wall_ms() > now.wall_ms.saturating_add(bound_ms.max(NEAR_MS));
         if is_ahead {
@@ -102,8 +114,8 @@ impl HybridClock {
         is_ahead
     }
 
-    /// Takes note of a time seen elsewhere. Returns false, and changes nothing, when it is more than `bound_ms` ahead of this
-    /// machine's wall clock: one node with a wild clock must not drag the others along.
+    /// Advances the clock to a timestamp from another node. Returns false and changes nothing if the timestamp is more
+    /// than `bound_ms` ahead of the wall clock, so that one wrong clock cannot drag the others along.
     #[must_use]
     pub fn observe(&mut self, now: Now, seen: Hlc, bound_ms: u64) -> bool {
         if seen.wall_ms() > now.wall_ms.saturating_add(bound_ms) {
@@ -113,6 +125,7 @@ impl HybridClock {
         true
     }
 
+    /// Returns the latest timestamp that the clock has advanced to.
     pub fn last(&self) -> Hlc {
         self.last
     }
@@ -141,7 +154,7 @@ mod tests {
         let next = clock.tick(now, Hlc(0));
         assert!(next < far, "others would refuse it");
         assert!(!clock.begins_anew(now, 500) && clock.tick(now, Hlc(0)) > next);
-        // The wall clock was ahead and has been set right.
+        // The wall clock was ahead and has been corrected.
         let ahead = clock.tick(Now { mono_us: 1, wall_ms: 9_000 }, Hlc(0));
         assert!(clock.tick(now, Hlc(0)) > ahead && !clock.begins_anew(now, 10_000), "others bear with it");
         assert!(clock.begins_anew(now, 500) && clock.tick(now, Hlc(0)) < next, "as after a restart");

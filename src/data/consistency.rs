@@ -1,7 +1,7 @@
-//! What a request asks for and what it achieved: four orthogonal choices in, a receipt out.
+//! The consistency that a request asks for, and the receipt that reports the consistency it achieved.
 //!
-//! Acks (how many), placement (which zones; owners only or stand-ins too) and durability (how many must have fsynced) are
-//! separate, so that no name hides a combination. Impossible combinations are refused when they are set, by [`Consistency::check`].
+//! The number of acknowledgements, their placement (zones, and whether fallback nodes count) and their durability are
+//! separate options, so that no level name hides a combination. [`Consistency::check`] rejects impossible combinations.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,35 +10,35 @@ use serde::{Deserialize, Serialize};
 
 use super::id::NodeId;
 
-/// How many replicas must answer. With N owners a quorum is N / 2 + 1.
+/// A consistency level: the number of replicas that must answer. With N owners, a quorum is N / 2 + 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Level {
-    /// Writes only: kept on disk by any node at all, owner or stand-in.
+    /// Writes only: any one node, owner or fallback, has stored the write.
     Any,
-    /// This many.
+    /// This number of replicas.
     Count(u8),
     /// A majority of the owners.
     Quorum,
     /// Every owner.
     All,
-    /// A majority of the owners in the zone of the node that took the request. Where stand-ins count, those of other zones do too.
+    /// A majority of the owners in the coordinator's zone. If fallback nodes count, those in other zones count too.
     LocalQuorum,
-    /// A majority of the owners in each zone that has owners. Only stand-ins of the same zone count for them.
+    /// A majority of the owners in every zone that has owners. A fallback node counts only for its own zone.
     EachQuorum,
 }
 
-/// One request's choices.
+/// The consistency options of one request. The default is a sloppy quorum for reads and writes, without fsync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Consistency {
-    /// Answers a read waits for.
+    /// The number of replies that a read waits for (R).
     pub read: Level,
-    /// Acknowledgements a write waits for.
+    /// The number of acknowledgements that a write waits for (W).
     pub write: Level,
-    /// Of those, how many must have fsynced; `None` waits for no fsync.
+    /// The number of those acknowledgements that must follow an fsync. `None` waits for no fsync.
     pub durable: Option<Level>,
-    /// Least number of distinct zones among the acknowledgements; 1 asks nothing.
+    /// The minimum number of distinct zones among the acknowledgements. 1 imposes no constraint.
     pub zones: u8,
-    /// True: stand-ins do not count towards the level.
+    /// If true, only owners count toward the level (a strict quorum). If false, fallback nodes count too.
     pub owners_only: bool,
 }
 
@@ -49,10 +49,12 @@ impl Default for Consistency {
 }
 
 impl Consistency {
+    /// Reads and writes wait for a single replica.
     pub const ONE: Self =
         Self { read: Level::Count(1), write: Level::Count(1), durable: None, zones: 1, owners_only: false };
 
-    /// Refuses what can never be met with `replicas` owners. The sentence names the option and what is allowed.
+    /// Rejects options that can never be satisfied with `replicas` owners. The error names the option and its valid
+    /// range.
     pub fn check(&self, replicas: u8) -> Result<(), String> {
         if self.read == Level::Any {
             return Err("READ any is not a level: a read needs an owner to be authoritative; use one".into());
@@ -85,7 +87,7 @@ impl Consistency {
         Ok(())
     }
 
-    /// Refuses more zones than the cluster has.
+    /// Rejects a request for more zones than the cluster's `zones`.
     pub fn check_zones(&self, zones: usize) -> Result<(), String> {
         if usize::from(self.zones) <= zones {
             return Ok(());
@@ -96,7 +98,7 @@ impl Consistency {
 }
 
 impl Level {
-    /// Acknowledgements this level takes of `replicas` owners when zones do not matter.
+    /// Returns the number of acknowledgements that this level needs with `replicas` owners, ignoring zones.
     pub fn needed(self, replicas: u8) -> u8 {
         match self {
             Level::Any => 1,
@@ -148,52 +150,53 @@ impl fmt::Display for Level {
     }
 }
 
-/// One node's part in an answer.
+/// One node's acknowledgement of a write, or its reply to a read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ack {
+    /// The node that answered.
     pub node: NodeId,
-    /// The node's zone in the layout.
+    /// The index of the node's zone among the layout's sorted zone names.
     pub zone: u16,
-    /// `None`: an owner. `Some(owner)`: a stand-in for that owner.
+    /// `None` if the node is an owner; otherwise the owner for which it acted as a fallback node.
     pub stand_in_for: Option<NodeId>,
-    /// The node had fsynced when it answered.
+    /// True if the node had fsynced the write before it answered.
     pub fsynced: bool,
 }
 
-/// What a request achieved, with who answered and how they agreed. Every answer has one, refusals too.
+/// A report of which replicas took part in a request and whether they agreed. Every response has one, errors included.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Receipt {
-    /// The node that coordinated.
+    /// The node that coordinated the request, if the request reached one.
     pub coordinator: Option<NodeId>,
-    /// Layout version the request ran under.
+    /// The layout version under which the request ran.
     pub layout: u64,
-    /// Who acknowledged by the time of the answer, the coordinator included.
+    /// The nodes that had answered when the response was sent, including the coordinator.
     pub acks: Vec<Ack>,
-    /// Acknowledgements that were needed.
+    /// The number of acknowledgements that the consistency level required.
     pub needed: u8,
-    /// Owners that had not answered when the answer was given.
+    /// The owners that had not answered when the response was sent.
     pub missing: Vec<NodeId>,
-    /// Reads: owners whose copy differed from the merged one.
+    /// Reads: the owners whose copy differed from the merged result.
     pub disagreed: Vec<NodeId>,
-    /// Reads: owners that lacked something. They are sent it if it has not come by itself two rounds of exchange later.
+    /// Reads: the owners that lacked data. Read repair sends it unless anti-entropy delivers it within two rounds.
     pub repaired: Vec<NodeId>,
-    /// Writes: the write was stamped again above a newer one that it met, or put again where a replica knew it to belong: with a key
-    /// that had a deadline, or apart from one that had ended.
+    /// Writes: the coordinator wrote a second time, either to re-timestamp the write after a newer one, or to relocate
+    /// it to the right TTL generation (so that it shares the key's expiry, or survives an expiry that has passed).
     pub stamped_again: bool,
-    /// The operation id was known already: the effect is the earlier one's.
+    /// The operation ID was already known, so the operation was not applied again.
     pub duplicate: bool,
-    /// Nothing was to be done, so nothing was written: those who acknowledged are those who were asked for what they hold.
+    /// The write had no effect and was not replicated. `acks` lists the nodes that answered its pre-read.
     pub unchanged: bool,
-    /// Reads: increments of the answer that may be counted twice. They were tried more than once, and an owner that may have counted a try
-    /// within its total was not asked, or did not answer.
+    /// Reads: the number of retried increments that the result may count twice, because an owner that may have counted
+    /// an earlier attempt was not asked or did not answer.
     pub doubted: u32,
-    /// Microseconds from the coordinator's taking the request to its answer.
+    /// Microseconds from the coordinator receiving the request to its response.
     pub took_us: u64,
 }
 
 impl Receipt {
-    /// The receipt of a request that was made in two parts, one after the other: the acknowledgements of the weaker, and what happened in
-    /// either.
+    /// Combines the receipts of two consecutive parts of one request. The result has the acknowledgements of the weaker
+    /// part, and the missing, disagreeing and repaired nodes of both.
     pub fn and(self, other: Receipt) -> Receipt {
         let unite = |one: &[NodeId], two: &[NodeId]| {
             let mut nodes = [one, two].concat();
@@ -210,24 +213,28 @@ impl Receipt {
         Receipt { missing, disagreed, repaired, unchanged, doubted, took_us, ..self.weaker(other) }
     }
 
-    /// Of the receipts of two requests that are one to who asked, the one with the fewest acknowledgements for what it needed.
+    /// Returns the receipt with fewer acknowledgements relative to the number that it needed.
     pub fn weaker(self, other: Receipt) -> Receipt {
         let strength = |receipt: &Receipt| receipt.acks.len() as i64 - i64::from(receipt.needed);
         if strength(&other) < strength(&self) { other } else { self }
     }
 
+    /// Returns the number of owners that answered.
     pub fn owners(&self) -> usize {
         self.acks.iter().filter(|ack| ack.stand_in_for.is_none()).count()
     }
 
+    /// Returns the number of fallback nodes that answered.
     pub fn stand_ins(&self) -> usize {
         self.acks.len() - self.owners()
     }
 
+    /// Returns the number of nodes that had fsynced before they answered.
     pub fn fsynced(&self) -> usize {
         self.acks.iter().filter(|ack| ack.fsynced).count()
     }
 
+    /// Returns the number of distinct zones among the nodes that answered.
     pub fn zones(&self) -> usize {
         let mut zones: Vec<u16> = self.acks.iter().map(|ack| ack.zone).collect();
         zones.sort_unstable();

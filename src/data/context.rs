@@ -1,8 +1,8 @@
-//! What has been seen: a version vector and the dots above it.
+//! The causal context: a version vector plus the dots received out of order.
 //!
-//! One causal context per partition and replica, after DottedDB (Gonçalves et al., SRDS 2017): a dot that is in a replica's context
-//! but not in its rows was superseded or removed there. That is why removal needs no tombstones, and why a context may never claim
-//! more than was incorporated.
+//! Each replica keeps one causal context per partition, following DottedDB (Gonçalves et al., SRDS 2017). A dot that is
+//! in the context but not in the rows was superseded or removed at that replica. Removing an entry therefore needs no
+//! tombstone, and a context must never contain a dot whose effects were not applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::id::{Dot, Incarnation};
 
-/// A set of dots, compact where it has no holes.
+/// A set of dots, stored as a version vector for each incarnation's gap-free prefix plus the individual dots after
+/// gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Context {
     clock: VClock<Incarnation>,
@@ -20,11 +21,12 @@ pub struct Context {
 }
 
 impl Context {
+    /// Returns true if the set contains `dot`.
     pub fn contains(&self, dot: Dot) -> bool {
         dot.counter <= self.clock.get(&dot.incarnation) || (!self.cloud.is_empty() && self.cloud.contains(&dot))
     }
 
-    /// Adds one dot. Returns false when it was there.
+    /// Adds one dot. Returns false if it was already present.
     pub fn insert(&mut self, dot: Dot) -> bool {
         let upto = self.clock.get(&dot.incarnation);
         if dot.counter <= upto {
@@ -37,7 +39,7 @@ impl Context {
         true
     }
 
-    /// Everything of `incarnation` up to `counter`, without asking whether it was there.
+    /// Adds every dot of `incarnation` up to and including `counter`.
     pub fn insert_upto(&mut self, incarnation: Incarnation, counter: u64) {
         if counter > self.clock.get(&incarnation) {
             self.advance(Dot { incarnation, counter });
@@ -55,12 +57,12 @@ impl Context {
         self.clock.apply(crdts::Dot::new(dot.incarnation, upto));
     }
 
-    /// The greatest n such that 1..=n of this incarnation are in.
+    /// Returns the greatest n such that the set contains dots 1 to n of `incarnation`.
     pub fn upto(&self, incarnation: Incarnation) -> u64 {
         self.clock.get(&incarnation)
     }
 
-    /// The greatest counter of this incarnation that is in, holes below it or not.
+    /// Returns the greatest counter of `incarnation` in the set, even if there are gaps below it.
     pub fn greatest(&self, incarnation: Incarnation) -> u64 {
         let last = Dot { incarnation, counter: u64::MAX };
         let first = Dot { incarnation, counter: 0 };
@@ -68,20 +70,22 @@ impl Context {
         above.max(self.upto(incarnation))
     }
 
-    /// The hole-free part, by incarnation.
+    /// Returns the version vector: the end of each incarnation's gap-free prefix.
     pub fn vector(&self) -> impl Iterator<Item = (Incarnation, u64)> + '_ {
         self.clock.dots.iter().map(|(incarnation, upto)| (*incarnation, *upto))
     }
 
-    /// The dots above holes.
+    /// Returns the dots that come after a gap.
     pub fn cloud(&self) -> impl Iterator<Item = Dot> + '_ {
         self.cloud.iter().copied()
     }
 
+    /// Returns true if the set contains no dots.
     pub fn is_empty(&self) -> bool {
         self.clock.is_empty() && self.cloud.is_empty()
     }
 
+    /// Adds every dot of `other`.
     pub fn join(&mut self, other: &Context) {
         for (incarnation, upto) in other.vector() {
             self.insert_upto(incarnation, upto);
@@ -91,7 +95,7 @@ impl Context {
         }
     }
 
-    /// Equal for equal contexts. Two that differ have the same one as likely as any two of 2^128 do.
+    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them.
     pub fn digest(&self) -> u128 {
         let mut words = Vec::with_capacity(1 + 2 * (self.clock.dots.len() + self.cloud.len()));
         words.push(self.clock.dots.len() as u64);
@@ -102,7 +106,7 @@ impl Context {
         xxh3_128(&bytes)
     }
 
-    /// How many dots are in `other` and not here.
+    /// Returns the number of dots that are in `other` but not in `self`.
     pub fn lacks(&self, other: &Context) -> u64 {
         let mut count = 0;
         for (incarnation, upto) in other.vector() {
@@ -116,7 +120,7 @@ impl Context {
         count + other.cloud().filter(|dot| !self.contains(*dot)).count() as u64
     }
 
-    /// Is everything in `other` here too?
+    /// Returns true if `self` is a superset of `other`.
     pub fn covers(&self, other: &Context) -> bool {
         other.vector().all(|(incarnation, upto)| {
             upto <= self.upto(incarnation) || {
@@ -127,7 +131,7 @@ impl Context {
         }) && other.cloud().all(|dot| self.contains(dot))
     }
 
-    /// The hole-free part that both have: what is stable between them.
+    /// Returns the pointwise minimum of the two version vectors. Dots after a gap are left out.
     pub fn meet(&self, other: &Context) -> Context {
         let mut dots = BTreeMap::new();
         for (incarnation, upto) in self.vector() {

@@ -1,26 +1,29 @@
-//! Exact decimal numbers for counters: sums must not depend on the order in which replicas add.
+//! Exact decimal numbers for counters. Floating-point sums would depend on the order in which replicas add.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A number in units of 10^-17: seventeen digits after the point, as Redis prints, and integers far beyond 64 bits.
+/// A fixed-point number in units of 10^-17. It has the 17 decimal places that Redis prints, and a range beyond 64 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Decimal(pub i128);
 
 const DIGITS: usize = 17;
 const UNIT: i128 = 100_000_000_000_000_000;
-/// Inputs larger than this are refused; sums have nearly four more digits of room above it.
+/// The largest integer part that parsing accepts. The type's range is about 170 times larger, which leaves room for
+/// sums.
 const WHOLE_MAX: i128 = 100_000_000_000_000_000_000 / 10;
 
 impl Decimal {
+    /// The number 0.
     pub const ZERO: Self = Self(0);
 
+    /// Converts an integer exactly.
     pub fn from_integer(number: i64) -> Self {
         Self(i128::from(number) * UNIT)
     }
 
-    /// The integer, or `None` when there is a fraction or it does not fit.
+    /// Returns the number as an integer, or `None` if it has a fraction or does not fit in 64 bits.
     pub fn to_integer(self) -> Option<i64> {
         if self.0 % UNIT != 0 {
             return None;
@@ -28,23 +31,27 @@ impl Decimal {
         i64::try_from(self.0 / UNIT).ok()
     }
 
+    /// Returns the sum, or `None` on overflow.
     pub fn checked_add(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }
 
+    /// Returns the sum, clamped to the type's range.
     pub fn saturating_add(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
+    /// Returns the difference, clamped to the type's range.
     pub fn saturating_sub(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))
     }
 
+    /// Returns the number with the opposite sign, clamped to the type's range.
     pub fn negated(self) -> Self {
         Self(self.0.saturating_neg())
     }
 
-    /// Reads an integer just as Redis does: an optional minus, no plus, no spaces, no leading zeros, 64 bits.
+    /// Parses a 64-bit integer as Redis does: an optional minus sign, and no plus sign, spaces or leading zeros.
     pub fn parse_integer(text: &[u8]) -> Option<Self> {
         let digits = text.strip_prefix(b"-").unwrap_or(text);
         let canonical = match digits {
@@ -58,8 +65,8 @@ impl Decimal {
         std::str::from_utf8(text).ok()?.parse().ok().map(Self::from_integer)
     }
 
-    /// Reads a decimal number with optional exponent. `None` when it is not a number, is infinite, or has more than twenty digits
-    /// before the point; digits past the seventeenth after it are cut.
+    /// Parses a decimal number with an optional exponent, truncating it to 17 decimal places. Returns `None` if the
+    /// text is not a finite number or is out of range.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
         let (mantissa, exponent) = match text.split_once(['e', 'E']) {

@@ -1,52 +1,57 @@
-//! Names of things as small typed integers, and how each prints in logs.
+//! Typed identifiers, their text forms, and the stable hash functions that derive them.
 
 use std::fmt;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A node for as long as its name stays in the layout. Derived from the name, so that every node computes the same.
+/// Identifies a node. It is a hash of the node's name, so every node computes the same ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The id of the node called `name`: a 64-bit hash of its bytes. A layout refuses two names with one id.
+    /// Returns the ID of the node called `name`. Layout validation rejects two names that hash to the same ID.
     pub fn from_name(name: &str) -> Self {
         Self(hash64(name.as_bytes()))
     }
 }
 
-/// One lifetime of a node's data: random, minted at first start, at every start without the clean-shutdown mark and after a
-/// restore. Never resumed, never on a copy.
+/// Identifies one unbroken run of a node's write history. A node picks a new random incarnation at its first start,
+/// after an unclean shutdown and after a restore, so that it never reuses a dot for a write that it may have forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// What a node's data lie in, from an empty store until it is emptied: random. 0 is that of nobody. Unlike the incarnation it stays the
-/// same over crashes, so whoever must come back empty is known by it.
+/// Identifies a node's store from its creation until it is wiped. It is random, and 0 means unknown. Unlike the
+/// incarnation it survives crashes, so peers can check that a fenced node has come back with a new, empty store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct StoreId(pub u64);
 
-/// The birth mark of one mutation: the `counter`-th of an incarnation in one partition. Counters start at 1 and have no holes.
+/// Uniquely identifies one mutation within a partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
+    /// The incarnation of the node that created the mutation.
     pub incarnation: Incarnation,
+    /// The mutation's sequence number for that incarnation and partition. It starts at 1 and has no gaps.
     pub counter: u64,
 }
 
-/// One of the Q partitions, `0..Q`.
+/// The number of a partition, from 0 to the layout's partition count minus one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition(pub u16);
 
-/// A namespace. Only `default` exists so far, but the number is in every row.
+/// A key namespace. Only the default namespace, 0, is in use, but every row key stores the number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Namespace(pub u16);
 
-/// Names one mutation whatever route and however many tries it takes: a UUID, version 7 (its first 48 bits are the
-/// milliseconds since 1970 at which the client made it, which is what the window of remembrance is judged by).
+/// An operation ID, which identifies a write across retries and coordinators so that it is applied once.
+///
+/// It is a version 7 UUID. Its first 48 bits are its creation time in Unix milliseconds, which determines when it
+/// leaves the deduplication window.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub [u8; 16]);
 
-/// As one piece: an array would be written and read byte by byte, several times for every write.
+/// Serializes as one byte string. Serde would encode an array byte by byte, and every write encodes its ID several
+/// times.
 impl Serialize for OpId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
@@ -72,7 +77,7 @@ impl<'de> Deserialize<'de> for OpId {
 }
 
 impl OpId {
-    /// A version 7 UUID from a wall clock in milliseconds and 80 random bits (6 of them are overwritten by version and variant).
+    /// Builds a version 7 UUID from Unix milliseconds and 80 random bits, of which version and variant overwrite 6.
     pub fn new(wall_ms: u64, random: [u8; 10]) -> Self {
         let mut id = [0; 16];
         id[..6].copy_from_slice(&wall_ms.to_be_bytes()[2..]);
@@ -82,14 +87,14 @@ impl OpId {
         Self(id)
     }
 
-    /// Milliseconds since 1970 at which this id was made.
+    /// Returns the ID's creation time in Unix milliseconds.
     pub fn wall_ms(&self) -> u64 {
         let mut ms = [0; 8];
         ms[2..].copy_from_slice(&self.0[..6]);
         u64::from_be_bytes(ms)
     }
 
-    /// Reads the usual form with or without hyphens. `None` unless it is a version 7 UUID.
+    /// Parses a UUID with or without hyphens. Returns `None` unless it is a valid version 7 UUID.
     pub fn parse(text: &str) -> Option<Self> {
         let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b'-').collect();
         if digits.len() != 32 || !digits.iter().all(u8::is_ascii_hexdigit) {
@@ -175,8 +180,8 @@ impl fmt::Debug for Namespace {
     }
 }
 
-/// FNV-1a followed by a full-avalanche finish (Stafford's variant 13 of the splitmix64 mixer). Stable for ever: placement, on-disk
-/// key order and node ids hang on it. Not for adversaries.
+/// Hashes with FNV-1a followed by [`mix64`]. The result must never change, because placement, on-disk key order and
+/// node IDs depend on it. It does not resist deliberate collisions.
 pub fn hash64(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in bytes {
@@ -185,7 +190,7 @@ pub fn hash64(bytes: &[u8]) -> u64 {
     mix64(hash)
 }
 
-/// The splitmix64 finish: a bijection in which every input bit moves every output bit.
+/// The splitmix64 finalizer (Stafford's variant 13): a bijection in which every input bit affects every output bit.
 pub fn mix64(mut hash: u64) -> u64 {
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,18 +1,19 @@
-//! WHAT is stored, and the laws by which it merges. Pure: no clock, no randomness, no I/O.
+//! The data model and its merge rules. This layer is pure: it has no clock, randomness or I/O.
 //!
 //! ```text
 //! Op ──plan──> Delta { Mutation { dot, effects: remove these dots, put this } }
 //!                 │ apply, in any order, twice, late
 //!                 v
-//!     rows: path -> entries with dots          seen: Context (which dots are incorporated)
-//!                 │ merge: keep a dot iff both store it, or the one that lacks it has not seen it
+//!     rows: path -> entries with dots          seen: Context (the dots applied so far)
+//!                 │ merge: keep a dot if both sides store it, or the side that lacks it has not seen it
 //!                 v
-//!              Object ──judged at a moment──> Reply
+//!              Object ──evaluated at a point in time──> Reply
 //! ```
-//! The laws, held by property tests beside the code and in `tests/laws`: applying deltas commutes and is idempotent; merging rows
-//! under contexts commutes, associates and is idempotent; equal states are equal representations.
 //!
-//! It trusts that one dot is bound to one mutation for ever (the node mints them so). It does not know where anything lives.
+//! Property tests check three invariants: applying deltas is commutative and idempotent; merging rows under their
+//! causal contexts is commutative, associative and idempotent; and equal states have equal bytes.
+//!
+//! The layer assumes that a dot identifies one mutation forever, which `node` guarantees. Placement is in `ring`.
 
 pub mod clock;
 pub mod consistency;

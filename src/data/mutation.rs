@@ -1,8 +1,10 @@
-//! What a request does, small enough to send to every owner: dots, what they supersede, what they put.
+//! Deltas: the effects of a write, in the form that is replicated to the owners.
 //!
-//! A delta can be applied in any order, twice, and late. What makes that true, and what [`apply`] therefore keeps apart:
-//! - a dot **seen** has had all its effects applied; it is skipped whole;
-//! - a dot **dead** was superseded by name before it came: it is not put any more, but what it supersedes itself must still go.
+//! A delta can be applied in any order, twice, or late. That relies on distinguishing two states of a dot:
+//!
+//! - A **seen** dot is in the causal context. All its effects were applied, so its mutation is skipped.
+//! - A **pre-removed** (`dead`) dot was superseded before it arrived. Its entry is not stored, but its own removals
+//!   must still be applied.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,64 +15,76 @@ use super::op::Key;
 use super::path::{Component, Path};
 use super::row::{Life, Put, Row};
 
-/// What each counts in [`Delta::bytes`].
+/// The estimated sizes that [`Delta::bytes`] adds up.
 const MUTATION_BYTES: usize = 24;
 const EFFECT_BYTES: usize = 48;
 const DOT_BYTES: usize = 12;
-/// Room for what goes with members: a life that begins.
+/// The allowance in [`members_bytes`] for effects that accompany the members, such as starting a TTL generation.
 const BESIDE_BYTES: usize = 1 << 10;
 
-/// One row's part of a mutation.
+/// The change that a mutation makes to one row.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Effect {
+    /// The row within the key.
     pub path: Path,
-    /// Dots of this row that the mutation saw and removes.
+    /// The dots of the entries that the mutation observed in this row and removes.
     pub removes: Vec<Dot>,
+    /// The entry to add, if any.
     pub put: Option<Put>,
 }
 
-/// One dot with its effects. At most one effect puts an entry that can later be removed by name.
+/// A set of effects identified by one dot. At most one of them adds an entry that can later be removed by dot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Mutation {
+    /// The identity of the mutation, and of the entries that it adds.
     pub dot: Dot,
+    /// The changes, one per row.
     pub effects: Vec<Effect>,
 }
 
-/// All that one request does to one key.
+/// All the mutations that one request makes to one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Delta {
+    /// The key that was written.
     pub key: Key,
+    /// The operation ID that deduplicates retries of the request.
     pub op_id: Option<OpId>,
-    /// Keep the operation id for the whole window, not just while a door may retry.
+    /// True if replicas must store the operation ID for the whole `op_id_window`, not just while a frontend may retry.
     pub remember: bool,
-    /// When it was minted, by the coordinator's hybrid clock.
+    /// The coordinator's HLC time when it built the delta.
     pub made: Hlc,
-    /// What it goes by, when its coordinator did not ask others before.
+    /// The expiry that the write assumed. Set if the coordinator wrote without reading other replicas, so they can
+    /// check it.
     pub basis: Option<Basis>,
+    /// The mutations, in the order of their dots.
     pub mutations: Vec<Mutation>,
 }
 
-/// What a coordinator knew of the life that it puts something into.
+/// The expiry basis of a write: the coordinator's knowledge of the TTL generation that the write joins. Replicas
+/// compare it with their own state to detect a misplaced write.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Basis {
-    /// The stamp of its deadline; `None` if it had none.
+    /// The timestamp of the generation's expiry row, or `None` if the coordinator knew of none.
     pub deadline: Option<Stamp>,
-    /// What stood there, if that life ends.
+    /// The anchor: the live entry whose generation the write joins. Set only if that generation expires.
     pub beside: Option<Box<Entry>>,
-    /// What it counts on was last added to by that mutation of its incarnation.
+    /// For an increment: the dot counter of the previous increment in the running total that it extends.
     pub added: Option<u64>,
 }
 
-/// An entry of a row that is visible.
+/// A reference to one live entry of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
+    /// The row that holds the entry.
     pub path: Path,
+    /// The entry's TTL generation.
     pub life: Life,
+    /// The mutation that wrote the entry.
     pub dot: Dot,
 }
 
 impl Entry {
-    /// Is it the other, or does that count it as well?
+    /// Returns true if `held` is this entry, or is a later running total of the same counter row and so includes it.
     pub fn is_in(&self, held: &Entry) -> bool {
         let counts = matches!(self.path.component, Component::Counter | Component::FieldCounter);
         let dot = held.dot == self.dot || counts && held.dot.counter > self.dot.counter;
@@ -79,14 +93,14 @@ impl Entry {
 }
 
 impl Mutation {
-    /// Does it add to a tally? Taking back what was added is none of that.
+    /// Returns true if the mutation adds an increment to a running total. Retracting an increment does not count.
     pub fn adds_to_a_tally(&self) -> bool {
         self.effects.iter().any(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))
     }
 }
 
 impl Delta {
-    /// Does it put nothing but marks of removal?
+    /// Returns true if the delta only removes entries or writes removal markers such as tombstones.
     pub fn only_removes(&self) -> bool {
         let takes = |effect: &Effect| {
             matches!(
@@ -97,24 +111,25 @@ impl Delta {
         self.mutations.iter().all(|one| one.effects.iter().all(takes))
     }
 
-    /// Does it put a value that takes the place of everything, whatever stands beside it?
+    /// Returns true if the delta writes the string register (a value or a tombstone), replacing the key's other
+    /// contents.
     pub fn puts_a_value(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
         effects.any(|effect| matches!(effect.put, Some(Put::Register { .. })))
     }
 
-    /// Does it put a value into a life that others may have given a deadline?
+    /// Returns true if the delta writes into a TTL generation whose expiry other nodes may have set concurrently.
     pub fn shares_life(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
         self.life().is_some_and(|life| life == Life(0) || effects.any(|effect| effect.path == Path::deadline(life)))
     }
 
-    /// Does it add to a count?
+    /// Returns true if the delta increments a string or a hash field.
     pub fn counts(&self) -> bool {
         self.counts_in(&[Component::Counter, Component::Retry, Component::FieldCounter, Component::FieldRetry])
     }
 
-    /// Does it add to the count of a string?
+    /// Returns true if the delta increments a string.
     pub fn counts_a_string(&self) -> bool {
         self.counts_in(&[Component::Counter, Component::Retry])
     }
@@ -127,13 +142,15 @@ impl Delta {
         self.mutations.iter().any(|one| one.effects.iter().any(counts))
     }
 
-    /// The life that what it puts ends with; of what is put a second time, the one that stands last.
+    /// Returns the TTL generation that the delta's entries join. If the delta relocates them, this is the final
+    /// generation.
     pub fn life(&self) -> Option<Life> {
         let effects = self.mutations.iter().rev().flat_map(|one| one.effects.iter().rev());
         effects.into_iter().find_map(|effect| effect.put.as_ref()?.joined(&effect.path))
     }
 
-    /// Rows of its key, without what it put itself, and without totals that count nothing else.
+    /// Filters the key's `rows`, dropping the entries that this delta wrote and running totals that contain only this
+    /// delta.
     pub fn left_out(&self, rows: impl IntoIterator<Item = (Path, Row)>) -> impl Iterator<Item = (Path, Row)> {
         let dots: Vec<Dot> = self.mutations.iter().map(|mutation| mutation.dot).collect();
         rows.into_iter().filter_map(move |(path, row)| match row {
@@ -147,6 +164,7 @@ impl Delta {
         })
     }
 
+    /// Returns an estimate of the delta's encoded size, for enforcing size limits.
     pub fn bytes(&self) -> usize {
         let effect = |effect: &Effect| {
             EFFECT_BYTES
@@ -167,22 +185,23 @@ impl Delta {
     }
 }
 
-/// What [`Delta::bytes`] will be at most where these members are added to a set that has so many of them, or where others as long are removed.
-/// Each may stand there by two dots, as after concurrent adds.
+/// Returns an upper bound on [`Delta::bytes`] for adding or removing `members`, of which `held` are already in the set.
+/// The bound allows two dots for each existing member, as concurrent adds leave.
 pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
     let names: usize = members.iter().map(Bytes::len).sum();
     key.len() + BESIDE_BYTES + names + members.len() * (MUTATION_BYTES + EFFECT_BYTES) + held * 2 * DOT_BYTES
 }
 
-/// What applying one effect came to.
+/// The result of applying one effect to a row.
 #[derive(Debug, PartialEq)]
 pub struct Applied {
+    /// The new row, or `None` if no entry remains.
     pub row: Option<Row>,
-    /// The row holds a newer stamp than the one put: the write lost to a write that it did not know.
+    /// The row's timestamp if it is later than the write's, meaning that the write lost to one it had not observed.
     pub newer: Option<Stamp>,
 }
 
-/// One effect on one row. `dead`: the dot was superseded before it came, so nothing is put.
+/// Applies one effect to one row. If `dead` is set, `dot` was superseded before it arrived, so only its removals apply.
 pub fn apply(effect: &Effect, dot: Dot, row: Option<Row>, dead: bool) -> Applied {
     let kept = if effect.removes.is_empty() { row } else { row.and_then(|row| row.without(&effect.removes)) };
     let Some(put) = effect.put.as_ref().filter(|_| !dead) else {
@@ -200,7 +219,7 @@ pub fn apply(effect: &Effect, dot: Dot, row: Option<Row>, dead: bool) -> Applied
     Applied { row: Some(row), newer }
 }
 
-/// An opaque token for a client: which siblings of this key it has read.
+/// Encodes the dots of the siblings that a client has read as an opaque token, with a checksum that binds it to `key`.
 pub fn context_token(key: &Key, dots: &[Dot]) -> Bytes {
     let mut token = Vec::with_capacity(9 + dots.len() * 16);
     token.push(1);
@@ -213,7 +232,7 @@ pub fn context_token(key: &Key, dots: &[Dot]) -> Bytes {
     token.into()
 }
 
-/// Reads a token back. `None`: damaged, of another key, or no token at all.
+/// Decodes a [`context_token`]. Returns `None` if the token is malformed, damaged or belongs to another key.
 pub fn parse_context_token(key: &Key, token: &[u8]) -> Option<Vec<Dot>> {
     let (body, check) = token.split_at_checked(token.len().checked_sub(8)?)?;
     if body.first() != Some(&1) || token_check(key, body).to_be_bytes() != check || (body.len() - 1) % 16 != 0 {

@@ -1,7 +1,10 @@
-//! An object as a person sees it: rows of one key, judged at one moment.
+//! Evaluates the rows of one key to the value that a client sees at a given time.
 //!
-//! Visible is what belongs to a life whose deadline has not passed. A deadline row of a life outranks the deadline that the life
-//! was born with, because whoever set it had seen the birth.
+//! An entry is live (visible) if its TTL generation has not expired. A generation's expiry row overrides the expiry
+//! that the generation started with, because the writer of that row had observed the start.
+//!
+//! Methods that take `field` evaluate that hash field, or the key's string if it is `None`. `wall_ms` is the current
+//! Unix time in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +17,20 @@ use super::mutation::Entry;
 use super::path::{Component, Path, field_prefix};
 use super::row::{Floor, Holds, Life, Register, Retried, Row, Tally, tally_holds, tally_is_live, tally_value};
 
-/// Some or all rows of one key, in order.
+/// Some or all of the rows of one key.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Object {
+    /// The rows by path.
     pub rows: BTreeMap<Path, Row>,
 }
 
-/// What is known of an increment that was tried again.
+/// The deduplication state of one retried increment.
 #[derive(Clone, Copy)]
 struct Repeated {
     amount: Decimal,
-    /// It stands under its operation id, and has not been removed.
+    /// True if the increment's own row exists and the increment has not been removed.
     wanted: bool,
-    /// So many tallies contain it.
+    /// The number of running totals that include the increment.
     tallied: i64,
 }
 
@@ -37,30 +41,31 @@ impl Repeated {
     }
 }
 
-/// Why a number could not be made of a value.
+/// The error for incrementing a value that is not a number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NotANumber;
 
 impl Object {
+    /// Collects rows into an object.
     pub fn new(rows: impl IntoIterator<Item = (Path, Row)>) -> Self {
         Self { rows: rows.into_iter().collect() }
     }
 
-    /// From here on the clock alone says what has ended: a deadline by which that is so already is put back to now. For judging only: these
-    /// are no rows to be stored or sent any more.
+    /// Moves every expiry that has passed by the GC watermark back to the present, so that later evaluation needs only
+    /// the wall clock. The modified rows must not be stored or replicated.
     pub fn end_by(&mut self, as_of: AsOf) {
         if as_of.is_behind() {
             self.rows.values_mut().for_each(|row| row.end_by(as_of));
         }
     }
 
-    /// Rows of one component, in order of member.
+    /// Returns the rows of one component, ordered by member.
     pub fn of(&self, component: Component) -> impl Iterator<Item = (&Path, &Row)> {
         let from = Path::new(component, Bytes::new());
         self.rows.range(from..).take_while(move |(path, _)| path.component == component)
     }
 
-    /// Lives with a deadline row: `None` means that it was made to persist.
+    /// Returns each TTL generation that has an expiry row, with its expiry. `None` means that the expiry was cleared.
     pub fn deadlines(&self) -> impl Iterator<Item = (Life, Option<u64>)> + '_ {
         self.of(Component::Deadline).filter_map(|(path, row)| match row {
             Row::Deadline(deadline) => Some((path.life()?, deadline.at_ms)),
@@ -68,24 +73,24 @@ impl Object {
         })
     }
 
-    /// Is any life's deadline yet to come?
+    /// Returns true if any expiry row is in the future.
     pub fn will_end(&self, wall_ms: u64) -> bool {
         self.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms > wall_ms))
     }
 
-    /// The latest life of those that never end, where some do.
+    /// Returns the latest TTL generation that never expires, if there is one.
     pub fn endless_life(&self) -> Option<Life> {
         let told = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(life, _)| life).max();
         told.or_else(|| (!self.rows.contains_key(&Path::deadline(Life(0)))).then_some(Life(0)))
     }
 
-    /// When a life ends, given the deadline it was born with.
+    /// Returns the expiry of a TTL generation. `born_with` is the expiry that the generation started with, if known.
     pub fn deadline_of(&self, life: Life, born_with: Option<u64>) -> Option<u64> {
         match self.rows.get(&Path::deadline(life)) {
             Some(Row::Deadline(deadline)) => deadline.at_ms,
-            // It has its deadline in a row of its own, or has none: a deadline of never goes as if it were not there.
+            // Generation 0 expires only through an expiry row, so a cleared expiry can be garbage-collected.
             _ if life == Life(0) => None,
-            // A string's counts live and die with its register.
+            // A string's increments expire with its register.
             _ => born_with.or_else(|| match self.rows.get(&Path::new(Component::Register, Bytes::new())) {
                 Some(Row::Register(register)) if register.life == life => register.deadline_ms,
                 _ => None,
@@ -93,11 +98,12 @@ impl Object {
         }
     }
 
+    /// Returns true if a TTL generation has not expired. `born_with` is as in [`Object::deadline_of`].
     pub fn is_alive(&self, life: Life, born_with: Option<u64>, wall_ms: u64) -> bool {
         self.deadline_of(life, born_with).is_none_or(|at_ms| at_ms > wall_ms)
     }
 
-    /// The visible register of the key, or of a field.
+    /// Returns the live register of the string or of a hash field.
     pub fn register(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<&Register> {
         let shows = |register: &&Register| {
             register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
@@ -113,7 +119,7 @@ impl Object {
         }
     }
 
-    /// The rows that count for a field, whether or not any of it is visible.
+    /// Returns the counter rows and retried increments of a hash field, live or not.
     pub fn counts_of(&self, field: &[u8]) -> impl Iterator<Item = (&Path, &Row)> {
         let prefix = field_prefix(field);
         [Component::FieldCounter, Component::FieldRetry].into_iter().flat_map(move |component| {
@@ -123,7 +129,7 @@ impl Object {
         })
     }
 
-    /// The rows that tallies of the key or of a field stand in.
+    /// Returns the counter rows of the string or of a hash field, live or not.
     fn counters(&self, field: Option<&[u8]>) -> impl Iterator<Item = (&Path, &Row)> {
         let (component, prefix) = match field {
             None => (Component::Counter, Vec::new()),
@@ -135,7 +141,7 @@ impl Object {
             .take_while(move |(path, _)| path.component == component && path.member.starts_with(&prefix))
     }
 
-    /// The visible tallies of the key or of a field.
+    /// Returns the live running totals of the string or of a hash field, with their reset baselines.
     pub fn tallies(
         &self,
         field: Option<&[u8]>,
@@ -151,7 +157,7 @@ impl Object {
         })
     }
 
-    /// The retried increments of the key or of a field.
+    /// Returns the unexpired retried increments of the string or of a hash field.
     fn retries(&self, field: Option<&[u8]>, wall_ms: u64) -> impl Iterator<Item = (&Path, &Retried)> {
         let (component, prefix) = match field {
             None => (Component::Retry, Vec::new()),
@@ -167,8 +173,8 @@ impl Object {
             })
     }
 
-    /// How often a retried increment is still to be added to what the tallies of its own life say: once, or less than never when several
-    /// contain it.
+    /// Returns how many times a retried increment must be added to its generation's running totals to count exactly
+    /// once (or not at all, if it was removed). The result is negative if the totals include it too often.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
         self.judged(path, retried).times()
     }
@@ -182,7 +188,7 @@ impl Object {
             let Some(Row::Counter { tally: held, floor }) = row else { continue };
             match tally_holds(held, floor, tally.counter) {
                 Holds::Live => judged.tallied += 1,
-                // Who removed it from the tally has removed it.
+                // Resetting a total that included the increment also removed the increment.
                 Holds::Removed => judged.wanted = false,
                 Holds::Nothing => {}
             }
@@ -190,8 +196,8 @@ impl Object {
         judged
     }
 
-    /// The retried increments of the key or of a field. Another try may have met another value, and then stands in that one's life: they
-    /// are one all the same.
+    /// Groups the retried increments of the string or of a hash field by operation ID. Attempts that observed different
+    /// values are stored in different TTL generations, but still count as one increment.
     fn repeated(&self, field: Option<&[u8]>, wall_ms: u64) -> BTreeMap<OpId, Repeated> {
         let mut all = BTreeMap::new();
         for (path, retried) in self.retries(field, wall_ms) {
@@ -204,8 +210,8 @@ impl Object {
         all
     }
 
-    /// Retried increments that are added to what tallies of the same number say, none of which is known to contain them: their operation
-    /// ids, and where they stand.
+    /// Returns the operation ID and path of each retried increment that may be counted twice: it is added on top of
+    /// running totals, and none of them is known to include it.
     pub fn counted_beside(&self) -> Vec<(OpId, Path)> {
         let rows = [Component::Retry, Component::FieldRetry].into_iter().flat_map(|component| self.of(component));
         let fields: BTreeSet<Option<Bytes>> = rows.map(|(path, _)| path.field()).collect();
@@ -214,7 +220,7 @@ impl Object {
             let field = field.as_deref();
             let repeated = self.repeated(field, 0);
             let live: Vec<Option<Life>> = self.tallies(field, 0).map(|(path, ..)| path.life()).collect();
-            // One that has been removed may have contained it too: then it counts no more, in that life.
+            // A total that was reset may have included the increment too, which would remove it from that generation.
             let are_tallied = |life| !live.is_empty() || self.counters(field).any(|(path, _)| path.life() == life);
             for (path, retried) in self.retries(field, 0) {
                 let Some(op_id) = path.op_id() else { continue };
@@ -227,7 +233,8 @@ impl Object {
         beside
     }
 
-    /// The life in which a tally contains what this dot added. `None` as well where two say so, which nothing tells apart.
+    /// Returns the TTL generation whose running total includes the increment with dot `tally`. Returns `None` if no
+    /// total does, or if several could.
     pub fn life_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Life> {
         let mut holding = self.tallies(field, 0).filter(|(_, held, floor)| {
             held.is_some_and(|held| held.dot.incarnation == tally.incarnation)
@@ -237,7 +244,7 @@ impl Object {
         life.filter(|_| holding.next().is_none())
     }
 
-    /// The retried increment that stands here is within a tally, where this dot added it.
+    /// Records that the retried increment at `path` was also added to a running total by the mutation `tally`.
     pub fn tallied(&mut self, path: &Path, tally: Dot) {
         let Some(Row::Retried(Retried { amount, .. })) = self.rows.get(path) else { return };
         let (field, amount) = (path.field(), *amount);
@@ -253,7 +260,7 @@ impl Object {
         }
     }
 
-    /// What has been counted here; `None` when nothing has been that was not removed.
+    /// Returns the sum of the live increments of the string or of a hash field, or `None` if there are none.
     pub fn count(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<Decimal> {
         let mut sum = None;
         for (_, tally, floor) in self.tallies(field, wall_ms) {
@@ -271,8 +278,8 @@ impl Object {
         sum
     }
 
-    /// The text of the string (or field): the register's, or its number plus the count. A register that is no number hides counts
-    /// that came concurrently.
+    /// Returns the value of the string or of a hash field: the register's text, or its number plus the live increments.
+    /// A register that is not a number hides concurrent increments.
     pub fn text(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<Bytes> {
         let register = self.register(field, wall_ms).and_then(|register| register.payload.clone());
         let Some(count) = self.count(field, wall_ms) else { return register };
@@ -285,13 +292,14 @@ impl Object {
         }
     }
 
-    /// The string (or field) as a number, 0 when it is absent.
+    /// Returns the string or a hash field as a number, or 0 if it is absent. If `integer` is set, it must be a 64-bit
+    /// integer.
     pub fn number(&self, field: Option<&[u8]>, integer: bool, wall_ms: u64) -> Result<Decimal, NotANumber> {
         let count = self.count(field, wall_ms);
         let base = match self.register(field, wall_ms).and_then(|register| register.payload.as_ref()) {
             None => Decimal::ZERO,
             Some(text) if integer && count.is_none() => Decimal::parse_integer(text).ok_or(NotANumber)?,
-            // What is read is the sum: it may be whole though what was put is not.
+            // Clients see the sum, which may be an integer even though the register is not.
             Some(text) => Decimal::parse(text).ok_or(NotANumber)?,
         };
         let sum = base.saturating_add(count.unwrap_or(Decimal::ZERO));
@@ -301,19 +309,20 @@ impl Object {
         Ok(sum)
     }
 
-    /// Visible set members, in order.
+    /// Returns the live set members, sorted.
     pub fn members(&self, wall_ms: u64) -> impl Iterator<Item = &Bytes> {
         self.of(Component::Member)
             .filter(move |(_, row)| self.row_is_visible(row, wall_ms))
             .map(|(path, _)| &path.member)
     }
 
+    /// Returns true if `member` is a live set member.
     pub fn has_member(&self, member: &[u8], wall_ms: u64) -> bool {
         let path = Path::new(Component::Member, Bytes::copy_from_slice(member));
         self.rows.get(&path).is_some_and(|row| self.row_is_visible(row, wall_ms))
     }
 
-    /// Visible fields with their texts, in order.
+    /// Returns the live hash fields with their values, sorted by field.
     pub fn fields(&self, wall_ms: u64) -> Vec<(Bytes, Bytes)> {
         let named: BTreeSet<Bytes> = [Component::Field, Component::FieldCounter, Component::FieldRetry]
             .into_iter()
@@ -323,7 +332,7 @@ impl Object {
         named.into_iter().filter_map(|field| Some((field.clone(), self.text(Some(&field), wall_ms)?))).collect()
     }
 
-    /// Visible siblings, by birth.
+    /// Returns the live siblings, sorted by dot.
     pub fn siblings(&self, wall_ms: u64) -> Vec<(Dot, Bytes)> {
         self.of(Component::Sibling)
             .filter_map(|(_, row)| match row {
@@ -335,11 +344,13 @@ impl Object {
             .collect()
     }
 
+    /// Returns true if the flag is on.
     pub fn flag(&self, wall_ms: u64) -> bool {
         self.of(Component::Flag).any(|(_, row)| self.row_is_visible(row, wall_ms))
     }
 
-    /// Is any entry of this row of a life that has not ended? For rows that do not carry their life in the path.
+    /// Returns true if the row has a live entry. Always false for counter rows, whose TTL generation is in their path;
+    /// use [`Object::path_is_visible`] for those.
     pub fn row_is_visible(&self, row: &Row, wall_ms: u64) -> bool {
         match row {
             Row::Births(births) => births.iter().any(|birth| self.is_alive(birth.life, None, wall_ms)),
@@ -352,7 +363,7 @@ impl Object {
         }
     }
 
-    /// Is anything of this row visible, whatever its component?
+    /// Returns true if the row at `path`, of any component, has a live entry.
     pub fn path_is_visible(&self, path: &Path, row: &Row, wall_ms: u64) -> bool {
         match row {
             Row::Counter { tally, floor } => {
@@ -366,8 +377,9 @@ impl Object {
         }
     }
 
-    /// What of a row is not merely waiting to be dropped: the same at all owners that have seen the same, whatever each has dropped so
-    /// far. Needs the key's register, deadlines and counts; its other rows only as they are asked about.
+    /// Returns the part of a row that is not awaiting garbage collection. Owners with equal causal contexts get the
+    /// same result however much each has collected. The object must contain the key's register, expiry rows and counter
+    /// rows.
     pub fn essential(&self, path: &Path, row: &Row, wall_ms: u64) -> Option<Row> {
         let lives = |life, born_with| self.is_alive(life, born_with, wall_ms);
         if path.life().is_some_and(|life| !lives(life, None)) {
@@ -396,11 +408,12 @@ impl Object {
         }
     }
 
+    /// Returns true if the key has any live entry.
     pub fn is_visible(&self, wall_ms: u64) -> bool {
         self.rows.iter().any(|(path, row)| self.path_is_visible(path, row, wall_ms))
     }
 
-    /// What is visible, entry by entry.
+    /// Returns every live entry of the key.
     pub fn visible_entries(&self, wall_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let visible = self.rows.iter().filter(move |(path, row)| self.path_is_visible(path, row, wall_ms));
         visible.flat_map(move |(path, row)| {
@@ -414,13 +427,13 @@ impl Object {
                 Row::Sibling(sibling) => vec![(sibling.life, sibling.dot)],
                 Row::Deadline(_) => Vec::new(),
             };
-            // A row may have entries of several lives.
+            // One row can hold entries of several TTL generations.
             let alive = entries.into_iter().filter(move |(life, _)| self.is_alive(*life, None, wall_ms));
             alive.map(|(life, dot)| Entry { path: path.clone(), life, dot })
         })
     }
 
-    /// The visible entry whose life ends last.
+    /// Returns the live entry that expires last.
     pub fn last_visible(&self, wall_ms: u64) -> Option<Entry> {
         self.visible_entries(wall_ms)
             .max_by_key(|entry| (self.deadline_of(entry.life, None).unwrap_or(u64::MAX), entry.life, entry.dot))

@@ -1,7 +1,7 @@
-//! Everything a client may ask of one key, and everything it may be told.
+//! Requests, replies and errors for operations on one key.
 //!
-//! An [`Op`] names a key's component by its verb; commands over several keys are several requests. The doors (RESP, native,
-//! HTTP) translate to this and back.
+//! An [`Op`] acts on a single key, so a command over several keys becomes several requests. The RESP, QUIC and HTTP
+//! frontends translate their protocols to and from these types.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,146 +14,253 @@ use super::id::{Namespace, NodeId, OpId, Partition};
 /// A key in a namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Key {
+    /// The key's namespace. Only the default namespace is in use.
     pub namespace: Namespace,
+    /// The key itself, an arbitrary byte string.
     pub bytes: Bytes,
 }
 
 impl Key {
-    /// A key in the namespace `default`.
+    /// Creates a key in the default namespace.
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self { namespace: Namespace::default(), bytes: bytes.into() }
     }
 }
 
-/// What a register write does about expiry. Deadlines are absolute milliseconds since 1970.
+/// The expiry that [`Op::Set`] gives the new value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SetExpiry {
-    /// The new value has none.
+    /// The new value never expires.
     Never,
-    /// The new value keeps what the old one had.
+    /// The new value keeps the expiry of the old one (`KEEPTTL`).
     Keep,
+    /// The new value expires at this Unix time in milliseconds.
     At(u64),
 }
 
-/// A condition judged on what the coordinator gathered: best effort, since two coordinators may judge at once.
+/// A precondition of [`Op::Set`]. It is best effort: the coordinator evaluates it on its pre-read, so two concurrent
+/// coordinators may both find that it holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Condition {
+    /// Write unconditionally.
     Always,
+    /// Write only if the key does not exist (`NX`).
     Absent,
+    /// Write only if the key exists (`XX`).
     Present,
 }
 
-/// A condition on a deadline already there (`EXPIRE key s NX|XX|GT|LT`).
+/// A precondition on a key's current expiry, as in `EXPIRE key seconds NX|XX|GT|LT`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DeadlineCondition {
+    /// Set the expiry unconditionally.
     Always,
+    /// Only if the key has no expiry (`NX`).
     None,
+    /// Only if the key has an expiry (`XX`).
     Some,
+    /// Only if the new expiry is later than the current one (`GT`).
     Greater,
+    /// Only if the new expiry is earlier than the current one (`LT`).
     Less,
 }
 
-/// What a key holds, as `TYPE` tells it. A key may hold several components at once after concurrent writes; the first in this
-/// order is told.
+/// The data type of a key. Concurrent writes can leave one key holding several types; `TYPE` then reports the first in
+/// this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Kind {
+    /// A last-writer-wins string, or a counter.
     String,
+    /// A set in which an add wins over a concurrent removal.
     Set,
+    /// A map from fields to strings or counters.
     Hash,
+    /// A multi-value register, which keeps all concurrently written values.
     Siblings,
+    /// A boolean in which enabling wins over a concurrent disabling.
     Flag,
 }
 
-/// One request for one key. Reads first, then writes.
+/// An operation on one key. Each variant names the [`Reply`] that it returns.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Op {
-    // --- any component
-    /// `Reply::Kind`.
+    // Any type.
+    /// Returns the key's type as [`Reply::Kind`].
     Kind,
-    /// `Reply::Kinds`: all that the key holds.
+    /// Returns every type that the key holds as [`Reply::Kinds`].
     Kinds,
-    /// `Reply::Bool`: is anything visible here?
+    /// Returns [`Reply::Bool`]: true if the key holds a live value.
     Exists,
-    /// `Reply::Deadline`.
+    /// Returns the key's expiry as [`Reply::Deadline`].
     Deadline,
-    /// `Reply::Bool`: false when the key was absent or the condition did not hold. `None` persists. A deadline in the past deletes.
-    SetDeadline { at_ms: Option<u64>, condition: DeadlineCondition },
-    /// Removes every component as observed. `Reply::Bool`: was anything there?
+    /// Sets or clears the key's expiry. Returns [`Reply::Bool`]: false if the key is absent or the condition does not
+    /// hold.
+    SetDeadline {
+        /// The expiry as Unix time in milliseconds. `None` clears the expiry; a time in the past deletes the key.
+        at_ms: Option<u64>,
+        /// The precondition on the current expiry.
+        condition: DeadlineCondition,
+    },
+    /// Removes the values of every type that the coordinator observed. Returns [`Reply::Bool`]: true if the key
+    /// existed.
     Delete,
 
-    // --- string: an LWW register and a counter seen as one. Its text is the register's, or, when counts are live, the
-    //     register's number plus the counter's.
-    /// `Reply::Value`.
+    // Strings. A string is a last-writer-wins register combined with a counter. It reads as the register's text or, if
+    // there are live increments, as the register's number plus the counter.
+    /// Returns the string as [`Reply::Value`].
     Get,
-    /// `Reply::Old` when `old` is asked for, else `Reply::Bool` (false: the condition did not hold). Replaces other kinds, as Redis
-    /// does, unless `old` is asked for and the key is not a string: then `WrongType`.
-    Set { value: Bytes, expiry: SetExpiry, condition: Condition, old: bool },
-    /// `Reply::Value`, the value removed.
+    /// Writes the string, replacing values of other types as Redis does. Returns [`Reply::Bool`], which is false if the
+    /// condition did not hold, or [`Reply::Old`] if `old` is set.
+    Set {
+        /// The new value.
+        value: Bytes,
+        /// The expiry of the new value.
+        expiry: SetExpiry,
+        /// The precondition on the key's existence.
+        condition: Condition,
+        /// Also return the previous value. The write then fails with `WrongType` if the key is not a string.
+        old: bool,
+    },
+    /// Deletes the string and returns it as [`Reply::Value`].
     GetDelete,
-    /// `Reply::Value`, the value whose deadline was set or cleared (`None` leaves it, `Some(None)` persists).
-    GetExpire { at_ms: Option<Option<u64>> },
-    /// `Reply::Integer`, the new length.
-    Append { value: Bytes },
-    /// `Reply::Integer` when `integer`, else `Reply::Decimal`: the new sum as this coordinator sees it.
-    Increment { by: Decimal, integer: bool },
+    /// Returns the string as [`Reply::Value`] and optionally changes its expiry.
+    GetExpire {
+        /// `None` keeps the expiry, `Some(None)` clears it, and `Some(Some(t))` sets it to Unix milliseconds `t`.
+        at_ms: Option<Option<u64>>,
+    },
+    /// Appends to the string. Returns the new length as [`Reply::Integer`].
+    Append {
+        /// The bytes to append.
+        value: Bytes,
+    },
+    /// Adds to the counter. Returns the new total as the coordinator sees it.
+    Increment {
+        /// The amount to add, which may be negative.
+        by: Decimal,
+        /// Require an integer total and return [`Reply::Integer`] instead of [`Reply::Decimal`].
+        integer: bool,
+    },
 
-    // --- set
-    /// `Reply::Integer`: how many this coordinator did not know yet.
-    SetAdd { members: Vec<Bytes> },
-    /// `Reply::Integer`: how many were there.
-    SetRemove { members: Vec<Bytes> },
-    /// `Reply::Members`, sorted.
+    // Sets.
+    /// Adds members. Returns [`Reply::Integer`]: the number of members that were new to the coordinator.
+    SetAdd {
+        /// The members to add.
+        members: Vec<Bytes>,
+    },
+    /// Removes members. Returns [`Reply::Integer`]: the number of members that were present.
+    SetRemove {
+        /// The members to remove.
+        members: Vec<Bytes>,
+    },
+    /// Returns all members, sorted, as [`Reply::Members`].
     SetMembers,
-    /// `Reply::MemberPage`: the members at the first `limit` places from `from` on (see `Path::place`), at least one and at most
-    /// `PAGE_PLACES`.
-    SetPage { from: u64, limit: u32 },
-    /// `Reply::Bools`, in the order asked.
-    SetContains { members: Vec<Bytes> },
-    /// `Reply::Integer`.
+    /// Returns one page of members, in the order of their hashes, as [`Reply::MemberPage`].
+    SetPage {
+        /// The cursor: 0 for the first page, then `next` of the previous page.
+        from: u64,
+        /// The page size, clamped to between 1 and 10,000.
+        limit: u32,
+    },
+    /// Tests membership. Returns [`Reply::Bools`] in the order of `members`.
+    SetContains {
+        /// The members to look for.
+        members: Vec<Bytes>,
+    },
+    /// Returns the number of members as [`Reply::Integer`].
     SetLength,
-    /// `Reply::Members`: `count` members picked by `seed`, distinct unless `repeat`. Picked and removed when `remove`.
-    SetPick { count: u32, repeat: bool, remove: bool, seed: u64 },
+    /// Returns pseudo-randomly chosen members as [`Reply::Members`] (`SRANDMEMBER`, `SPOP`).
+    SetPick {
+        /// The number of members to choose.
+        count: u32,
+        /// Allow the same member to be chosen more than once.
+        repeat: bool,
+        /// Also remove the chosen members.
+        remove: bool,
+        /// The seed of the random choice.
+        seed: u64,
+    },
 
-    // --- hash (map): each field an LWW register and a counter seen as one, like a string
-    /// `Reply::Integer`: how many fields this coordinator did not know yet. With `absent_only` a field that is there is left.
-    HashSet { fields: Vec<(Bytes, Bytes)>, absent_only: bool },
-    /// `Reply::Values`, in the order asked.
-    HashGet { fields: Vec<Bytes> },
-    /// `Reply::Pairs`, sorted by field.
+    // Hashes. Like a string, each field is a last-writer-wins register combined with a counter.
+    /// Writes fields. Returns [`Reply::Integer`]: the number of fields that were new to the coordinator.
+    HashSet {
+        /// The pairs of field and value.
+        fields: Vec<(Bytes, Bytes)>,
+        /// Leave existing fields unchanged (`HSETNX`).
+        absent_only: bool,
+    },
+    /// Returns the values of fields as [`Reply::Values`], in the order of `fields`.
+    HashGet {
+        /// The fields to read.
+        fields: Vec<Bytes>,
+    },
+    /// Returns all fields and values, sorted by field, as [`Reply::Pairs`].
     HashAll,
-    /// `Reply::PairPage`, as [`Op::SetPage`].
-    HashPage { from: u64, limit: u32 },
-    /// `Reply::Integer`: how many were there.
-    HashRemove { fields: Vec<Bytes> },
-    /// `Reply::Integer`.
+    /// Returns one page of fields and values as [`Reply::PairPage`].
+    HashPage {
+        /// The cursor, as in [`Op::SetPage`].
+        from: u64,
+        /// The page size, as in [`Op::SetPage`].
+        limit: u32,
+    },
+    /// Removes fields. Returns [`Reply::Integer`]: the number of fields that were present.
+    HashRemove {
+        /// The fields to remove.
+        fields: Vec<Bytes>,
+    },
+    /// Returns the number of fields as [`Reply::Integer`].
     HashLength,
-    /// `Reply::Integer` when `integer`, else `Reply::Decimal`.
-    HashIncrement { field: Bytes, by: Decimal, integer: bool },
+    /// Adds to the counter in a field. Returns the new total as the coordinator sees it.
+    HashIncrement {
+        /// The field to increment.
+        field: Bytes,
+        /// The amount to add, which may be negative.
+        by: Decimal,
+        /// Require an integer total and return [`Reply::Integer`] instead of [`Reply::Decimal`].
+        integer: bool,
+    },
 
-    // --- siblings: a multi-value register
-    /// `Reply::Siblings`.
+    // Siblings: a multi-value register.
+    /// Returns all concurrent values as [`Reply::Siblings`].
     SiblingsGet,
-    /// Writes one value that replaces just the siblings in `context` (from an earlier `Reply::Siblings` of this key; `None`
-    /// replaces nothing and so adds a sibling). `Reply::Siblings`, the state after it as this coordinator sees it.
-    SiblingsPut { value: Bytes, context: Option<Bytes> },
+    /// Writes one value that replaces exactly the siblings in `context`. Returns [`Reply::Siblings`]: the state after
+    /// the write as the coordinator sees it.
+    SiblingsPut {
+        /// The new value.
+        value: Bytes,
+        /// The context of an earlier [`Reply::Siblings`] for this key. `None` replaces nothing and adds a sibling.
+        context: Option<Bytes>,
+    },
 
-    // --- flag
-    /// `Reply::Bool`.
+    // Flags.
+    /// Returns the flag as [`Reply::Bool`].
     FlagGet,
-    /// Enabling wins over a disabling that did not see it. `Reply::Bool`, the former state.
-    FlagSet { on: bool },
+    /// Sets the flag; enabling wins over a concurrent disabling. Returns the previous state as [`Reply::Bool`].
+    FlagSet {
+        /// The new state.
+        on: bool,
+    },
 
-    // --- what is too large to be deleted at once
-    /// Removes what [`Op::SetPage`] would tell. `Reply::MemberPage`: what was there.
-    SetPageRemove { from: u64, limit: u32 },
-    /// Removes what [`Op::HashPage`] would tell. `Reply::PairPage`: what was there.
-    HashPageRemove { from: u64, limit: u32 },
-    /// Removes every component but a set's members and a hash's fields. `Reply::Bool`: was anything there?
+    // The steps of deleting a key that is too large to delete in one message.
+    /// Removes the members that [`Op::SetPage`] would return, and returns them as [`Reply::MemberPage`].
+    SetPageRemove {
+        /// The cursor, as in [`Op::SetPage`].
+        from: u64,
+        /// The page size, as in [`Op::SetPage`].
+        limit: u32,
+    },
+    /// Removes the fields that [`Op::HashPage`] would return, and returns them as [`Reply::PairPage`].
+    HashPageRemove {
+        /// The cursor, as in [`Op::SetPage`].
+        from: u64,
+        /// The page size, as in [`Op::SetPage`].
+        limit: u32,
+    },
+    /// Removes all of the key except set members and hash fields. Returns [`Reply::Bool`]: true if a value was removed.
     DeleteRest,
 }
 
 impl Op {
-    /// Does this change nothing?
+    /// Returns true if the operation never modifies the key.
     pub fn is_read(&self) -> bool {
         matches!(
             self,
@@ -176,7 +283,7 @@ impl Op {
         )
     }
 
-    /// Does this nothing but take away?
+    /// Returns true if the operation removes data and never adds any.
     pub fn only_removes(&self) -> bool {
         matches!(
             self,
@@ -191,7 +298,7 @@ impl Op {
         )
     }
 
-    /// Bytes of the values, members and fields that it brings or names.
+    /// Returns the total size in bytes of the values, members and fields that the operation carries.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Op::Set { value, .. } | Op::Append { value } | Op::SiblingsPut { value, .. } => value.len(),
@@ -205,37 +312,44 @@ impl Op {
         }
     }
 
-    /// Does this need room on a disk that has little left? Removing is how a person makes room: it is let through to the last.
+    /// Returns true if the operation must be rejected when disk space is low. Removals are always allowed, because they
+    /// are how an operator frees space.
     pub fn asks_for_room(&self) -> bool {
         !self.is_read() && !self.only_removes()
     }
 }
 
-/// One request as a door hands it in.
+/// A request as a frontend submits it to the coordinator.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Request {
+    /// The key to operate on.
     pub key: Key,
+    /// The operation.
     pub op: Op,
+    /// The replicas that must answer.
     pub consistency: Consistency,
-    /// Microseconds left until nobody waits for the answer any more. Travels with the request, lessened at each hop.
+    /// Microseconds left until the client stops waiting. Each hop subtracts the time that it used.
     pub timeout_us: u64,
-    /// Mutations: names the effect across retries. A door that was given none makes one.
+    /// For writes: the operation ID that deduplicates retries. The frontend generates one if the client gave none.
     pub op_id: Option<OpId>,
-    /// The giver knows that `op_id` was never sent before, and will not send it once more when it has been answered. False makes the
-    /// coordinator ask the owners first, and remember it even if there was nothing to do.
+    /// True if this is the first attempt: the sender knows that `op_id` was never sent before, and will not resend it
+    /// after a reply. If false, the coordinator first asks the owners for an earlier attempt, and records the ID even
+    /// if the operation changes nothing.
     pub fresh: bool,
-    /// The client gave `op_id`: it is remembered for the whole window. False (a door made it): only for a while, since nobody can name it.
+    /// True if the client chose `op_id`, which replicas then store for the whole `op_id_window`. An ID generated by a
+    /// frontend is kept only briefly, because no client can retry with it.
     pub remember: bool,
-    /// No try of `op_id` calls itself fresh. An increment is then counted within the total of one owner, the first, however often it is sent;
-    /// else whatever is not fresh stands in a row of its own for as long as its count does.
+    /// True if no attempt with this `op_id` sets `fresh`. The first owner then adds an increment to its own running
+    /// total, exactly once. If false, an increment that is not `fresh` is stored in a separate row for as long as it
+    /// counts.
     pub alike: bool,
-    /// Adds to the key whatever else it holds, as writes on both sides of a partition do: it is not refused with `WrongType`, and a string leaves
-    /// what is of another kind. For whoever brings such a key back.
+    /// Allows mixed types: the write neither fails with `WrongType` nor replaces values of other types. Import uses
+    /// this to restore a key that concurrent writes left holding several types.
     pub mixes: bool,
 }
 
 impl Request {
-    /// A request with the default consistency and two seconds to go.
+    /// Creates a first attempt with the default consistency and a timeout of two seconds.
     pub fn new(key: Key, op: Op) -> Self {
         Self {
             key,
@@ -251,110 +365,205 @@ impl Request {
     }
 }
 
-/// What a request is told when it was met.
+/// The result of a successful [`Op`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Reply {
+    /// A boolean whose meaning depends on the operation.
     Bool(bool),
+    /// A count, a length or an integer counter.
     Integer(i64),
+    /// The value of a decimal counter.
     Decimal(Decimal),
+    /// A string, or `None` if the key is absent.
     Value(Option<Bytes>),
-    /// `SET` with `GET`: whether it was written, and the value before.
+    /// The result of `SET` with `GET`.
     Old {
+        /// False if the condition did not hold.
         written: bool,
+        /// The previous value.
         value: Option<Bytes>,
     },
+    /// The values of hash fields, with `None` for an absent field.
     Values(Vec<Option<Bytes>>),
+    /// Set members.
     Members(Vec<Bytes>),
+    /// One result for each member tested.
     Bools(Vec<bool>),
+    /// Hash fields with their values.
     Pairs(Vec<(Bytes, Bytes)>),
-    /// Members in the order of their places, and from which place to go on; `None`: these were the last. What stayed throughout a walk is told
-    /// just once. A page may be empty and not the last.
+    /// One page of a set, in hash order. A member that stays in the set for a whole scan appears in exactly one page.
     MemberPage {
+        /// The members. A page may be empty without being the last.
         members: Vec<Bytes>,
+        /// The cursor of the next page, or `None` after the last page.
         next: Option<u64>,
     },
-    /// Fields with their values, likewise.
+    /// One page of a hash, with the same guarantees as [`Reply::MemberPage`].
     PairPage {
+        /// The fields with their values.
         pairs: Vec<(Bytes, Bytes)>,
+        /// The cursor of the next page, or `None` after the last page.
         next: Option<u64>,
     },
-    /// Concurrent values (sorted by birth) and the context that a later put gives back.
+    /// The concurrent values of a multi-value register.
     Siblings {
+        /// The values, sorted by the dot that wrote them.
         values: Vec<Bytes>,
+        /// The token to pass to [`Op::SiblingsPut`] to replace exactly these values.
         context: Bytes,
     },
+    /// The key's type, or `None` if the key is absent.
     Kind(Option<Kind>),
-    /// In the order of [`Kind`].
+    /// Every type that the key holds, in the order of [`Kind`].
     Kinds(Vec<Kind>),
-    /// `None`: no such key. `Some(None)`: never expires. Else milliseconds since 1970.
+    /// `None` if the key is absent, `Some(None)` if it never expires, otherwise its expiry as Unix time in
+    /// milliseconds.
     Deadline(Option<Option<u64>>),
 }
 
-/// What became of a refused or failed request.
+/// Whether a failed request may have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Nothing happened and nothing will.
+    /// The request was not applied and never will be.
     NotApplied,
-    /// It may have happened, or may yet. Retry with the same operation id to know.
+    /// The request may have been applied, or may still be. Retry with the same operation ID to find out.
     Unknown,
 }
 
-/// Why a request was not met. Each says what to do; [`RequestError::outcome`] says what state it leaves.
+/// The reason why a request failed. [`RequestError::outcome`] says whether it may still have taken effect.
 #[derive(Clone, PartialEq, Debug, Error, Serialize, Deserialize)]
 pub enum RequestError {
+    /// The key holds a different data type than the operation needs.
     #[error("Operation against a key holding the wrong kind of value")]
     WrongType,
+    /// An integer increment found a string that is not a 64-bit integer.
     #[error("value is not an integer or out of range")]
     NotInteger,
+    /// A decimal increment found a string that is not a number.
     #[error("value is not a valid float")]
     NotFloat,
+    /// An integer increment found a hash field that is not a 64-bit integer.
     #[error("hash value is not an integer")]
     HashNotInteger,
+    /// A decimal increment found a hash field that is not a number.
     #[error("hash value is not a float")]
     HashNotFloat,
+    /// The increment would take the counter out of range.
     #[error("increment or decrement would overflow")]
     Overflow,
+    /// The key is longer than `limits.key_size_max`.
     #[error("the key has {size} bytes; at most {limit} are allowed (setting limits.key_size_max)")]
-    KeyTooLarge { size: u64, limit: u64 },
+    KeyTooLarge {
+        /// The key's length in bytes.
+        size: u64,
+        /// The maximum length in bytes.
+        limit: u64,
+    },
+    /// A value, member or field is longer than `limits.value_size_max`, or does not fit in a message.
     #[error("the value has {size} bytes; at most {limit} are allowed (setting limits.value_size_max)")]
-    ValueTooLarge { size: u64, limit: u64 },
+    ValueTooLarge {
+        /// The value's length in bytes.
+        size: u64,
+        /// The maximum length in bytes.
+        limit: u64,
+    },
+    /// The write would add a sibling beyond `limits.siblings_max`.
     #[error("{count} siblings are at the limit of {limit}: read the key and write with its context to join them")]
-    TooManySiblings { count: u64, limit: u64 },
-    /// Nothing was done. 0 where there is no such bound.
+    TooManySiblings {
+        /// The key's current number of siblings.
+        count: u64,
+        /// The maximum number of siblings.
+        limit: u64,
+    },
+    /// The request or its reply covers too much of a collection at once. The request was not applied.
     #[error("{}: take less at a time, or go through the collection page by page (SSCAN, HSCAN); one that is to be replaced, delete first", at_once(*.entries, *.bytes))]
-    CollectionTooLarge { entries: u64, bytes: u64 },
+    CollectionTooLarge {
+        /// The limit on entries, or 0 if none applies.
+        entries: u64,
+        /// The limit on bytes, or 0 if none applies.
+        bytes: u64,
+    },
+    /// The sibling context is damaged or belongs to another key.
     #[error("the context is not one that was given out for this key: read the key and use the context it returns")]
     BadContext,
+    /// The cluster can never satisfy the requested consistency. The text says which option is at fault.
     #[error("{0}")]
     BadConsistency(String),
+    /// The operation ID's timestamp is outside the deduplication window, so a duplicate could not be detected.
     #[error(
         "the operation id is older than the window of {window_ms} ms (or was made by a clock that is ahead): its outcome is no longer remembered"
     )]
-    OpIdExpired { window_ms: u64 },
-    /// Known before anything was written.
+    OpIdExpired {
+        /// The length of the window (`op_id_window`) in milliseconds.
+        window_ms: u64,
+    },
+    /// Too few replicas are reachable. The coordinator detected this before it wrote anything.
     #[error("{}", unavailable(*.needed, *.reachable, .missing))]
-    Unavailable { needed: u8, reachable: u8, missing: Vec<String> },
-    /// The deadline came first. For a mutation the outcome is unknown, for a read nothing happened.
+    Unavailable {
+        /// The number of replicas that the consistency level requires.
+        needed: u8,
+        /// The number of replicas that are reachable.
+        reachable: u8,
+        /// The names of the unreachable nodes.
+        missing: Vec<String>,
+    },
+    /// The deadline passed before enough replicas answered.
     #[error("{}", timed_out(*.needed, *.got, .missing))]
-    Timeout { needed: u8, got: u8, missing: Vec<String>, mutation: bool },
+    Timeout {
+        /// The number of replies required, or 0 if the request was waiting for another reason.
+        needed: u8,
+        /// The number of replies received.
+        got: u8,
+        /// The names of the nodes that did not answer.
+        missing: Vec<String>,
+        /// True for a write, whose outcome is then unknown.
+        mutation: bool,
+    },
+    /// A queue, buffer or disk is full, and the request was not applied. The text names the resource.
     #[error("overloaded: {0}; retry after a pause")]
     Overloaded(String),
+    /// A node's storage engine failed. The node serves no data until it is repaired and restarted.
     #[error("the store of {node} failed and is fenced until it is repaired and restarted: {cause}")]
-    StoreFailed { node: String, cause: String, mutation: bool },
+    StoreFailed {
+        /// The node's name.
+        node: String,
+        /// The storage error.
+        cause: String,
+        /// True if a write was in progress, whose outcome is then unknown.
+        mutation: bool,
+    },
+    /// Replicas rejected the write because the coordinator's clock is too far ahead of theirs.
     #[error("the coordinator's clock is more than {bound_ms} ms ahead of the replicas'; set it right")]
-    ClockAhead { bound_ms: u64 },
-    /// The link to the coordinator broke before its answer came.
+    ClockAhead {
+        /// The tolerated difference (`clock_ahead_max`) in milliseconds.
+        bound_ms: u64,
+    },
+    /// The connection to the coordinator broke before its reply arrived.
     #[error("the connection to {node} broke before the answer")]
-    Disconnected { node: String, mutation: bool },
+    Disconnected {
+        /// The coordinator's name.
+        node: String,
+        /// True for a write, whose outcome is then unknown.
+        mutation: bool,
+    },
+    /// The node is shutting down and did not apply the request.
     #[error("{node} is stopping")]
-    Stopping { node: String },
-    /// Nothing was done, and nothing will be until somebody has set it right; others may answer.
+    Stopping {
+        /// The node's name.
+        node: String,
+    },
+    /// The node rejects all requests until an operator intervenes. Other nodes may still answer.
     #[error("{node} takes no requests: {why}")]
-    OutOfService { node: String, why: String },
-    /// A bug or a peer of another version, told rather than hidden.
+    OutOfService {
+        /// The node's name.
+        node: String,
+        /// The reason.
+        why: String,
+    },
+    /// An unexpected condition, such as a bug, a peer of another version or a partly applied command.
     #[error("protocol error: {0}")]
     Protocol(String),
-    /// A fault was ordered that the node does not take, or cannot make.
+    /// The node does not allow fault injection, or cannot inject the requested fault.
     #[error("no fault was made: {0}")]
     FaultRefused(String),
 }
@@ -377,7 +586,7 @@ fn unavailable(needed: u8, reachable: u8, missing: &[String]) -> String {
     )
 }
 
-/// `needed` is 0 where answers were not yet counted, or were not what was missing.
+/// Formats a timeout. `needed` is 0 if the coordinator had not started counting replies or was not waiting for them.
 fn timed_out(needed: u8, got: u8, missing: &[String]) -> String {
     match (needed, missing.is_empty()) {
         (0, true) => "there was no certain answer in time".into(),
@@ -390,7 +599,7 @@ fn names(missing: &[String]) -> String {
     if missing.is_empty() { "none".into() } else { missing.join(", ") }
 }
 
-/// The words that [`RequestError::word`] gives.
+/// Every error code that [`RequestError::word`] can return.
 pub const WORDS: [&str; 13] = [
     "ERR",
     "WRONGTYPE",
@@ -408,12 +617,13 @@ pub const WORDS: [&str; 13] = [
 ];
 
 impl RequestError {
-    /// Its caller had waited for long and hung up before it was begun: he may have had it done elsewhere, and have gone on since.
+    /// The error for a request whose client disconnected while it was queued. The request must not run, because the
+    /// client may since have retried elsewhere and issued later writes.
     pub fn given_up() -> Self {
         Self::Overloaded("whoever asked for it had given up: nothing was done".into())
     }
 
-    /// What a Redis client is told first, and what answers are counted by.
+    /// Returns the error code: the first word of the Redis error reply, and the label under which metrics count it.
     pub fn word(&self) -> &'static str {
         match self {
             RequestError::WrongType => "WRONGTYPE",
@@ -442,19 +652,21 @@ impl RequestError {
         }
     }
 
+    /// Returns whether the failed request may have taken effect.
     pub fn outcome(&self) -> Outcome {
         match self {
             RequestError::Timeout { mutation: true, .. }
             | RequestError::StoreFailed { mutation: true, .. }
             | RequestError::Disconnected { mutation: true, .. }
-            // Written at the coordinator, refused by the others: it may yet spread.
+            // The coordinator stored the write before the replicas rejected it, so it may still spread.
             | RequestError::ClockAhead { .. }
             | RequestError::Protocol(_) => Outcome::Unknown,
             _ => Outcome::NotApplied,
         }
     }
 
-    /// What is said where another part of what was asked is done, or may be: that nothing was done would be wrong.
+    /// Converts this error to one with an unknown outcome. Use it when another part of the same command was or may have
+    /// been applied, so that reporting "not applied" would be wrong.
     pub fn in_part(self) -> Self {
         match self {
             error if error.outcome() == Outcome::Unknown => error,
@@ -472,7 +684,7 @@ impl RequestError {
         }
     }
 
-    /// May another try, perhaps at another node, be met?
+    /// Returns true if another attempt, possibly at another node, may succeed.
     pub fn retryable(&self) -> bool {
         matches!(
             self,
@@ -488,18 +700,20 @@ impl RequestError {
     }
 }
 
-/// An answer: what was asked for or why not, and the receipt.
+/// The coordinator's answer to a [`Request`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Response {
+    /// The reply, or the reason for the failure.
     pub result: Result<Reply, RequestError>,
+    /// The replicas that took part. Failed requests have a receipt too.
     pub receipt: Receipt,
 }
 
 impl Response {
-    /// What is said in the place of one that has more bytes than a message may.
+    /// Returns the error response that replaces this one when it exceeds the message size limit `bytes_max`.
     pub fn too_large(&self, bytes_max: u64) -> Response {
         let error = match &self.result {
-            // A write may have brought them, and then it stands.
+            // This may be the reply to a write that was applied, so the error must have an unknown outcome.
             Ok(Reply::Siblings { .. }) => RequestError::Protocol(format!(
                 "the siblings have over {bytes_max} bytes (setting quic.frame_size_max): write with the context of an earlier read to join them"
             )),
@@ -509,32 +723,40 @@ impl Response {
     }
 }
 
-/// One page of a walk over the keys of a partition, in the order of their hashes.
+/// A request for one page of a partition's keys, in the order of their hashes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanRequest {
+    /// The partition to scan.
     pub partition: Partition,
-    /// Go on above this key hash; `None` starts.
+    /// The scan resumes after this key hash; `None` starts at the beginning.
     pub after: Option<u64>,
-    /// About this many keys; the last hash is never split over two pages.
+    /// The approximate number of keys. Keys with equal hashes are never split across two pages.
     pub limit: u32,
+    /// Microseconds left until the client stops waiting.
     pub timeout_us: u64,
-    /// Refused where fewer than a majority of the owners tell: they may lack what was acknowledged. Otherwise one is better than none.
+    /// Fail unless a majority of the owners answer, since a minority may lack acknowledged writes. If false, one owner
+    /// is enough.
     pub majority: bool,
 }
 
-/// Keys of a page with their kinds, and where to go on (`None`: the partition is done).
+/// One page of a partition's keys.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanPage {
+    /// The keys with their types.
     pub keys: Vec<(Key, Kind)>,
+    /// The `after` cursor for the next page, or `None` at the end of the partition.
     pub next: Option<u64>,
 }
 
-/// Where a key lives and what is known of its replicas: `tidewater where`, `TW.WHERE`.
+/// The placement of a key, as shown by `tidewater where` and `TW.WHERE`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Whereabouts {
+    /// The key's Redis Cluster slot.
     pub slot: u16,
+    /// The partition that contains the slot.
     pub partition: Partition,
+    /// The version of the layout that gives this placement.
     pub layout: u64,
-    /// Owners first, then stand-ins, in order of preference: id, name, zone name, is an owner, is up.
+    /// The preference list, owners before fallback nodes, as `(ID, name, zone, is an owner, is up)`.
     pub nodes: Vec<(NodeId, String, String, bool, bool)>,
 }

@@ -1,14 +1,14 @@
-//! Where a row stands: its key on disk, in order.
+//! The on-disk key of a row.
 //!
 //! ```text
 //! partition u16 | key hash u64 | namespace u16 | key length u16 | key | component u8 | [name hash u64] | member
-//! '-- one range scan = one partition ---------------------------'                          |
-//!                 '-- one range scan = a digest leaf                                        |
-//!                                '-- one range scan = a key, its components in order, small ones first
-//!                                           set members and map fields only, by the hash of their name: a page of
-//!                                           a large collection is one range scan, and its cursor a number
 //! ```
-//! All integers big-endian, so that bytes order as numbers do.
+//!
+//! All integers are big-endian, so byte order equals numeric order. A partition, a range of key hashes and a single key
+//! are each one range scan.
+//!
+//! Only set members and hash fields have the name hash. Ordering them by it makes a page of a large collection one
+//! range scan, and its cursor a number.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,38 +19,40 @@ use super::id::{Incarnation, Namespace, OpId, Partition, hash64};
 use super::op::Key;
 use super::row::Life;
 
-/// The parts of an object. The order is the order on disk: what a string needs lies together and before what can be large.
+/// The kinds of row that a key can have, in on-disk order: the rows of a string are adjacent and precede the
+/// collections, which can be large. Each variant documents the contents of [`Path::member`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Component {
-    /// The LWW register. Member: empty.
+    /// The string's last-writer-wins register. Member: empty.
     Register = 1,
-    /// Deadlines set after birth, one per life. Member: life.
+    /// The expiry of one TTL generation, if set after the generation began. Member: generation.
     Deadline = 2,
-    /// Counter tallies. Member: life, incarnation.
+    /// One incarnation's running total of increments. Member: generation, incarnation.
     Counter = 3,
-    /// Retried increments. Member: life, operation id.
+    /// A retried increment. Member: generation, operation ID.
     Retry = 4,
     /// The flag. Member: empty.
     Flag = 5,
-    /// Siblings. Member: the dot of each.
+    /// One sibling. Member: its dot.
     Sibling = 6,
-    /// Map fields' registers. Member: the field.
+    /// A hash field's register. Member: the field.
     Field = 7,
-    /// Map fields' tallies. Member: field length u32, field, life, incarnation.
+    /// A hash field's running total. Member: field length u32, field, generation, incarnation.
     FieldCounter = 8,
-    /// Map fields' retried increments. Member: field length u32, field, life, operation id.
+    /// A hash field's retried increment. Member: field length u32, field, generation, operation ID.
     FieldRetry = 9,
-    /// Set members. Member: the member.
+    /// A set member. Member: the member itself.
     Member = 10,
 }
 
 impl Component {
-    /// Has it counts, of a string or of fields?
+    /// Returns true if rows of this component hold increments, of a string or of a hash field.
     pub fn counts(self) -> bool {
         matches!(self, Component::Counter | Component::Retry | Component::FieldCounter | Component::FieldRetry)
     }
 
+    /// Every component, in on-disk order.
     pub const ALL: [Component; 10] = [
         Component::Register,
         Component::Deadline,
@@ -64,38 +66,43 @@ impl Component {
         Component::Member,
     ];
 
+    /// Returns the component with this on-disk number, if there is one.
     pub fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|component| *component as u8 == byte)
     }
 }
 
-/// A row's place inside its key.
+/// The address of a row within its key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Path {
+    /// The kind of row.
     pub component: Component,
+    /// Distinguishes the rows of one component. See [`Component`] for its layout.
     pub member: Bytes,
 }
 
 impl Path {
+    /// Creates a path from its parts.
     pub fn new(component: Component, member: impl Into<Bytes>) -> Self {
         Self { component, member: member.into() }
     }
 
+    /// Returns the path of a TTL generation's expiry row.
     pub fn deadline(life: Life) -> Self {
         Self::new(Component::Deadline, life.0.to_be_bytes().to_vec())
     }
 
-    /// The tally of `incarnation` in a life of the key's counter, or of a field's.
+    /// Returns the path of `incarnation`'s running total in a TTL generation, for the string or for a hash `field`.
     pub fn tally(field: Option<&[u8]>, life: Life, incarnation: Incarnation) -> Self {
         Self::counted(field, life, &incarnation.0.to_be_bytes(), Component::Counter, Component::FieldCounter)
     }
 
-    /// A retried increment.
+    /// Returns the path of a retried increment in a TTL generation, for the string or for a hash `field`.
     pub fn retry(field: Option<&[u8]>, life: Life, op_id: OpId) -> Self {
         Self::counted(field, life, &op_id.0, Component::Retry, Component::FieldRetry)
     }
 
-    /// The operation in a `Retry` member, or in a field's.
+    /// Returns the operation ID if this is the path of a retried increment.
     pub fn op_id(&self) -> Option<OpId> {
         if !matches!(self.component, Component::Retry | Component::FieldRetry) {
             return None;
@@ -114,7 +121,7 @@ impl Path {
         Self::new(if field.is_some() { in_field } else { plain }, member)
     }
 
-    /// The life in a `Deadline`, `Counter` or `Retry` member, or in a field's.
+    /// Returns the TTL generation if this is the path of an expiry, a running total or a retried increment.
     pub fn life(&self) -> Option<Life> {
         let rest = match self.component {
             Component::Deadline | Component::Counter | Component::Retry => &self.member[..],
@@ -127,7 +134,7 @@ impl Path {
         Some(Life(u64::from_be_bytes(rest.get(..8)?.try_into().ok()?)))
     }
 
-    /// The hash of the member's or the field's name, by which the rows of sets and maps are ordered. `None`: no row of those.
+    /// Returns the hash of the set member or hash field, which orders collection rows on disk. `None` for other rows.
     pub fn name_hash(&self) -> Option<u64> {
         match self.component {
             Component::Member => Some(place_order(&self.member)),
@@ -135,17 +142,18 @@ impl Path {
         }
     }
 
-    /// What orders rows on disk.
+    /// Returns a sort key that matches the order of rows on disk.
     pub fn order(&self) -> (Component, Option<u64>, &Bytes) {
         (self.component, self.name_hash(), &self.member)
     }
 
-    /// Where a walk over a set or a map comes upon this row. Below 2^53, so that clients that hold numbers as doubles keep it whole.
+    /// Returns the row's cursor position in a scan of its set or hash. Positions are below 2^53, so that clients that
+    /// store numbers as doubles keep them exact.
     pub fn place(&self) -> Option<u64> {
         self.name_hash().map(|hash| hash >> PLACE_SHIFT)
     }
 
-    /// The field that a `Field`, `FieldCounter` or `FieldRetry` row belongs to.
+    /// Returns the hash field that a `Field`, `FieldCounter` or `FieldRetry` row belongs to.
     pub fn field(&self) -> Option<Bytes> {
         match self.component {
             Component::Field => Some(self.member.clone()),
@@ -158,22 +166,22 @@ impl Path {
     }
 }
 
-/// The hash of a member's or a field's name (XXH3), in the order of which a walk tells them.
+/// Returns the hash (XXH3) of a member or field name, which determines the order in which scans return it.
 pub fn place_order(name: &[u8]) -> u64 {
     xxh3_64(name)
 }
 
-/// What lies in a name's hash below its place.
+/// The number of low bits of a name hash that a cursor position leaves out.
 const PLACE_SHIFT: u32 = 11;
-/// So many places there are.
+/// The number of distinct cursor positions in a collection.
 pub const PLACES: u64 = 1 << (64 - PLACE_SHIFT);
 
-/// Where the rows at this place and behind it begin within their component on disk. `None`: there is no such place.
+/// Returns the smallest name hash, as on-disk bytes, at cursor position `place`. `None` if `place` is out of range.
 pub fn place_start(place: u64) -> Option<[u8; 8]> {
     (place < PLACES).then(|| (place << PLACE_SHIFT).to_be_bytes())
 }
 
-/// What the members of a field's counter rows begin with.
+/// Returns the prefix of [`Path::member`] that all counter rows of a hash field share.
 pub fn field_prefix(field: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(4 + field.len());
     prefix.extend_from_slice(&(field.len() as u32).to_be_bytes());
@@ -181,14 +189,15 @@ pub fn field_prefix(field: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// The hash by which keys are ordered inside a partition.
+/// Returns the hash that orders keys within a partition.
 pub fn key_hash(key: &Key) -> u64 {
     hash64(&key.bytes) ^ u64::from(key.namespace.0).rotate_left(48)
 }
 
-/// What all rows of one key begin with. Made several times for every request: that of a short key takes no memory of its own.
+/// The on-disk prefix shared by all rows of one key. Every request builds several, so short ones avoid the heap.
 pub type KeyPrefix = SmallVec<[u8; 64]>;
 
+/// Returns the on-disk prefix of all rows of `key`. Panics if the key is 64 KiB or longer.
 pub fn key_prefix(partition: Partition, key: &Key) -> KeyPrefix {
     let length = u16::try_from(key.bytes.len()).expect("key_size_max is checked at the door and is below 64 KiB");
     let mut head = [0; 14];
@@ -202,10 +211,10 @@ pub fn key_prefix(partition: Partition, key: &Key) -> KeyPrefix {
     prefix
 }
 
-/// A row's whole key on disk.
+/// Returns the on-disk key of the row at `path`, given its [`key_prefix`].
 pub fn row_key(prefix: &[u8], path: &Path) -> Vec<u8> {
     let hash = path.name_hash();
-    // Just as much as it takes: where something is left over, making it immutable costs another piece of memory.
+    // Allocate the exact size: converting a vector with spare capacity to `Bytes` costs a second allocation.
     let mut key = Vec::with_capacity(prefix.len() + 1 + hash.map_or(0, |_| 8) + path.member.len());
     key.extend_from_slice(prefix);
     key.push(path.component as u8);
@@ -216,14 +225,14 @@ pub fn row_key(prefix: &[u8], path: &Path) -> Vec<u8> {
     key
 }
 
-/// What the keys of all rows of the same object begin with, of the key of one. `None`: these bytes are no row key.
+/// Returns the [`key_prefix`] part of a row key, or `None` if `bytes` is not a row key.
 pub fn row_prefix(bytes: &[u8]) -> Option<&[u8]> {
     let length = u16::from_be_bytes(bytes.get(12..14)?.try_into().ok()?) as usize;
     bytes.get(14 + length)?;
     bytes.get(..14 + length)
 }
 
-/// An object's prefix, the component and the member of a row's key. `None`: these bytes are no row key.
+/// Splits a row key into key prefix, component and member without copying. Returns `None` if `bytes` is not a row key.
 pub fn split_row_key(bytes: &[u8]) -> Option<(&[u8], Component, &[u8])> {
     let prefix = row_prefix(bytes)?;
     let (component, member) = bytes.get(prefix.len()..)?.split_first()?;
@@ -232,7 +241,7 @@ pub fn split_row_key(bytes: &[u8]) -> Option<(&[u8], Component, &[u8])> {
     Some((prefix, component, member.get(name_hash_bytes..)?))
 }
 
-/// Takes a row's key apart. `None`: these bytes are no row key.
+/// Parses a row key into partition, key hash, key and path. Returns `None` if `bytes` is not a row key.
 pub fn parse_row_key(bytes: &[u8]) -> Option<(Partition, u64, Key, Path)> {
     let partition = Partition(u16::from_be_bytes(bytes.get(..2)?.try_into().ok()?));
     let hash = u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?);
@@ -247,7 +256,7 @@ pub fn parse_row_key(bytes: &[u8]) -> Option<(Partition, u64, Key, Path)> {
         (name_hash, member) = (Some(u64::from_be_bytes(*hashed)), rest);
     }
     let path = Path { component, member: Bytes::copy_from_slice(member) };
-    // Where nobody would look for it there is no such row.
+    // A row with the wrong name hash could never be found by a lookup, so treat its key as invalid.
     (path.name_hash() == name_hash).then_some((partition, hash, Key { namespace, bytes: key }, path))
 }
 

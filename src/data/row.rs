@@ -1,14 +1,17 @@
-//! Rows, and the one law by which they merge: *keep a dot iff both store it, or the one that lacks it has not seen it.*
+//! Stored rows and their merge rule: *keep a dot if both replicas store it, or if the replica that lacks it has not
+//! seen it.*
 //!
-//! 1. Every entry of a row carries the dot of the mutation that put it there. One dot puts at most one entry that can be removed
-//!    by name, so to remove a dot is to remove one entry.
-//! 2. A register keeps, of the entries that survive the law, the one with the highest stamp. A field keeps them all and shows that
-//!    one: a field's entries are removed by name, and what a higher stamp had hidden at one replica, but not at another that never saw
-//!    it, must still be there at both when the hiding one is removed.
-//! 3. A tally is one incarnation's running total and is written by that incarnation alone, so the later one contains the earlier;
-//!    what was removed is a floor under it (two counters that only grow: `crdt.md` section 1, "resettable counter", exact).
+//! 1. Every entry of a row carries the dot of the mutation that wrote it. A dot writes at most one entry that can be
+//!    removed by dot, so removing a dot removes exactly one entry.
+//! 2. Of the entries that survive the merge rule, a string register keeps only the one with the latest timestamp. A
+//!    hash field keeps them all and shows the latest. Field entries are removed by dot, so a hidden entry must be kept:
+//!    otherwise, once the entry hiding it is removed, a replica that never saw the hiding entry would show a different
+//!    value.
+//! 3. A tally is one incarnation's running total of increments. Only that incarnation writes it, so a later tally
+//!    includes every earlier one. A removal does not delete the tally but records a reset baseline to subtract from it.
 //!
-//! Representations are canonical: equal states are equal bytes, whatever order they were made in.
+//! The representation is canonical: equal states have equal bytes, whatever the order of the mutations that led to
+//! them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,26 +22,32 @@ use super::decimal::Decimal;
 use super::id::Dot;
 use super::path::Path;
 
-/// A stretch of a key's existence that expires as one. 0 is the life of keys that never had a deadline.
+/// A TTL generation: a part of a key's history whose entries all expire together. Keys that never had an expiry are in
+/// generation 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, Default)]
 pub struct Life(pub u64);
 
-/// The last write of a register, or of a map field.
+/// A last-writer-wins write of a string or a hash field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Register {
+    /// The mutation that wrote the value.
     pub dot: Dot,
+    /// The timestamp that orders concurrent writes.
     pub stamp: Stamp,
+    /// The TTL generation that the value belongs to.
     pub life: Life,
-    /// The deadline that this life was born with; life 0 was born without.
+    /// The expiry, in Unix milliseconds, with which this write started its TTL generation. Generation 0 starts without
+    /// one.
     pub deadline_ms: Option<u64>,
-    /// `None`: a stamped empty write, which is how a register is deleted.
+    /// The value, or `None` for a tombstone.
     pub payload: Option<Bytes>,
-    /// What it removed of this row by name. A row thus tells the whole of every mutation that put something into it.
+    /// The dots that this write superseded in the row. Keeping them lets a replica reconstruct the mutation from the
+    /// row.
     pub removes: Vec<Dot>,
 }
 
 impl Register {
-    /// What a key says that has no other row.
+    /// Returns the value unless it is a tombstone or has expired. Valid only if the register is the key's only row.
     pub fn into_text(self, as_of: AsOf) -> Option<Bytes> {
         let has_ended =
             self.life != Life(0) && self.deadline_ms.is_some_and(|at_ms| as_of.has_ended(self.stamp, at_ms));
@@ -46,140 +55,194 @@ impl Register {
     }
 }
 
-/// A set member's or a flag's reason to be.
+/// An add tag: the record of one add of a set member, or one enabling of a flag. The member or flag is present while
+/// any of its tags is.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Birth {
+    /// The mutation that made the add.
     pub dot: Dot,
+    /// The TTL generation that the add belongs to.
     pub life: Life,
-    /// As in [`Register`].
+    /// The dots of the earlier tags that this add superseded.
     pub removes: Vec<Dot>,
 }
 
+/// One value of a multi-value register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sibling {
+    /// The mutation that wrote the value.
     pub dot: Dot,
+    /// The TTL generation that the value belongs to.
     pub life: Life,
+    /// The value.
     pub payload: Bytes,
 }
 
-/// What one incarnation has counted since its counter stood at `run`.
+/// One incarnation's running total of increments to a counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tally {
+    /// The last mutation that changed the total.
     pub dot: Dot,
+    /// The incarnation's dot counter just before the first increment in this total.
     pub run: u64,
+    /// The sum of the increments after `run`.
     pub total: Decimal,
-    /// The last of its mutations that added something: what came later took some of it back. What has removed everything up to there has
-    /// removed all of it.
+    /// The dot counter of the last increment; any later mutations only retracted increments. A reset baseline that
+    /// reaches this counter removes the whole tally.
     pub added: u64,
 }
 
 impl Tally {
-    /// Is the mutation with which its incarnation made `counter` all that it contains?
+    /// Returns true if the tally consists solely of its incarnation's mutation number `counter`.
     pub fn holds_only(&self, counter: u64) -> bool {
         self.run + 1 == counter && self.dot.counter == counter
     }
 }
 
-/// What of a tally has been removed: everything up to its `upto`-th mutation, which came to `total`.
+/// A reset baseline: the part of a [`Tally`] that a delete or overwrite has removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Floor {
+    /// The mutation that made the removal.
     pub dot: Dot,
+    /// The removal covers the tally's increments up to and including this dot counter.
     pub upto: u64,
+    /// The tally's total at `upto`, which is subtracted from later totals.
     pub total: Decimal,
 }
 
-/// An increment that may have been sent before. It stands under its operation id, so equal ones are one.
+/// An increment that may have been sent before. Its row is keyed by operation ID, so all its attempts merge into one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Retried {
-    /// Every coordinator's dot for it, sorted.
+    /// The dots that coordinators gave to its attempts, sorted.
     pub dots: Vec<Dot>,
+    /// The amount of the increment.
     pub amount: Decimal,
-    /// Tallies that it was added to as well, each by the dot with which that was done: sorted, mostly none.
+    /// The dots with which attempts also added it to a [`Tally`], sorted. Usually empty. Readers subtract these
+    /// duplicates.
     pub tallies: Vec<Dot>,
+    /// True once a delete or overwrite has removed the increment.
     pub removed: bool,
 }
 
+/// The expiry of one TTL generation, as a last-writer-wins value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deadline {
+    /// The mutation that set the expiry.
     pub dot: Dot,
+    /// The timestamp that orders concurrent changes of the expiry.
     pub stamp: Stamp,
-    /// `None`: persists.
+    /// The expiry in Unix milliseconds, or `None` if it was cleared (`PERSIST`).
     pub at_ms: Option<u64>,
 }
 
-/// One stored row.
+/// The value of one stored row. The component of the row's [`Path`] determines the variant.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Row {
+    /// A string's value or tombstone.
     Register(Register),
-    /// A map field's writes that nobody has superseded. Sorted by dot, never empty.
+    /// The writes of a hash field that no later write has superseded. Sorted by dot and never empty.
     Field(Vec<Register>),
-    /// Sorted by dot, never empty.
+    /// The add tags of a set member or a flag. Sorted by dot and never empty.
     Births(Vec<Birth>),
+    /// One value of a multi-value register.
     Sibling(Sibling),
-    /// At least one of the two.
+    /// One incarnation's share of a counter. At least one of the two fields is set.
     Counter {
+        /// The running total.
         tally: Option<Tally>,
+        /// The removed part of the total.
         floor: Option<Floor>,
     },
+    /// An increment that is stored under its operation ID.
     Retried(Retried),
+    /// The expiry of a TTL generation.
     Deadline(Deadline),
 }
 
-/// What a mutation puts into a row. The mutation's dot is the entry's.
+/// The entry that a mutation adds to a row. The entry takes the mutation's dot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Put {
+    /// Writes a string's [`Register`].
     Register {
+        /// The last-writer-wins timestamp.
         stamp: Stamp,
+        /// The TTL generation.
         life: Life,
+        /// The expiry in Unix milliseconds, if the write starts a generation that expires.
         deadline_ms: Option<u64>,
+        /// The value, or `None` for a tombstone.
         payload: Option<Bytes>,
     },
+    /// Writes a hash field.
     Field {
+        /// The last-writer-wins timestamp.
         stamp: Stamp,
+        /// The TTL generation.
         life: Life,
+        /// The value.
         payload: Bytes,
     },
+    /// Adds a set member or enables a flag.
     Birth {
+        /// The TTL generation.
         life: Life,
     },
+    /// Adds a [`Sibling`].
     Sibling {
+        /// The TTL generation.
         life: Life,
+        /// The value.
         payload: Bytes,
     },
+    /// Replaces the writer's running total.
     Tally {
+        /// See [`Tally::run`].
         run: u64,
+        /// The new total.
         total: Decimal,
-        /// As in [`Tally`]; `None`: this mutation.
+        /// `None` if this mutation is an increment. If it retracts one, the new [`Tally::added`].
         added: Option<u64>,
     },
+    /// Raises the reset baseline of a running total.
     Floor {
+        /// The dot counter of the last increment removed.
         upto: u64,
+        /// The running total at `upto`.
         total: Decimal,
     },
+    /// Records an attempt of a [`Retried`] increment.
     Retried {
+        /// The amount of the increment.
         amount: Decimal,
     },
+    /// Marks a [`Retried`] increment as removed.
     RetriedRemoved {
+        /// The amount of the increment.
         amount: Decimal,
     },
-    /// The increment was found in a tally too, where this dot added it.
+    /// Records that another attempt of a [`Retried`] increment was added to a running total.
     RetriedTallied {
+        /// The amount of the increment.
         amount: Decimal,
+        /// The mutation that added it to the running total.
         tally: Dot,
     },
+    /// Sets or clears the expiry of a TTL generation.
     Deadline {
+        /// The last-writer-wins timestamp.
         stamp: Stamp,
+        /// The expiry in Unix milliseconds, or `None` to clear it.
         at_ms: Option<u64>,
     },
 }
 
 impl Put {
-    /// Is it a value, which takes the place of what had been counted there?
+    /// Returns true if this writes a string or field value, which resets the earlier increments there.
     pub fn is_value(&self) -> bool {
         matches!(self, Put::Register { payload: Some(_), .. } | Put::Field { .. })
     }
 
-    /// The stamp that decides, for those that are decided by one.
+    /// Returns the last-writer-wins timestamp, for the variants that have one.
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
             Put::Register { stamp, .. } | Put::Field { stamp, .. } | Put::Deadline { stamp, .. } => Some(*stamp),
@@ -187,7 +250,8 @@ impl Put {
         }
     }
 
-    /// The life that what is put ends with, unless it has a deadline of its own.
+    /// Returns the TTL generation whose expiry the new entry shares. Returns `None` for a value that brings its own
+    /// expiry, and for removals and expiry rows.
     pub fn joined(&self, path: &Path) -> Option<Life> {
         match self {
             Put::Register { life, deadline_ms: None, payload: Some(_), .. } => Some(*life),
@@ -199,7 +263,8 @@ impl Put {
 }
 
 impl Row {
-    /// See [`Object::end_by`](super::object::Object::end_by).
+    /// Moves this row's expiry back to the present if it has passed by the GC watermark. See
+    /// [`Object::end_by`](super::object::Object::end_by).
     pub fn end_by(&mut self, as_of: AsOf) {
         let (stamp, at_ms) = match self {
             Self::Register(register) => (register.stamp, &mut register.deadline_ms),
@@ -211,7 +276,7 @@ impl Row {
         }
     }
 
-    /// Does what was put under this dot stand here?
+    /// Returns true if the row still holds the entry that `dot` wrote.
     pub fn holds(&self, dot: Dot) -> bool {
         match self {
             Row::Register(register) => register.dot == dot,
@@ -224,14 +289,15 @@ impl Row {
         }
     }
 
-    /// Forgets what a field says, as whoever only removes it may.
+    /// Clears the values of a hash field's entries. A removal needs only their dots.
     pub fn empty_fields(&mut self) {
         if let Row::Field(entries) = self {
             entries.iter_mut().filter_map(|entry| entry.payload.as_mut()).for_each(Bytes::clear);
         }
     }
 
-    /// The row that a put makes where there was none. `removes`: what the same mutation removes of it.
+    /// Creates the row that `put` produces at an empty path. `removes` lists the dots that the same mutation removes
+    /// there.
     pub fn born(put: Put, dot: Dot, removes: &[Dot]) -> Row {
         let removes = removes.to_vec();
         match put {
@@ -261,8 +327,9 @@ impl Row {
         }
     }
 
-    /// Joins two rows of one path that are both known to stand: every entry of either but those that one of the others removed. A side
-    /// in the middle of a full sync holds the remover and does not know yet what it removed.
+    /// Joins two rows of one path without causal contexts, keeping every entry that no other entry superseded. The
+    /// superseded dots are read from the entries, because a replica in the middle of a full sync can hold an entry
+    /// before its context records the dots that the entry removed.
     pub fn joined(self, other: Row) -> Row {
         match (self, other) {
             (Row::Register(one), Row::Register(two)) => Row::Register(if two.stamp > one.stamp { two } else { one }),
@@ -290,7 +357,7 @@ impl Row {
                     (one, two) => one.or(two),
                 },
                 floor: match (low, high) {
-                    // Equal floors may come from two removals: the smaller dot, so that both replicas choose alike.
+                    // Two removals may set equal baselines. Keep the smaller dot so that all replicas agree.
                     (Some(one), Some(two)) => Some(match one.upto.cmp(&two.upto) {
                         std::cmp::Ordering::Less => two,
                         std::cmp::Ordering::Greater => one,
@@ -315,12 +382,13 @@ impl Row {
                 one.removed |= two.removed;
                 Row::Retried(one)
             }
-            // A path has one kind of row: the component decides it. Kept total rather than panicking on a corrupt peer.
+            // Rows of one path always have the same variant, unless a peer is corrupt. Do not panic on its data.
             (one, _) => one,
         }
     }
 
-    /// The row without these dots; `None` when nothing stays. Tallies, retried increments and deadlines are not removed by name.
+    /// Returns the row without the entries written by `dots`, or `None` if no entry remains. Tallies, retried
+    /// increments and expiry rows cannot be removed by dot and are returned unchanged.
     pub fn without(self, dots: &[Dot]) -> Option<Row> {
         match self {
             Row::Register(register) => (!dots.contains(&register.dot)).then_some(Row::Register(register)),
@@ -337,8 +405,9 @@ impl Row {
         }
     }
 
-    /// What of this row is not gone at a replica that holds `other` in its place: whatever that replica holds too, or has not seen.
-    /// What it has seen and does not hold was superseded there, removed, or dropped when nothing could need it any more.
+    /// Applies the merge rule in one direction. Given another replica's row `other` and its causal context `seen`,
+    /// keeps the entries that the replica also holds or has not seen. It has superseded, removed or garbage-collected
+    /// the rest.
     pub fn not_gone(self, other: Option<&Row>, seen: impl Fn(Dot) -> bool) -> Option<Row> {
         match self {
             Row::Counter { tally, floor } => {
@@ -367,7 +436,7 @@ impl Row {
         }
     }
 
-    /// The dots by which the entries of this row can be removed.
+    /// Returns the dots of the entries that can be removed by dot.
     pub fn removable(&self) -> Vec<Dot> {
         match self {
             Row::Register(register) => vec![register.dot],
@@ -378,7 +447,7 @@ impl Row {
         }
     }
 
-    /// What the mutation with this dot, which put an entry here, removed of this row.
+    /// Returns the dots that the entry written by `dot` superseded in this row.
     pub fn removed_by(&self, dot: Dot) -> &[Dot] {
         match self {
             Row::Register(register) if register.dot == dot => &register.removes,
@@ -388,7 +457,7 @@ impl Row {
         }
     }
 
-    /// Every dot of the row.
+    /// Returns every dot in the row.
     pub fn dots(&self) -> Vec<Dot> {
         match self {
             Row::Counter { tally, floor } => {
@@ -400,7 +469,7 @@ impl Row {
         }
     }
 
-    /// The stamp of a row that is decided by one.
+    /// Returns the row's latest timestamp, if it is a last-writer-wins row.
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
             Row::Register(register) => Some(register.stamp),
@@ -411,7 +480,8 @@ impl Row {
     }
 }
 
-/// A counter row's worth: the total less what was removed of it, if that was of this run.
+/// Returns the value of a counter row: the total, minus the reset baseline if that belongs to the same run of
+/// increments.
 pub fn tally_value(tally: &Option<Tally>, floor: &Option<Floor>) -> Decimal {
     match (tally, floor) {
         (Some(tally), Some(floor)) if floor.upto >= tally.dot.counter => Decimal::ZERO,
@@ -421,13 +491,13 @@ pub fn tally_value(tally: &Option<Tally>, floor: &Option<Floor>) -> Decimal {
     }
 }
 
-/// Is there anything in a counter row that was not removed?
+/// Returns true if a counter row contains an increment that has not been removed.
 pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<Floor>) -> bool {
     tally.is_some_and(|tally| floor.is_none_or(|floor| floor.upto < tally.added))
 }
 
-/// Has this tally's row taken in what its incarnation added by the mutation that it made as `counter`, and has that been removed again? What
-/// took the last addition back has added nothing, and neither has the addition then.
+/// Returns the state, in a counter row, of the increment with dot counter `counter`. A retracted increment, and the
+/// mutation that retracted it, are both reported as [`Holds::Nothing`].
 pub fn tally_holds(tally: &Option<Tally>, floor: &Option<Floor>, counter: u64) -> Holds {
     if floor.is_some_and(|floor| floor.upto >= counter) {
         Holds::Removed
@@ -438,17 +508,20 @@ pub fn tally_holds(tally: &Option<Tally>, floor: &Option<Floor>, counter: u64) -
     }
 }
 
-/// See [`tally_holds`].
+/// The state of one increment in a counter row, as returned by [`tally_holds`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holds {
+    /// The row does not include the increment.
     Nothing,
+    /// The running total includes the increment.
     Live,
+    /// The reset baseline covers the increment.
     Removed,
 }
 
-/// The law, for one row of two replicas: each side's row and what that side has seen.
+/// Merges two replicas' versions of one row, given each replica's causal context.
 ///
-/// `mine_seen` and `theirs_seen` must cover the dots of the respective rows or at least never claim what was not incorporated.
+/// A context should contain the dots of its own row, and must never contain a dot that its replica has not applied.
 pub fn merge(mine: Option<Row>, mine_seen: &Context, theirs: Option<Row>, theirs_seen: &Context) -> Option<Row> {
     let kept_mine = mine.clone().and_then(|row| row.not_gone(theirs.as_ref(), |dot| theirs_seen.contains(dot)));
     let kept_theirs = theirs.and_then(|row| row.not_gone(mine.as_ref(), |dot| mine_seen.contains(dot)));
