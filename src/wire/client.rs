@@ -1,4 +1,5 @@
-//! What a native client and a node say to each other. One link carries many requests at once; tickets match answers to them.
+//! Messages between a native client and a node. One connection carries many requests at once, and tickets match the
+//! replies to them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,45 +8,50 @@ use crate::ring::layout::Layout;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::status::{KeyStatus, NodeStatus};
 
-/// Client to node. `ticket` is the client's, unique among its requests under way on this link.
+/// A request from a client. The client chooses `ticket`, which must be unique among its in-flight requests on the
+/// connection.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ClientMessage {
+    /// Runs an operation on one key.
     Request {
         ticket: u64,
         request: Request,
     },
+    /// Reads one page of a partition's keys.
     Scan {
         ticket: u64,
         scan: ScanRequest,
     },
+    /// Asks for the placement of a key.
     Where {
         ticket: u64,
         key: Key,
     },
+    /// Asks for the node's status.
     Status {
         ticket: u64,
     },
-    /// What does this node know of a key?
+    /// Asks for the node's local state of one key.
     Explain {
         ticket: u64,
         key: Key,
     },
-    /// Compare all rows with the other owners, now. Answered by a status, which tells how far it has come.
+    /// Starts a scrub, which compares all rows with the other owners. The reply is a status that shows its progress.
     Scrub {
         ticket: u64,
     },
-    /// Answered with the layout and who is up.
+    /// Asks for the layout and the liveness of its members.
     Layout {
         ticket: u64,
     },
-    /// Suffer this, if faults are allowed here.
+    /// Injects or heals a fault, if the node allows fault injection.
     Fault {
         ticket: u64,
         order: FaultOrder,
     },
 }
 
-/// Node to client.
+/// A node's reply to the [`ClientMessage`] with the same `ticket`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ServerMessage {
     Response {
@@ -68,13 +74,13 @@ pub enum ServerMessage {
         ticket: u64,
         known: Result<Box<KeyStatus>, RequestError>,
     },
-    /// `up[i]` speaks of `layout.members[i]`.
+    /// `up[i]` is the liveness of `layout.members[i]`.
     Layout {
         ticket: u64,
         layout: Layout,
         up: Vec<bool>,
     },
-    /// Every fault that is on now; or why nothing was changed.
+    /// All faults that are now active, or the reason why the order was rejected.
     Fault {
         ticket: u64,
         status: Result<Box<FaultStatus>, RequestError>,

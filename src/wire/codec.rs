@@ -1,16 +1,16 @@
-//! How a message becomes bytes and back: one version byte, then bincode (varints, little endian). The one file that names bincode.
+//! Encodes messages and stored values as one version byte followed by bincode (varints, little-endian). This is the
+//! only module that uses bincode.
 //!
 //! ```text
 //!   | version u8 | bincode of the value ... |
 //! ```
 //!
-//! What it promises to whoever feeds it bytes from outside: it never panics, it reads no further than the slice, it refuses a
-//! slice that is longer than the caller allows before looking at it, and it never sets aside much more memory than the sender
-//! has sent (see [`decode`]). A value is the whole slice: bytes left over are an error, because they mean that the two sides do
-//! not agree on what was said.
+//! Decoding is safe on untrusted input. It never panics or reads past the slice, rejects an oversized slice before
+//! parsing it, and allocates memory in proportion to the input (see [`decode`]). Trailing bytes are an error, because
+//! they mean that the two sides disagree about the type.
 //!
-//! What it does not do: framing (that is `wire/frame.rs`), checksums (QUIC has them), hashing. Never compare or hash encoded
-//! bytes to learn whether two values are equal.
+//! Framing is in [`frame`](super::frame), and QUIC provides integrity. Read repair and scrubs hash encoded rows, so a
+//! row must have only one encoding.
 
 use std::cell::Cell;
 
@@ -20,21 +20,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// How values are written, on the wire and in the store. What is stored begins with it too: raising it makes every store unreadable, and goes with
-/// another `storage::folder::FORMAT`. Where only a message has changed, `net::tls::PROTOCOL` is raised instead.
+/// The first byte of every message and stored value. Changing it makes every existing store unreadable; see
+/// `docs/compatibility.md`.
 pub const PROTOCOL_VERSION: u8 = 5;
 
-/// No message is ever longer, whatever limit a caller gives.
+/// The hard limit on a message's size, whatever limit a caller passes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-// bincode counts what a value takes in memory, and a one-byte varint may become sixteen bytes (an i128). So the budget is sixteen
-// times the slice, rounded up to one of three steps because bincode wants it as a constant.
+// bincode's limit counts decoded size, and a one-byte varint can decode to a 16-byte i128. The budget is therefore 16
+// times the input, rounded up to one of three sizes because bincode needs it as a constant.
 type Budget<const BYTES: usize> = Configuration<LittleEndian, Varint, Limit<BYTES>>;
 const SMALL: usize = 4 << 10;
 const MEDIUM: usize = 256 << 10;
 const MEMORY_PER_BYTE: usize = 16;
 
-/// Why bytes are not the message they should be. Nothing has been changed by trying.
+/// The reason why bytes could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
     #[error("empty message: not even a version byte")]
@@ -53,15 +53,15 @@ pub enum DecodeError {
     Malformed { detail: String },
 }
 
-/// A message longer than this is given away as it was written, and the next begins with new memory.
+/// A message longer than this takes the scratch buffer with it instead of being copied out.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// Where messages are written before their length is known. Empty between two of them.
+    /// A reusable buffer for encoding a message whose length is not yet known. It is empty between messages.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The bytes of a message.
+/// Encodes a message or stored value.
 ///
 /// ```
 /// use tidewater::data::id::Dot;
@@ -87,17 +87,17 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     if out.len() > SCRATCH_BYTES_MAX {
         return Bytes::from(out);
     }
-    // One piece of memory of just the right size, instead of several that grow.
+    // Copying costs one exactly sized allocation, instead of several as a new buffer grows.
     let bytes = Bytes::copy_from_slice(&out);
     out.clear();
     SCRATCH.set(out);
     bytes
 }
 
-/// The message that `bytes` are, all of them. At most `limit` bytes (and never more than [`MESSAGE_BYTES_MAX`]) are looked at.
+/// Decodes all of `bytes` as one value. Rejects input longer than `limit` or [`MESSAGE_BYTES_MAX`].
 ///
-/// A length inside the message is believed only up to a budget that follows from the size of the slice: 64 KiB for a slice of up
-/// to 4 KiB, 4 MiB up to 256 KiB, 256 MiB above. So ten hostile bytes cannot make this process set aside a gigabyte.
+/// Lengths inside the message are trusted only up to a memory budget: 64 KiB for input of up to 4 KiB, 4 MiB for up to
+/// 256 KiB, and 256 MiB above that. A few malicious bytes therefore cannot cause a huge allocation.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     let limit = limit.min(MESSAGE_BYTES_MAX);
     if bytes.len() > limit {
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_claimed_length_buys_no_memory() {
-        // Varint 253: an u64 follows. Claims of 2^60 bytes, of 2^60 strings and of 1 GiB in a slice of ten bytes.
+        // The varint marker 253 announces a u64, so these ten bytes claim a length of at least 1 GiB.
         for claimed in [1_u64 << 60, 1 << 30, u64::MAX] {
             let mut bytes = vec![PROTOCOL_VERSION, 253];
             bytes.extend_from_slice(&claimed.to_le_bytes());
@@ -283,7 +283,7 @@ mod tests {
             let value = Bytes::from(vec![1; size]);
             assert_eq!(decode::<Bytes>(&encode(&value), usize::MAX), Ok(value));
         }
-        // The worst case for the budget: sixteen bytes of memory for each byte sent.
+        // The worst case for the budget: 16 bytes of memory for each encoded byte.
         for size in [SMALL - 8, MEDIUM - 8, 4 << 20] {
             let value = vec![0_i128; size];
             assert_eq!(decode::<Vec<i128>>(&encode(&value), usize::MAX), Ok(value));

@@ -1,11 +1,12 @@
-//! What a node counts, by name, and what each name means: for `/metrics`, and for whoever reads what the simulator met.
+//! The names and descriptions of a node's metrics, used by `/metrics` and by simulator reports.
 
 use super::status::{
     CERTIFICATE_DAYS, DISK_FREE, DISK_LOW, DISK_NEEDED, HINT_BYTES_MAX, HINTS_FULLEST, LANES_SILENT, LAYOUT_HASH,
     OUTVOTED, TIME, WALL_CLOCK,
 };
 
-/// Counters end with `_total` and count since the node's start; the others tell how it is.
+/// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
+/// gauges.
 pub const COUNTERS: &[(&str, &str)] = &[
     ("background_sent_bytes_total", "bytes sent to other nodes for which no client waits"),
     (CERTIFICATE_DAYS, "days for which the node's certificate is still good"),
@@ -89,7 +90,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("writes_total", "writes that clients asked of this node"),
 ];
 
-/// What a name means; `None`: no node counts that.
+/// Returns the description of the metric `name`, or `None` if there is no such metric.
 pub fn meaning(name: &str) -> Option<&'static str> {
     COUNTERS.iter().find(|(known, _)| *known == name).map(|(_, meaning)| *meaning)
 }

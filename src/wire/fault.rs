@@ -1,119 +1,161 @@
-//! Faults on demand: what a node that was started with `allow_faults` is told to suffer, and what it says of it.
+//! Fault injection orders for a node that was started with `allow_faults`, and its report of the active faults.
 //!
-//! Each fault stands by itself: a later order of the same kind (and about the same peer) takes the place of the earlier, all others
-//! stay. Network faults touch what this node and the named peers say to each other and nothing else, clients least of all. Loss,
-//! duplicates, delay and jitter hit what goes out; for both directions tell both nodes.
+//! Faults are independent: an order replaces only an earlier order of the same kind for the same peer. Network faults
+//! affect only traffic between this node and the named peers, never clients. Loss, duplication, delay and jitter apply
+//! to outgoing packets; to affect both directions, send the order to both nodes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::data::id::NodeId;
 
-/// The longest that a fault may be told to last; without a time it lasts until it is healed.
+/// The longest duration that a fault can be given. A fault without a duration lasts until it is healed.
 pub const FAULT_MAX_MS: u64 = 24 * 3_600_000;
-/// The longest pause. Nothing can be asked of a node meanwhile, not even to go on.
+/// The longest pause. A paused node accepts no orders, so a pause cannot be ended early.
 pub const PAUSE_MAX_MS: u64 = 600_000;
-/// The farthest that the wall clock may be put from the machine's, either way.
+/// The largest wall clock offset, in either direction.
 pub const CLOCK_MAX_MS: i64 = 24 * 3_600_000;
-/// The longest delay of a packet, and the most jitter.
+/// The largest packet delay, and the largest jitter.
 pub const DELAY_MAX_US: u32 = 10_000_000;
-/// Parts per million: all.
+/// A probability of 1, in parts per million.
 pub const PPM_MAX: u32 = 1_000_000;
 
-/// What a node is to suffer.
+/// An order to inject or heal a fault at one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FaultOrder {
-    /// Between this node and these peers.
+    /// Disturbs the traffic between this node and some peers.
     Network {
+        /// The affected peers.
         peers: Vec<NodeId>,
+        /// The faults to apply to each of them.
         faults: Vec<NetworkFault>,
-        /// Heals by itself after this; `None`: when it is healed.
+        /// The duration in milliseconds, or `None` to last until healed.
         for_ms: Option<u64>,
     },
-    /// All network faults end, and the clock is the machine's again.
+    /// Ends all network faults and removes the clock offset.
     Heal,
-    /// What this node does to its traffic with these peers ends.
-    HealPeers { peers: Vec<NodeId> },
-    /// The whole process stands still: it holds its memory, its sockets and its locks, and answers nothing.
-    Pause { for_ms: u64 },
-    /// The process is gone at once, as by `kill -9`. Answered a moment before.
+    /// Ends this node's network faults for some peers.
+    HealPeers {
+        /// The peers whose traffic returns to normal.
+        peers: Vec<NodeId>,
+    },
+    /// Suspends the whole process. It keeps its memory, sockets and locks, and answers no requests.
+    Pause {
+        /// The duration in milliseconds.
+        for_ms: u64,
+    },
+    /// Terminates the process as `kill -9` would, just after replying.
     Kill,
-    /// As `Kill`, and the disk is lost: the next start with `allow_faults` begins with an empty store.
+    /// Kills the process and simulates the loss of its disk: the next start with `allow_faults` has an empty store.
     Wipe,
-    /// The wall clock is put this far from the machine's; the clock that timeouts are counted by is not touched.
-    Clock { offset_ms: i64, for_ms: Option<u64> },
+    /// Shifts the node's wall clock. The monotonic clock, which measures timeouts, is not affected.
+    Clock {
+        /// The offset from the machine's clock in milliseconds.
+        offset_ms: i64,
+        /// The duration in milliseconds, or `None` to last until healed.
+        for_ms: Option<u64>,
+    },
 }
 
-/// One thing that happens to packets.
+/// A disturbance of the packets between two nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum NetworkFault {
-    /// Nothing goes out.
+    /// Drops all outgoing packets.
     CutOut,
-    /// Nothing comes in.
+    /// Drops all incoming packets.
     CutIn,
-    /// So many of a million outgoing packets are lost.
-    Loss { ppm: u32 },
-    /// So many of a million outgoing packets are sent twice.
-    Duplicate { ppm: u32 },
-    /// Outgoing packets leave so much later.
-    Delay { us: u32 },
-    /// Added to the delay of each outgoing packet, between 0 and this: it is what reorders packets.
-    Jitter { us: u32 },
+    /// Drops outgoing packets at random.
+    Loss {
+        /// The probability in parts per million.
+        ppm: u32,
+    },
+    /// Sends outgoing packets twice at random.
+    Duplicate {
+        /// The probability in parts per million.
+        ppm: u32,
+    },
+    /// Delays every outgoing packet.
+    Delay {
+        /// The delay in microseconds.
+        us: u32,
+    },
+    /// Adds a random delay to each outgoing packet, which reorders packets.
+    Jitter {
+        /// The maximum extra delay in microseconds.
+        us: u32,
+    },
 }
 
-/// The faults of a node that allows them.
+/// The injected faults that are active at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FaultStatus {
+    /// The active network faults.
     pub network: Vec<PeerFault>,
+    /// The wall clock offset, if there is one.
     pub clock: Option<ClockFault>,
-    /// What happens a moment after this answer.
+    /// The process fault that takes effect just after this reply.
     pub soon: Option<Doom>,
-    /// Since the start.
+    /// The number of packets affected since the node started.
     pub counts: FaultCounts,
 }
 
-/// A network fault that is on.
+/// An active network fault for one peer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeerFault {
+    /// The affected peer.
     pub peer: NodeId,
     /// The peer's name.
     pub name: String,
+    /// The disturbance.
     pub fault: NetworkFault,
-    /// `None`: until it is healed.
+    /// The remaining time in milliseconds, or `None` if the fault lasts until healed.
     pub left_ms: Option<u64>,
 }
 
-/// The wall clock is wrong on purpose.
+/// An injected wall clock offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockFault {
+    /// The offset from the machine's clock in milliseconds.
     pub offset_ms: i64,
+    /// The remaining time in milliseconds, or `None` if the fault lasts until healed.
     pub left_ms: Option<u64>,
 }
 
-/// What a node does as soon as it has said so.
+/// A process fault that the node carries out as soon as it has acknowledged the order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Doom {
-    Pause { for_ms: u64 },
+    /// See [`FaultOrder::Pause`].
+    Pause {
+        /// The duration in milliseconds.
+        for_ms: u64,
+    },
+    /// See [`FaultOrder::Kill`].
     Kill,
+    /// See [`FaultOrder::Wipe`].
     Wipe,
 }
 
-/// Packets that were hit.
+/// The number of packets that injected faults have affected.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultCounts {
+    /// Packets dropped by [`NetworkFault::Loss`].
     pub lost: u64,
+    /// Packets sent twice.
     pub duplicated: u64,
+    /// Packets delayed.
     pub delayed: u64,
+    /// Packets dropped by [`NetworkFault::CutOut`] or [`NetworkFault::CutIn`].
     pub cut: u64,
-    /// Lost because too many were delayed already, or because the kernel had no room.
+    /// Packets dropped because the delay queue or the kernel's buffer was full.
     pub overflowed: u64,
 }
 
 impl FaultOrder {
-    /// No packet passes between the node that is told and these peers, in either direction.
+    /// Returns an order that blocks all packets, in both directions, between the receiving node and `peers`.
     pub fn cut(peers: impl IntoIterator<Item = NodeId>, for_ms: Option<u64>) -> Self {
         Self::network(peers, [NetworkFault::CutOut, NetworkFault::CutIn], for_ms)
     }
 
+    /// Returns a [`FaultOrder::Network`] order.
     pub fn network(
         peers: impl IntoIterator<Item = NodeId>,
         faults: impl IntoIterator<Item = NetworkFault>,
@@ -122,14 +164,14 @@ impl FaultOrder {
         Self::Network { peers: peers.into_iter().collect(), faults: faults.into_iter().collect(), for_ms }
     }
 
-    /// Is doing it twice the same as doing it once? Others must not be repeated when no answer came.
+    /// Returns true if the order is idempotent. Other orders must not be resent when no reply arrives.
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Self::Network { .. } | Self::Heal | Self::HealPeers { .. } | Self::Clock { .. })
     }
 }
 
 impl FaultStatus {
-    /// Nothing is wrong on purpose.
+    /// Returns true if no injected fault is active or pending.
     pub fn is_healed(&self) -> bool {
         self.network.is_empty() && self.clock.is_none() && self.soon.is_none()
     }

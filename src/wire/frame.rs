@@ -1,4 +1,4 @@
-//! Where one message ends and the next begins, on a stream of bytes. No I/O: bytes in, frames out.
+//! Splits a byte stream into length-prefixed frames. This module does no I/O.
 //!
 //! ```text
 //!  0        4                    4 + n
@@ -8,72 +8,73 @@
 //!   little-endian, 1 <= n <= frame_bytes_max
 //! ```
 //!
-//! There is no checksum: QUIC authenticates every packet, so what arrives is what was sent. There is no version either: it is agreed
-//! once per link (ALPN), not once per message. An empty frame is refused because nothing is ever said in no bytes, and because a
-//! stream that has turned to zeros would otherwise look like endless good frames.
+//! Frames have no checksum, because QUIC authenticates every packet, and no version, because ALPN negotiates it once
+//! per connection. An empty frame is an error: no message is empty, and a stream of zeros would otherwise parse as
+//! valid.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes before each payload.
+/// The size of the length prefix.
 pub const FRAME_HEADER_BYTES: usize = 4;
 
-/// The default bound on one payload: the largest value (8 MiB) and what travels with it.
+/// The default limit on one payload. It fits the largest value (8 MiB) with its metadata.
 pub const FRAME_BYTES_MAX_DEFAULT: usize = 16 << 20;
 
-/// Payloads from this size on are handed over as they are; smaller ones are copied together, because for those a copy costs less
-/// than one more piece for everybody below to handle.
+/// Smaller payloads are copied into a shared buffer, because a copy costs less than passing one more chunk to the
+/// transport. Larger payloads are passed on without copying.
 const COPY_BELOW_BYTES: usize = 8 << 10;
-/// Memory is taken in pieces of this size for what is copied together: made larger step by step it would be moved at each.
+/// The shared buffer grows by at least this much, to avoid reallocating for every payload.
 const OPEN_BYTES: usize = 4 << 10;
 
-/// How much room a reader is given at first, and at most, beyond what it already holds.
+/// The initial and the maximum spare capacity that a reader offers for one read.
 const READ_BYTES_MIN: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 
-/// What a message is for. Each class has its own stream and its own bounded queue, so that none holds up another; between classes
-/// the earlier one goes first.
+/// The traffic class of a message. Each class has its own stream and bounded queue, so that none blocks another.
+/// Earlier variants have higher priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Class {
-    /// Somebody waits: requests and answers.
+    /// Requests and replies that a client is waiting for.
     Foreground,
-    /// Nobody waits, but soon is better: hints, repair, reports.
+    /// Traffic that no client is waiting for: hinted handoff, read repair and anti-entropy.
     Background,
-    /// Bulk: full syncs and moves.
+    /// Bulk data transfer. No message currently uses this class.
     Transfer,
 }
 
 impl Class {
     pub const COUNT: usize = 3;
-    /// In order of urgency.
+    /// Every class, highest priority first.
     pub const ALL: [Class; Self::COUNT] = [Class::Foreground, Class::Background, Class::Transfer];
 
-    /// Position in [`Class::ALL`].
+    /// Returns the class's index in [`Class::ALL`].
     pub fn index(self) -> usize {
         self as usize
     }
 }
 
-/// Why bytes are no frame. The stream cannot be read on from there: close it.
+/// An invalid frame length. A stream cannot be resynchronized after this error and must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
+    /// The frame exceeds the size limit. Clients parse the limit out of this message, so its wording must not change.
     #[error("a frame of {len} bytes, but the bound is {max} (setting quic.frame_size_max)")]
     TooLarge { len: usize, max: usize },
     #[error("an empty frame")]
     Empty,
 }
 
-/// Puts many frames into few pieces of memory.
+/// Packs many frames into a few chunks of memory.
 #[derive(Debug)]
 pub struct FrameWriter {
     frame_bytes_max: usize,
-    /// Headers and small payloads since the last piece.
+    /// The headers and small payloads written since the last finished chunk.
     open: BytesMut,
     pieces: Vec<Bytes>,
     bytes: usize,
     frames: usize,
 }
 
-/// What a [`FrameWriter`] had gathered: `pieces`, one after the other, are `frames` frames in `bytes` bytes, headers counted.
+/// The output of a [`FrameWriter`]. Concatenated, `pieces` hold `frames` frames in `bytes` bytes, including headers.
 #[derive(Debug, Default)]
 pub struct Gathered {
     pub pieces: Vec<Bytes>,
@@ -86,7 +87,7 @@ impl FrameWriter {
         Self { frame_bytes_max, open: BytesMut::new(), pieces: Vec::new(), bytes: 0, frames: 0 }
     }
 
-    /// Appends one frame. A refused payload leaves everything as it was.
+    /// Appends one frame. On error the writer is unchanged.
     pub fn push(&mut self, payload: &Bytes) -> Result<(), FrameError> {
         let header = header(payload.len(), self.frame_bytes_max)?;
         let copied = FRAME_HEADER_BYTES + if payload.len() < COPY_BELOW_BYTES { payload.len() } else { 0 };
@@ -105,7 +106,7 @@ impl FrameWriter {
         Ok(())
     }
 
-    /// Everything pushed since the last time.
+    /// Removes and returns all buffered frames.
     pub fn take(&mut self) -> Gathered {
         let mut pieces = std::mem::take(&mut self.pieces);
         if !self.open.is_empty() {
@@ -114,12 +115,12 @@ impl FrameWriter {
         Gathered { pieces, bytes: std::mem::take(&mut self.bytes), frames: std::mem::take(&mut self.frames) }
     }
 
-    /// Bytes waiting to be taken, headers counted.
+    /// Returns the number of buffered bytes, including headers.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Frames waiting to be taken.
+    /// Returns the number of buffered frames.
     pub fn frames(&self) -> usize {
         self.frames
     }
@@ -129,13 +130,14 @@ impl FrameWriter {
     }
 }
 
-/// Takes bytes as they come and gives back whole frames. Holds at most one incomplete frame and one read.
+/// Reassembles frames from a byte stream. If drained after each read, it buffers at most one incomplete frame plus one
+/// read.
 #[derive(Debug)]
 pub struct FrameReader {
     frame_bytes_max: usize,
     buffer: BytesMut,
     read_bytes: usize,
-    /// A frame larger than what is read at a time was given out since the last read.
+    /// True if a frame larger than [`READ_BYTES_MAX`] was returned since the last read.
     gave_large: bool,
 }
 
@@ -149,25 +151,26 @@ impl FrameReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Where to read into: at the end of it there is spare room, more of it when the last read filled it. The bytes already
-    /// there must be left alone.
+    /// Returns the buffer to read into, with spare capacity at its end. The capacity grows if the last read filled it.
+    /// The caller must only append.
     pub fn space(&mut self) -> &mut BytesMut {
         if std::mem::take(&mut self.gave_large) {
-            // Even a few bytes left over would keep all the memory of that frame, for as long as the link is idle.
+            // Even a few leftover bytes would keep the large frame's allocation alive while the link is idle.
             self.buffer = BytesMut::from(&self.buffer[..]);
             self.read_bytes = READ_BYTES_MIN;
         }
         if self.buffer.capacity() == self.buffer.len() {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
-        // Never the length a header claims: memory is spent on bytes that came, not on bytes that were announced.
+        // Never reserve the length that a header claims, so that memory use follows the bytes actually received.
         if self.buffer.capacity() - self.buffer.len() < self.read_bytes / 4 {
             self.buffer.reserve(self.read_bytes.max(self.buffer.len()));
         }
         &mut self.buffer
     }
 
-    /// The next whole frame, a slice of what was read; `None`: more bytes are needed. After an error every call gives that error.
+    /// Returns the next complete frame without copying it, or `None` if more bytes are needed. After an error, every
+    /// call returns that error.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(len) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let len = u32::from_le_bytes(*len) as usize;
@@ -180,7 +183,7 @@ impl FrameReader {
         Ok(Some(self.buffer.split_to(len).freeze()))
     }
 
-    /// Bytes held of a frame that is not whole yet (or not asked for yet).
+    /// Returns the number of buffered bytes that have not been returned as frames yet.
     pub fn bytes_held(&self) -> usize {
         self.buffer.len()
     }
@@ -309,7 +312,7 @@ mod tests {
 
         let mut reader = FrameReader::new(FRAME_BYTES_MAX_DEFAULT);
         let space = reader.space();
-        // There is room to spare, as after many reads.
+        // Give the buffer spare capacity, as it would have after many reads.
         space.reserve(4 * now.len());
         space.extend_from_slice(now);
         let frame = reader.next_frame().unwrap().unwrap();

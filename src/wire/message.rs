@@ -1,11 +1,10 @@
-//! What nodes say to each other.
+//! Messages between nodes.
 //!
-//! A frame carries any number of messages; each names its partition, so that the receiver hands it to the lane that keeps it. Answers
-//! carry the asker's ticket back. Nothing here is authoritative by arriving: a lost, late or repeated message is harmless, because
-//! deltas and rows merge under contexts.
+//! A frame carries any number of messages. Each names its partition, so that the receiver can route it to the lane that
+//! runs the partition. A reply carries the ticket of its request. A lost, late or duplicated message does not corrupt
+//! data, because deltas and rows are merged under causal contexts.
 //!
-//! Whoever changes a message, or a type in one, raises `net::tls::PROTOCOL`: nodes of builds before and after it would link, and lose all that they
-//! say to each other.
+//! These types are encoded by position and must stay byte-identical; see `docs/compatibility.md`.
 
 use std::sync::Arc;
 
@@ -21,31 +20,34 @@ use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Row;
 use crate::wire::packed_log::PackedLog;
 
-/// Asker's number for a request under way; the lane is in its top byte.
+/// The number that matches a reply to its request. The top byte is the requesting lane.
 pub type Ticket = u64;
 
-/// A peer message with the partition that it is about.
+/// A message from one node to another about one partition.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PeerMessage {
     pub partition: Partition,
     pub body: Body,
 }
 
+/// The contents of a [`PeerMessage`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Body {
-    /// Keep this. `sync`: fsync before acknowledging.
+    /// Asks a replica to store a delta. If `sync` is set, the replica fsyncs before it acknowledges.
     Replicate {
         ticket: Ticket,
-        /// The same to every owner, so they share it until it is bytes.
+        /// Shared between the messages to all owners until they are encoded.
         delta: Arc<Delta>,
         role: Role,
         sync: bool,
     },
+    /// The reply to `Replicate`, or to a `Repair` that has a ticket.
     ReplicateAck {
         ticket: Ticket,
         result: Result<Kept, Refusal>,
     },
-    /// Send these rows. `digest`: of the asker's own; equal rows are answered by `Same`.
+    /// Asks a replica for the rows of `key` within `scope`. If they match the coordinator's `digest`, the replica
+    /// replies [`Rows::Same`]. If `op_id` is set, the replica also reports whether it has applied that operation.
     Read {
         ticket: Ticket,
         key: Key,
@@ -53,168 +55,189 @@ pub enum Body {
         digest: Option<u128>,
         op_id: Option<OpId>,
     },
+    /// The reply to `Read`.
     ReadReply {
         ticket: Ticket,
         result: Result<Reading, Refusal>,
     },
-    /// Coordinate this; you own its partition.
+    /// Asks an owner of the partition to coordinate a client's request.
     Forward {
         ticket: Ticket,
         request: Request,
     },
+    /// The reply to `Forward`.
     ForwardReply {
         ticket: Ticket,
         response: Box<Response>,
     },
-    /// Read repair: rows as merged. They add; what was removed is told by name, in the log. Acknowledged as a delta is, if there is
-    /// a ticket.
+    /// Read repair: sends merged rows to a replica that lacks them. The rows only add entries; removals travel by dot
+    /// in log entries. The replica sends a `ReplicateAck` if `ticket` is set.
     Repair {
         ticket: Option<Ticket>,
         key: Key,
         rows: Vec<RepairRow>,
-        /// The log's rows of an operation that was found done, and is to be brought to as many as its level asks.
+        /// The log entries of a retried operation that was already applied, but not yet at enough replicas for its
+        /// level.
         entries: Vec<LogRow>,
-        /// Put after the rows: that an operation has been answered, though it had nothing to do.
+        /// A delta, applied after the rows, that records the ID of an operation that completed without any effect.
         note: Option<Delta>,
         sync: bool,
     },
-    /// The digest of what I have seen of this partition. Who has seen the same knows by it what I have; who has not answers with a report.
+    /// Anti-entropy: the digest of the sender's causal context. If the digests differ, the two owners exchange
+    /// `Report`s. If they match and `answer` is set, the receiver confirms with its own digest.
     ReportDigest {
         digest: u128,
         answer: bool,
     },
-    /// What I have seen of this partition.
+    /// Anti-entropy: the sender's causal context.
     Report {
         seen: Context,
-        /// Tell me what you have seen: by what I was told you lack something for longer than it should take.
+        /// Asks the receiver for its own report, because it appears to have lagged for longer than expected.
         answer: bool,
     },
-    /// Send what I have not seen.
+    /// Anti-entropy: asks for the log entries whose dots are not in `have`.
     Pull {
         have: Context,
     },
+    /// The reply to `Pull`. `more` means that further entries remain. `trimmed` means that the log no longer has some
+    /// of the missing entries, so a full sync is needed.
     PullReply {
         entries: PackedLog,
         more: bool,
         trimmed: bool,
     },
-    /// Full sync: send the rows after this one.
+    /// Full sync: asks for the partition's rows after the row key `after`.
     SyncPull {
         after: Option<Bytes>,
     },
+    /// The reply to `SyncPull`: one page of rows, and the cursor `next` of the following page.
     SyncPage {
-        /// What has been seen: an absent row's dots in here are gone. The asker has seen it too when it has all pages.
+        /// The sender's causal context. A dot that is in it but not in the rows was removed. The receiver adopts the
+        /// context once it has every page.
         seen: Context,
-        /// What was removed before it came: gone as well, and not to be put when it comes. The asker keeps it so.
+        /// The sender's pre-removed dots. The receiver records them too, so that it does not store them when they
+        /// arrive.
         dead: Vec<Dot>,
         after: Option<Bytes>,
         rows: Vec<(Bytes, Row)>,
         next: Option<Bytes>,
     },
-    /// May what nobody needs any more be dropped (`node::floor`)?
+    /// One step of agreeing on the GC watermark, below which tombstones can be garbage-collected.
     Ask {
         number: Ticket,
         question: Question,
     },
+    /// The reply to `Ask`.
     Answered {
         number: Ticket,
         answer: Answer,
     },
-    /// Scrub: if you have seen just this, what is the digest of your rows between these?
+    /// Scrub: asks for the digest of the rows from `from` to `to`, provided that the receiver's causal context equals
+    /// `seen`.
     Compare {
         number: Ticket,
         seen: Context,
-        /// A row's key; empty: from the first on.
+        /// The first row key of the range; empty for the start of the partition.
         from: Bytes,
-        /// `None`: to the end.
+        /// The end of the range; `None` for the end of the partition.
         to: Option<Bytes>,
-        /// So many rows does the asker have there that do not merely wait to be dropped.
+        /// The sender's number of rows in the range, excluding rows that await garbage collection.
         standing: u64,
-        /// The asker's time, by which lives have ended or not.
+        /// The sender's time, at which both sides evaluate expiry.
         wall_ms: u64,
     },
-    /// `None`: other things have been seen here, or too much waits to be dropped.
+    /// The reply to `Compare`. `digest` is `None` if the contexts differ or the range has too much uncollected garbage.
     Compared {
         number: Ticket,
         digest: Option<u128>,
     },
-    /// Nothing of yours is taken: you were away beyond the horizon, and what lies in this store is no part of the cluster any more.
+    /// Informs the receiver that it is fenced: it exceeded the maximum downtime, and the cluster rejects all data from
+    /// `store`.
     Fenced {
         store: StoreId,
     },
+    /// Asks an owner for one page of the partition's keys.
     Scan {
         ticket: Ticket,
         scan: ScanRequest,
     },
+    /// The reply to `Scan`.
     ScanReply {
         ticket: Ticket,
         page: Result<ToldPage, RequestError>,
     },
-    /// Which of these operations do you know to be counted within a total?
+    /// Increment deduplication: asks which of these operations the receiver knows to be included in a running total.
     AskTallied {
         ticket: Ticket,
         op_ids: Vec<OpId>,
     },
-    /// Those, each with the dot that counted it. `None`: refused, which says nothing of them.
+    /// The reply to `AskTallied`: those operations, each with the dot that added it. `None` if the request was
+    /// rejected.
     Tallied {
         ticket: Ticket,
         dots: Option<Vec<(OpId, Dot)>>,
     },
-    /// Nothing is taken from these.
+    /// Announces the members that are fenced.
     Fences {
         fences: Vec<Fence>,
     },
 }
 
-/// A member that was away beyond the horizon, and what its data lay in: nothing that comes from there is taken any more.
+/// A fenced member: one that exceeded the maximum downtime. The cluster accepts no more data from this store of the
+/// node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Fence {
     pub node: NodeId,
     pub store: StoreId,
 }
 
-/// What a member is asked before an owner drops anything.
+/// A question that an owner asks the members before it garbage-collects a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Question {
-    /// Promise to mint nothing more here below a time of yours, `upto` at most, and to take nothing from these any more.
+    /// Asks the member to promise a time, at most `upto`, below which it will create no more writes in the partition,
+    /// and to fence the members in `without`.
     Floor { without: Vec<Fence>, upto: Hlc },
-    /// Are these away, as you see it, and have been for so long that nothing of theirs is under way to you?
+    /// Asks whether these members have been unreachable for so long that none of their messages can still be in flight.
     Away { members: Vec<Fence> },
-    /// Do you keep hints here? This is the floor that all have promised: whatever ended below it has, whatever your clock says later.
+    /// Asks whether the member holds hints for the partition. Also announces the agreed GC watermark `floor`: values
+    /// that expired below it stay expired even if the member's clock later goes back.
     Hints { floor: Hlc },
-    /// What have you seen?
+    /// Asks for the owner's causal context.
     Seen,
 }
 
+/// The reply to the [`Question`] variant of the same name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// `None`: it keeps hints, and can promise nothing for them; or one of those to be fenced is here.
+    /// The promised time. `None` if the member holds hints, or can still reach one of the members to be fenced.
     Floor(Option<Hlc>),
     Away(bool),
     Hints(bool),
     Seen(Context),
 }
 
-/// How a delta was taken.
+/// A replica's acknowledgement that it stored a delta.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Kept {
     pub fsynced: bool,
-    /// A row holds a newer stamp than the one brought: the coordinator must stamp again above it.
+    /// The timestamp of a stored row that is later than the delta's. The coordinator must re-timestamp the write to
+    /// follow it.
     pub newer: Option<Stamp>,
-    /// It may not have been put where it belongs.
+    /// Set if the replica suspects that the write joined the wrong TTL generation.
     pub strays: Option<Box<Strays>>,
-    /// Told where a value has been put that stands there now.
+    /// The increments that the write replaces. Set if the delta wrote a value that is now the replica's current one.
     pub counted: Option<Counted>,
 }
 
-/// What had been counted at an owner when a value came there, which takes its place. The value's coordinator may not have heard of it; what
-/// is counted beside the value from then on must stay.
+/// The increments (and, for a string, entries of other types) that an owner held when a new value arrived to replace
+/// them. The coordinator may not have known of them and must remove them, while keeping increments made after the
+/// value.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Counted {
-    /// The owner's: of what it has counted itself nobody else knows better when it did.
+    /// The reporting owner. Only its own report is trusted for the increments that it coordinated.
     pub incarnation: Incarnation,
     pub counts: Vec<Count>,
-    /// Some were too many to tell.
+    /// True if the list was truncated at its size limit.
     pub more: bool,
 }
 
@@ -227,13 +250,13 @@ impl Counted {
         self.counts.is_empty() && !self.more
     }
 
-    /// Of what a string took the place of, only what was none.
+    /// Drops the string's increments from the report, keeping the entries of other types.
     pub fn leave_counts(&mut self) {
         self.counts.retain(|count| !matches!(count.floor.path.component, Component::Counter | Component::Retry));
         self.more &= !self.counts.is_empty();
     }
 
-    /// Of what a string took the place of, only what belonged to one, which is told first.
+    /// Drops the entries of other types from the report, keeping the string's increments, which are listed first.
     pub fn leave_kinds(&mut self) {
         let told = self.counts.len();
         self.counts.retain(|count| matches!(count.floor.path.component, Component::Counter | Component::Retry));
@@ -241,83 +264,85 @@ impl Counted {
     }
 }
 
-/// A page of a scan, as one owner tells it.
+/// One owner's page of a key scan.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ToldPage {
     pub page: ScanPage,
-    /// See [`Reading::novice`].
+    /// True if the owner is still bootstrapping, so a key's absence from the page proves nothing.
     pub novice: bool,
 }
 
-/// A row that counts.
+/// One entry that a new value replaces, usually a row of increments.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Count {
-    /// What added to it last.
+    /// The last mutation that added to the row.
     pub dot: Dot,
-    /// That was made after the value, by the clocks: whoever counted it may have had the value.
+    /// True if that mutation is timestamped later than the value, so its coordinator may already have observed the
+    /// value.
     pub later: bool,
-    /// Takes it out of the sum.
+    /// The effect that removes the entry.
     pub floor: Effect,
 }
 
-/// Counts that an owner tells of, and about how many bytes. Each stands in a row of its own; there are many only while nobody could count within
-/// a total.
+/// The limits on the entries, and their approximate bytes, in one [`Counted`]. A counter has many rows only after many
+/// retried increments could not be added to a running total.
 pub const COUNTED_MAX: usize = 20_000;
 pub const COUNTED_BYTES_MAX: usize = 1 << 20;
 
-/// Entries that an owner tells of.
+/// The maximum number of live entries that an owner lists in a placement report.
 pub const BESIDE_MAX: usize = 16;
 
-/// Why an owner thinks that what was put does not belong to the life that it was put in. One of the two does not know all; by this the
-/// coordinator finds out who.
+/// An owner's evidence that a write may have joined the wrong TTL generation. Either the owner or the coordinator is
+/// out of date, and the coordinator uses this report to find out which.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Strays {
-    /// The stamp of that life's deadline here, when it is newer than the one that the coordinator went by.
+    /// The timestamp of the generation's expiry at the owner, if it is later than the one that the coordinator assumed.
     pub news: Option<Stamp>,
-    /// By that deadline it has ended.
+    /// True if the generation has already expired according to that later expiry.
     pub ended: bool,
-    /// What is visible beside it, up to [`BESIDE_MAX`], first what ends last.
+    /// The key's other live entries, latest expiry first, up to [`BESIDE_MAX`].
     pub beside: Vec<Entry>,
-    /// The first of that ends at another time.
+    /// True if the first of those entries has a different expiry than the write's generation.
     pub apart: bool,
-    /// What the coordinator went by has been removed here.
+    /// True if the owner has removed the anchor, the entry whose generation the write joined.
     pub gone: bool,
-    /// What the owner had seen, or knew to be removed.
+    /// The owner's causal context, including its pre-removed dots.
     pub seen: Context,
 }
 
-/// Why a replica did not do as asked. Nothing was changed there.
+/// The reason why a replica rejected a message. The replica's data is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Not an owner of this partition in the replica's layout.
+    /// The replica does not own the partition in its layout version.
     NotOwner {
         layout: u64,
     },
-    /// The delta is stamped too far ahead of the replica's clock.
+    /// The delta's timestamp is more than `bound_ms` ahead of the replica's clock.
     ClockAhead {
         bound_ms: u64,
     },
-    /// No room for another hint.
+    /// The fallback node has no capacity for another hint.
     HintsFull,
-    /// The replica is taking in all rows of the partition, this delta's among them: it must not come in between.
+    /// The replica is in the middle of a full sync of the partition and cannot apply the delta between its pages.
     Syncing,
-    /// What it puts would have ended before it began: the coordinator has missed a deadline.
+    /// The write joins a TTL generation that has already expired, because the coordinator missed a change of expiry.
     Ended(Box<Strays>),
+    /// The replica's storage engine has failed.
     StoreFailed {
         cause: String,
     },
-    /// No room for it now: the queue to the replica is full, or its disk nearly is.
+    /// The replica's queue is full, or its disk is nearly full.
     Busy {
         cause: String,
     },
-    /// The answer would have more bytes than a message may.
+    /// The reply would exceed the message size limit.
     TooLarge {
         bytes_max: u64,
     },
 }
 
 impl Refusal {
-    /// The same for who asked for a whole request or a page.
+    /// Converts the refusal to the error for a forwarded request or a scan that `node` rejected.
     fn error(&self, node: &str) -> RequestError {
         match self {
             Refusal::StoreFailed { cause } => {
@@ -335,7 +360,7 @@ impl Refusal {
 }
 
 impl Body {
-    /// Would taking this message make the store grow?
+    /// Returns true if handling the message may add data to the store.
     pub fn grows(&self) -> bool {
         match self {
             Body::Replicate { delta, .. } => !delta.only_removes(),
@@ -347,7 +372,8 @@ impl Body {
 }
 
 impl PeerMessage {
-    /// What is said in the place of an answer that has more bytes than a message may. `None`: it is no such answer.
+    /// Returns the error reply to send instead of this reply when it exceeds `bytes_max`. Returns `None` if this kind
+    /// of message has no such substitute.
     pub fn too_large(&self, bytes_max: usize) -> Option<PeerMessage> {
         let bytes_max = bytes_max as u64;
         let body = match &self.body {
@@ -362,7 +388,8 @@ impl PeerMessage {
         Some(PeerMessage { partition: self.partition, body })
     }
 
-    /// What the node called `name` says when it takes nothing of this message. `None`: nobody waits for an answer to it.
+    /// Returns the reply with which the node called `name` rejects this message, or `None` if the sender expects no
+    /// reply.
     pub fn refused(self, name: &str, refusal: Refusal) -> Option<PeerMessage> {
         let body = match self.body {
             Body::Replicate { ticket, .. } | Body::Repair { ticket: Some(ticket), .. } => {
@@ -381,22 +408,22 @@ impl PeerMessage {
     }
 }
 
-/// As what a node is asked to keep a delta.
+/// The capacity in which a node is asked to store a delta.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// As an owner. Nobody has been told yet that it is kept.
+    /// As an owner, for a write that has not been acknowledged to the client yet.
     Owner,
-    /// As a stand-in for that owner, as a hint.
+    /// As a fallback node, which stores the delta as a hint for this owner.
     StandInFor(NodeId),
-    /// As an owner, of a hint that comes home. Somebody may have been told that it is kept, so it is not refused for its time, no more
-    /// than what comes by exchange is.
+    /// As an owner that receives a hinted handoff. The write may already be acknowledged, so, as in anti-entropy, the
+    /// owner never rejects it for its timestamp.
     OwnerOfHint,
 }
 
-/// Which rows of a key a request is about.
+/// The subset of a key's rows that a read covers. Every scope includes the key's expiry rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Scope {
-    /// The string: register, counter, deadlines.
+    /// The string's register and increments.
     Text,
     Flag,
     Siblings,
@@ -404,23 +431,23 @@ pub enum Scope {
     AllFields,
     Members(Vec<Bytes>),
     AllMembers,
-    /// The members of a set or the fields of a map that stand at the first `limit` places (see [`Path::place`]) from `from` on and
-    /// below `upto`: fewer when they hold [`PAGE_BYTES`] before. Deadlines.
+    /// One page of a set or hash: the first `limit` cursor positions (see [`Path::place`]) from `from` and below
+    /// `upto`. The page ends early once it holds [`PAGE_BYTES`].
     Page {
         of: Collection,
         from: u64,
         upto: Option<u64>,
         limit: u32,
     },
-    /// All deadlines, and the first [`GLANCE`] rows of each other component: enough to tell what a key is and when it ends.
+    /// A bounded probe: the first [`GLANCE`] rows of each component, enough to determine the key's type and expiry.
     Glance,
     Everything,
-    /// All but the members of a set and the fields of a map.
+    /// Every row except set members and hash fields.
     Rest,
 }
 
 impl Scope {
-    /// Is a row at this path one of them (or would it be, within the bounds of a glance)?
+    /// Returns true if the scope includes the row at `path`, ignoring its limits on the number of rows.
     pub fn covers(&self, path: &Path) -> bool {
         match self {
             Scope::Everything | Scope::Glance => true,
@@ -440,23 +467,24 @@ impl Scope {
         }
     }
 
-    /// Of rows among which all are that stand at the first places of a page, leaves just the page. Other scopes have no bound.
+    /// Drops the rows beyond the end of a page. `rows` must include every row of the page. Does nothing for other
+    /// scopes.
     pub fn cut(&self, rows: &mut Vec<(Path, Row)>) {
         if let Some(end) = self.end(rows.iter().map(|(path, row)| (path, row))) {
-            // What has no place, a deadline, goes with every page.
+            // Expiry rows have no position (`None`), so they stay in every page.
             rows.retain(|(path, _)| path.place() < Some(end));
         }
     }
 
-    /// Ends a page at a place, unless it ends before.
+    /// Lowers a page's upper bound to the cursor position `end`, unless it is already lower.
     pub fn up_to(&mut self, end: Option<u64>) {
         if let Scope::Page { upto, .. } = self {
             *upto = (*upto).into_iter().chain(end).min();
         }
     }
 
-    /// The place behind the last that a page reaches, by what stands there; `None`: it reaches to the end. Whatever stands behind it,
-    /// nothing has been said about it.
+    /// Returns the cursor position just past the page that `rows` fill, or `None` if the page reaches the end of the
+    /// collection. The page carries no information about rows from that position on.
     pub fn end<'a>(&self, rows: impl Iterator<Item = (&'a Path, &'a Row)>) -> Option<u64> {
         let Scope::Page { upto, limit, .. } = self else { return None };
         let rows = rows.filter_map(|(path, row)| Some((path.place()?, row_bytes(path, row))));
@@ -474,7 +502,8 @@ impl Scope {
     }
 }
 
-/// What a row counts in a page. The same wherever it is read, since pages are compared.
+/// Returns the nominal size of a row for page limits. Every replica must compute the same size, because they compare
+/// pages.
 pub fn row_bytes(path: &Path, row: &Row) -> usize {
     let payload = match row {
         Row::Field(entries) => {
@@ -486,7 +515,7 @@ pub fn row_bytes(path: &Path, row: &Row) -> usize {
     path.member.len() + payload
 }
 
-/// What a walk goes over.
+/// The kind of collection that a page is read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Collection {
     Members,
@@ -494,7 +523,7 @@ pub enum Collection {
 }
 
 impl Collection {
-    /// In which components it stands.
+    /// Returns the components that store this kind of collection.
     pub fn components(self) -> &'static [Component] {
         match self {
             Collection::Members => &[Component::Member],
@@ -503,60 +532,67 @@ impl Collection {
     }
 }
 
-/// Places in a page, at most.
+/// The maximum number of cursor positions, and so roughly of members or fields, in a page.
 pub const PAGE_PLACES: u32 = 10_000;
-/// A page ends where it holds so much.
+/// A page ends once its rows reach this size in bytes.
 pub const PAGE_BYTES: usize = 1 << 20;
 
-/// Rows of each component but the deadlines in a glance. A component with fewer is all there.
+/// The number of rows of each component, other than expiry rows, that [`Scope::Glance`] reads. A component that returns
+/// fewer rows is complete.
 pub const GLANCE: usize = 64;
 
-/// A replica's rows of a scope.
+/// A replica's reply to a read.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Reading {
     pub rows: Rows,
-    /// The replica knows the operation id asked about. Its rows in the log; none when every owner has had them for long.
+    /// Set if the replica has applied the operation ID in the request. Holds the operation's log entries, or none if
+    /// the log has been trimmed because every owner has them.
     pub op_known: Option<Vec<LogRow>>,
-    /// An owner's answer that may add to what others say, while what is missing in it means nothing: it held nothing a while ago.
+    /// True if the owner started empty and has not caught up. Its rows are valid, but their absence proves nothing.
     pub novice: bool,
-    /// The key may hold something but a string here. Only told where a string was asked about for a mutation.
+    /// True if the key may hold a type other than a string. Reported only in the pre-read of a write to a string.
     pub mixed: bool,
 }
 
+/// The rows in a replica's reply to a read.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Rows {
-    /// Equal to the asker's.
+    /// The replica's rows match the digest in the request.
     Same,
-    /// With what the replica knows of the partition, which is what makes an absent row mean "removed".
+    /// An owner's rows with its causal context, which distinguishes a removed row from one not yet received.
     Held { rows: Vec<(Path, Row)>, context: Context },
-    /// A stand-in's hints for this key.
+    /// A fallback node's hints for the key.
     Hinted { deltas: Vec<Delta> },
 }
 
+/// A merged row that read repair sends to a replica.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct RepairRow {
     pub path: Path,
     pub row: Row,
 }
 
-/// A log entry with the present state of the rows that it touched.
+/// A replication log entry, with the current state of the rows that its mutation touched.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct LogRow {
     pub dot: Dot,
     pub key: Key,
     pub rows: Vec<(Path, Option<Row>)>,
-    /// What the mutation removed by name. An asker that does not know these yet must not take them for news when they come.
+    /// The dots that the mutation removed. A receiver that has not seen them yet must not store them when they arrive.
     pub removes: Vec<Dot>,
-    /// The mutation put something, and did not only remove.
+    /// True if the mutation added an entry, rather than only removing entries.
     pub puts: bool,
+    /// True if the mutation added an increment to a running total.
     pub tally: bool,
     pub op_id: Option<OpId>,
+    /// True if the operation ID must be stored for the whole `op_id_window`.
     pub remember: bool,
+    /// The coordinator's HLC time when it built the mutation.
     pub made: Hlc,
 }
 
 impl LogRow {
-    /// Its own dot and those in its rows: all that whoever takes it takes with it.
+    /// Returns the entry's own dot and the dots in its rows: every dot that a replica receives by applying the entry.
     pub fn dots(&self) -> Vec<Dot> {
         let standing = self.rows.iter().filter_map(|(_, row)| row.as_ref()).flat_map(Row::dots);
         standing.chain([self.dot]).collect()

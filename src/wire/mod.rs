@@ -1,4 +1,7 @@
-//! WHAT is said, between nodes and with native clients, and how it becomes bytes. Pure.
+//! The messages that nodes exchange with each other and with native clients, and their encoding. This layer does no
+//! I/O.
+//!
+//! Messages are encoded by position, so their fields and variants must not change. See `docs/compatibility.md`.
 
 pub mod client;
 pub mod codec;

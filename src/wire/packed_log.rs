@@ -1,7 +1,8 @@
-//! Log entries on their way: what several entries share is said once.
+//! A compact encoding of the replication log entries that anti-entropy sends.
 //!
-//! An entry is told with its rows as they stand now, so all entries of a key that is written over and over carry the same row. Here each
-//! row goes once, and its key, and each incarnation: what an exchange sends follows what changed, not how often.
+//! Each entry is sent with the current state of its rows, so all entries for a frequently written key carry the same
+//! rows. This encoding sends each distinct key, row set and incarnation once, so traffic depends mainly on how much
+//! data changed and not on how often.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use crate::data::path::Path;
 use crate::data::row::Row;
 use crate::wire::message::LogRow;
 
+/// A list of [`LogRow`]s in which repeated keys, rows and incarnations are stored once.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PackedLog {
     incarnations: Vec<Incarnation>,
@@ -21,14 +23,14 @@ pub struct PackedLog {
     entries: Vec<Entry>,
 }
 
-/// What one or several mutations touched, as it stands.
+/// A key and the current state of the rows that one or more mutations touched.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Place {
     key: Key,
     rows: Vec<(Path, Option<Row>)>,
 }
 
-/// The rest of a log entry; incarnation and place by their numbers.
+/// A [`LogRow`] whose incarnation and rows are indexes into the tables of its [`PackedLog`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Entry {
     incarnation: u32,
@@ -75,7 +77,8 @@ impl PackedLog {
         page
     }
 
-    /// The entries, in their order. One that names what is not there, which only a broken peer sends, is left out: it is asked for again.
+    /// Returns the entries in their original order. An entry with an invalid index, which only a faulty peer sends, is
+    /// skipped; anti-entropy requests it again.
     pub fn unpack(self) -> Vec<LogRow> {
         let Self { incarnations, places, entries } = self;
         let whole = |entry: Entry| {

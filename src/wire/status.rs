@@ -1,4 +1,6 @@
-//! How a node is: what `tidewater status`, `INFO` and the metrics tell; and what it knows of one key: `tidewater explain`.
+//! Status reports: of a node, for `tidewater status`, `INFO` and metrics; and of one key, for `tidewater explain`.
+//!
+//! The string constants are names of gauges in [`NodeStatus::counters`].
 
 use std::collections::BTreeMap;
 
@@ -10,175 +12,214 @@ use crate::data::path::Path;
 use crate::data::row::Row;
 use crate::wire::fault::FaultStatus;
 
-/// Among the counters of a node: milliseconds since 1970 by its machine's clock, when it answered.
+/// The machine's wall clock when the node replied, in Unix milliseconds.
 pub const WALL_CLOCK: &str = "wall_clock_ms";
-/// The same by what it goes by: the time as most members have it.
+/// The time that the node uses, as agreed with a majority of the members, in Unix milliseconds.
 pub const TIME: &str = "time_ms";
-/// Its layout as a hash, addresses left out. Nodes that have different ones exchange nothing.
+/// The hash of the node's layout, excluding addresses. Nodes with different hashes exchange no data.
 pub const LAYOUT_HASH: &str = "layout_hash";
-/// 1 while it takes no requests for its layout.
+/// 1 while the node rejects requests because most members have a different layout.
 pub const OUTVOTED: &str = "layout_outvoted";
-/// For how many days its certificate is still good.
+/// The number of days until the node's certificate expires.
 pub const CERTIFICATE_DAYS: &str = "certificate_days_left";
 
-/// 1: its disk is so full that it refuses writes that need room. Bytes that are free there, and how many must be.
+/// 1 while disk space is so low that the node rejects writes other than removals.
 pub const DISK_LOW: &str = "disk_low";
+/// The free disk space in bytes.
 pub const DISK_FREE: &str = "disk_free_bytes";
+/// The free disk space in bytes below which the node rejects writes.
 pub const DISK_NEEDED: &str = "disk_needed_bytes";
-/// Bytes of hints for which it has room. Each lane has a part of it: how full the fullest is, in thousandths.
+/// The node's capacity for hints in bytes, which is divided among its lanes.
 pub const HINT_BYTES_MAX: &str = "hint_bytes_max";
+/// The share of its hint capacity that the fullest lane uses, in thousandths.
 pub const HINTS_FULLEST: &str = "hints_fullest_lane_permille";
-/// How many of its lanes do not answer. What they told last is in its account.
+/// The number of lanes that did not answer the status request. The status includes their last known figures.
 pub const LANES_SILENT: &str = "lanes_silent";
 
-/// A certificate that is good for fewer days is spoken of.
+/// A certificate that expires in fewer days than this triggers a warning.
 pub const CERTIFICATE_DAYS_TOLD: u64 = 30;
 
-/// Requests are counted apart that took up to so many microseconds.
+/// The upper bounds, in microseconds, of the buckets of the request latency histogram.
 pub const TOOK_US: [u64; 14] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000];
 
-/// What became of the requests that clients sent to a node.
+/// Statistics of the requests that clients sent to a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestStatus {
+    /// The number of requests in flight.
     pub under_way: u64,
-    /// Answers since the start: `OK`, or the first word of the error.
+    /// The number of responses since the node started, by error code or `OK`.
     pub answers: BTreeMap<String, u64>,
-    /// How many took no longer than the bound at the same place in [`TOOK_US`] and longer than that before it; the last took longer than
-    /// all. Only of those that were done or ran out of time.
+    /// The latency histogram: a non-cumulative count for each bound in [`TOOK_US`], then one for all slower requests.
+    /// It covers only requests that succeeded or timed out.
     pub took: Vec<u64>,
-    /// Microseconds that all of them took together.
+    /// The sum of the latencies in the histogram, in microseconds.
     pub took_us: u64,
 }
 
-/// One node's account of itself and of its peers as it sees them.
+/// A node's report of its own state and of its peers as it sees them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
+    /// The node's ID.
     pub node: NodeId,
+    /// The node's name.
     pub name: String,
+    /// The Tidewater version that the node runs.
     pub version: String,
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
+    /// Milliseconds since the node started.
     pub uptime_ms: u64,
+    /// The version of the node's layout.
     pub layout: u64,
-    /// Partitions this node owns, and how many there are.
+    /// The number of partitions that this node owns.
     pub partitions_owned: u32,
+    /// The number of partitions in the cluster.
     pub partitions: u32,
-    /// Hints kept for others: how many, their bytes, and for whom.
+    /// The number of hints that this node stores for other nodes.
     pub hints: u64,
+    /// The size of those hints in bytes.
     pub hint_bytes: u64,
+    /// The number of hints by the name of the owner that they are for.
     pub hints_for: BTreeMap<String, u64>,
-    /// Log entries that some owner may still miss.
+    /// The number of replication log entries kept because an owner may still lack them.
     pub log_entries: u64,
-    /// Mutations this node knows that a peer lacks, by peer name, by the peer's last report; 0 everywhere: level.
+    /// By peer name, the number of this node's mutations that the peer lacked at its last report. All 0 when in sync.
     pub peer_lag: BTreeMap<String, u64>,
-    /// Mutations that some peer has reported and this node lacks.
+    /// The number of mutations that a peer has reported and this node lacks.
     pub behind: u64,
-    /// Partitions of which another owner has not told this node yet what it has seen: since it started, or since that owner lost its
-    /// disk. What is lacking there is not known.
+    /// The number of partitions for which another owner has not reported its causal context since this node started or
+    /// that owner lost its disk. Their lag is unknown.
     pub unheard: u64,
-    /// Rows that wait to be dropped until nobody needs them any more: delete rows, ended lives, floors of counters.
+    /// The number of rows awaiting garbage collection: tombstones, expired entries and counter reset baselines.
     pub garbage: u64,
-    /// Who keeps the oldest of them from it.
+    /// The members that block garbage collection of the oldest of those rows, if any do.
     pub held: Option<HeldStatus>,
+    /// The progress of the current or last scrub.
     pub scrub: ScrubStatus,
+    /// The progress of full syncs.
     pub sync: SyncStatus,
+    /// Statistics of client requests.
     pub requests: RequestStatus,
-    /// Bytes of the store on disk.
+    /// The size of the store on disk in bytes.
     pub store_bytes: u64,
-    /// Why the store is fenced, when it is.
+    /// The reason why the node has stopped using its store, if it has.
     pub fenced: Option<String>,
-    /// Faults made on purpose; `None`: the node takes no orders for any.
+    /// The active injected faults, or `None` if the node does not allow fault injection.
     pub faults: Option<FaultStatus>,
+    /// The other members.
     pub peers: Vec<PeerStatus>,
-    /// Plain counters since start, by name (`reads_total`, `read_repairs_total`, ...).
+    /// Counters since the node started, and gauges, by metric name (`reads_total`, `read_repairs_total`, ...).
     pub counters: BTreeMap<String, u64>,
 }
 
+/// One node's view of another member.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PeerStatus {
+    /// The member's ID.
     pub node: NodeId,
+    /// The member's name.
     pub name: String,
+    /// The member's zone.
     pub zone: String,
+    /// The member's QUIC address.
     pub quic: String,
+    /// True if the failure detector considers the member up.
     pub up: bool,
-    /// A link is open at this moment.
+    /// True if a connection to the member is open.
     pub connected: bool,
-    /// It is away, or fenced.
+    /// Set if the member is unreachable or fenced.
     pub absence: Option<AbsenceStatus>,
 }
 
-/// A member that is away.
+/// The downtime of an unreachable member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AbsenceStatus {
-    /// Milliseconds since it was last up, or since the node that tells it started.
+    /// Milliseconds since the member was last up, or since the reporting node started.
     pub for_ms: u64,
-    /// Milliseconds until it is fenced; `None`: it is, or never will be.
+    /// Milliseconds until the member is fenced for exceeding the maximum downtime (`horizon`). `None` if it is already
+    /// fenced or never will be.
     pub left_ms: Option<u64>,
-    /// Nothing that it brings is taken until it comes back empty.
+    /// True if the member is fenced: the cluster rejects its data until it returns with an empty store.
     pub fenced: bool,
 }
 
-/// Partitions that are taken whole from another owner.
+/// The progress of full syncs, which copy whole partitions from another owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SyncStatus {
+    /// The number of full syncs in progress.
     pub under_way: u64,
-    /// How far those under way have come on average, in thousandths.
+    /// Their average progress, in thousandths.
     pub permille: u64,
-    /// Partitions that are to be asked for, whole or in part.
+    /// The number of partitions waiting to be pulled, in full or in part.
     pub waiting: u64,
-    /// Done since the start, and rows taken for it.
+    /// The number of full syncs completed since the node started.
     pub done: u64,
+    /// The number of rows received in full syncs since the node started.
     pub rows: u64,
 }
 
-/// Why nothing is dropped in a partition yet.
+/// The reason why garbage collection of a partition is blocked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldStatus {
+    /// The blocked partition.
     pub partition: Partition,
+    /// Milliseconds for which it has been blocked.
     pub for_ms: u64,
-    /// Names of the members that are waited for.
+    /// The names of the members that it is waiting for.
     pub by: Vec<String>,
-    /// They have answered that they keep hints or lag behind; otherwise they have not answered.
+    /// True if those members replied that they hold hints or lag behind; false if they have not replied.
     pub told: bool,
 }
 
-/// How far the scrub under way has come, or what the last one came to.
+/// The progress of the running scrub, or the result of the last one. A scrub compares all rows with the other owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScrubStatus {
+    /// True while a scrub is running.
     pub running: bool,
+    /// The number of partitions to compare.
     pub partitions: u64,
+    /// The number of partitions finished.
     pub partitions_done: u64,
-    /// Partitions that could not be compared to their end: an owner was away, or they never had seen the same.
+    /// The number of partitions that could not be fully compared, because an owner was unreachable or never in sync.
     pub skipped: u64,
+    /// The number of rows compared.
     pub rows: u64,
+    /// The number of row ranges that differed between owners.
     pub findings: u64,
 }
 
-/// What one node knows of a key.
+/// One node's local state of a key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct KeyStatus {
+    /// The name of the reporting node.
     pub name: String,
+    /// The key's partition.
     pub partition: Partition,
+    /// True if the node owns that partition.
     pub owner: bool,
-    /// The first rows of the key; `more`: there are others.
+    /// The first stored rows of the key.
     pub rows: Vec<(Path, Row)>,
+    /// True if the key has more rows than `rows` shows.
     pub more: bool,
-    /// What it has seen of the partition, and what was removed there before it came.
+    /// The node's causal context for the partition.
     pub seen: Context,
+    /// The partition's dots that were removed before they arrived at this node.
     pub dead: Vec<Dot>,
-    /// Hints for the key: for whom, and how many.
+    /// The number of hints for the key, by the name of the owner that they are for.
     pub hints: BTreeMap<String, u64>,
-    /// The partition's garbage, and who holds it.
+    /// The number of rows in the partition that await garbage collection.
     pub garbage: u64,
+    /// The members that block that garbage collection, if any do.
     pub held: Option<HeldStatus>,
-    /// All rows of the partition are being taken from another owner.
+    /// True while the node is copying the partition from another owner in a full sync.
     pub syncing: bool,
-    /// Milliseconds since 1970 on this node's clock.
+    /// The node's clock in Unix milliseconds.
     pub wall_ms: u64,
 }
 
 impl ScrubStatus {
-    /// Adds another lane's.
+    /// Merges in the figures of another lane.
     pub fn add(&mut self, other: &ScrubStatus) {
         self.running |= other.running;
         self.partitions += other.partitions;
@@ -190,7 +231,7 @@ impl ScrubStatus {
 }
 
 impl SyncStatus {
-    /// Adds another lane's.
+    /// Merges in the figures of another lane.
     pub fn add(&mut self, other: &SyncStatus) {
         let under_way = self.under_way + other.under_way;
         let come = self.permille * self.under_way + other.permille * other.under_way;
@@ -204,7 +245,7 @@ impl SyncStatus {
 
 #[cfg(test)]
 impl NodeStatus {
-    /// Of a node that is well and level.
+    /// Returns the status of a healthy node that is in sync.
     pub fn sample(name: &str) -> NodeStatus {
         Self {
             node: NodeId::from_name(name),
