@@ -1,28 +1,34 @@
-//! Who gets what when everybody wants the nearest and nobody may be overfull: consistent hashing with bounded loads.
+//! Assigns owners to partitions by consistent hashing with bounded loads.
 //!
-//! Each partition wants the first members of its walk; each member takes at most its `cap`. A partition asks along its walk; a
-//! member that is asked by more than its cap keeps the nearest and turns away the farthest, which asks on. This is deferred
-//! acceptance (Gale and Shapley 1962) on the walks of consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2016):
-//! the outcome hangs neither on the order of asking nor on numbering, and a member more or less moves little beyond what it must,
-//! where filling members up in the order of the ring lets every overflow push the next. Measured over 3 to 30 equal members: see
-//! `tests/laws/placement.rs`.
+//! Each partition prefers the first members of its walk, and each member accepts at most its cap. A member over its cap
+//! keeps the nearest partitions and rejects the farthest, which then tries its next member. This is deferred acceptance
+//! (Gale and Shapley, 1962) applied to consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam,
+//! 2016).
+//!
+//! The result does not depend on the order of proposals, and adding or removing a member moves few more partitions than
+//! necessary. Filling members in ring order would instead let each overflow cause the next. The placement property
+//! tests measure the movement for 3 to 30 members.
 
 use std::collections::BTreeSet;
 
 use super::fair::Spread;
 
-/// What is to be assigned. `members` is the number of members, `walks[p]` the members that partition `p` would have, nearest
-/// first, `distances[p * members + m]` how far `m` is from `p`, `caps[m]` how many partitions `m` takes.
+/// The input of [`assign`].
 pub(super) struct Wishes<'a> {
+    /// The number of members.
     pub members: usize,
+    /// For each partition, its candidate members, nearest first.
     pub walks: &'a [Vec<u16>],
+    /// Entry `p * members + m` is the distance from partition `p` to member `m`.
     pub distances: &'a [u64],
+    /// The zone of each member.
     pub zones: &'a [u16],
     pub spread: &'a Spread,
+    /// The maximum number of partitions for each member.
     pub caps: &'a [usize],
 }
 
-/// The owners of each partition, nearest first. Caps are kept unless the zones leave no way to.
+/// Returns the owners of each partition, nearest first. Caps are exceeded only if the zone constraints force it.
 pub(super) fn assign(wishes: &Wishes<'_>) -> Vec<Vec<u16>> {
     let mut market = Market {
         wishes,
@@ -47,14 +53,15 @@ impl Wishes<'_> {
 struct Market<'a> {
     wishes: &'a Wishes<'a>,
     owners: Vec<Vec<u16>>,
-    /// By member, what it keeps: distance and partition.
+    /// For each member, the partitions that it holds, as `(distance, partition)`.
     kept: Vec<BTreeSet<(u64, usize)>>,
-    /// `refused[p * members + m]`: `m` turned `p` away, and always would.
+    /// Entry `p * members + m` is true if member `m` has rejected partition `p`. A rejection is final.
     refused: Vec<bool>,
 }
 
 impl Market<'_> {
-    /// Every partition asks until nobody is turned away. Ends, since nobody asks twice where it was refused.
+    /// Runs proposals until no partition is rejected. This terminates because a partition never returns to a member
+    /// that rejected it.
     fn settle(&mut self) {
         let mut asking: Vec<usize> = (0..self.owners.len()).rev().collect();
         let mut picked = Vec::new();
@@ -80,7 +87,8 @@ impl Market<'_> {
         }
     }
 
-    /// A partition whose members were all full or all its own has a place open. Rare: only where caps are tight.
+    /// Finds owners for partitions that still have too few because all their other candidates were full. This happens
+    /// only when caps are tight.
     fn complete(&mut self) {
         for partition in 0..self.owners.len() {
             while self.owners[partition].len() < self.wishes.spread.owners {
@@ -91,11 +99,12 @@ impl Market<'_> {
         }
     }
 
-    /// Fills one open place by the shortest chain of hand-overs that ends at a member with room: `p` takes `a`, which hands `q` to
-    /// `b`, which has room. Without any such chain the relatively emptiest member goes over its cap. False: nobody may take it.
+    /// Adds one owner to `partition` along the shortest augmenting path: it takes a full member, which passes another
+    /// partition on, until a member has capacity. If there is no such path, the relatively least loaded member exceeds
+    /// its cap. Returns false if the zone constraints allow no member.
     fn make_room(&mut self, partition: usize) -> bool {
         let members = self.wishes.members;
-        // How each member reached by the search is relieved: who handed what to it. Breadth first, nearest first.
+        // Breadth-first search. For each member reached, record the member and partition that it would take over from.
         let mut reached: Vec<Option<(u16, usize)>> = vec![None; members];
         let mut start: Vec<u16> =
             self.wishes.walks[partition].iter().copied().filter(|to| self.may_take(partition, None, *to)).collect();
@@ -176,15 +185,15 @@ mod tests {
 
     #[test]
     fn who_is_farthest_from_a_full_member_asks_on() {
-        // Both want 0, which takes one; the second comes first in number but is equally near: the lower number stays.
+        // Both partitions are equally near member 0, which takes only one. The lower-numbered partition stays.
         assert_eq!(run(&[vec![0, 1], vec![0, 1]], &[1, 2], 1), [vec![0], vec![1]]);
-        // The second wants 0 most, the first only after 1, which has no room at all.
+        // Partition 0 reaches member 0 only after member 1 rejects it, and is farther from it than partition 1.
         assert_eq!(run(&[vec![1, 0, 2], vec![0, 1, 2]], &[1, 0, 2], 1), [vec![2], vec![0]]);
     }
 
     #[test]
     fn an_open_place_is_filled_by_a_chain_of_hand_overs() {
-        // Partition 1 knows only member 0; when 0 keeps the nearer partition 0, that one has to go to 1.
+        // Partition 2 has only member 0 as a candidate, so partition 0 must move to member 1.
         assert_eq!(run(&[vec![0, 1], vec![1, 0], vec![0]], &[1, 2, 1], 1), [vec![1], vec![1], vec![0]]);
     }
 

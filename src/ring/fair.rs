@@ -1,17 +1,20 @@
-//! What is fair: how many of the owner places (Q partitions with N owners each) each member should have.
+//! Computes each member's fair share of the Q × N ownership slots.
 //!
-//! By weight, within two limits that no weight can lift: a member owns a partition once, so at most Q; and the owners of each
-//! partition spread over as many zones as there are, as evenly as the zones' sizes allow, so that a zone's share is bounded from
-//! both sides ([`Spread`]). Water-filling: shares grow with the weights until the places are used up, and what reached a limit
-//! stays there while the others go on. In integers, so that every machine finds the same.
+//! Shares follow the weights, within two limits. A member owns a partition at most once, so its share is at most Q. And
+//! each partition's owners spread as evenly as possible over the zones, which bounds a zone's share from both sides
+//! ([`Spread`]).
+//!
+//! The algorithm is water-filling: shares rise in proportion to the weights until all slots are used, and a share that
+//! reaches a limit stays there. It uses only integers, so that every machine gets the same result.
 
-/// Shares are counted in partitions times this.
+/// The fixed-point scale of shares: one partition equals this many units.
 pub(super) const UNIT: u64 = 1 << 16;
 
-/// How many owners of one partition each zone has: `low` or `low + 1` where `high` says so, and `extra` zones have the one more.
+/// The allowed distribution of one partition's `owners` over the zones.
 ///
-/// N owners are dealt to the zones one round after the other; a zone with no member left drops out. All rounds but the last
-/// are the same for every partition (`low`); in the last (`extra` places) the zones with a member left take turns.
+/// Owners are dealt to the zones in rounds, and a zone drops out when it has no members left. Zone `z` gets `low[z]`
+/// owners from the full rounds. The last round has only `extra` owners to deal, so that many zones get `high[z]`, one
+/// more.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Spread {
     pub owners: usize,
@@ -21,7 +24,8 @@ pub(super) struct Spread {
 }
 
 impl Spread {
-    /// `zones[member]` is below `zone_count`. With fewer members than `replicas`, all of them are owners.
+    /// `zones` gives each member's zone, below `zone_count`. With fewer members than `replicas`, all members are
+    /// owners.
     pub fn new(zones: &[u16], zone_count: usize, replicas: usize) -> Self {
         let mut sizes = vec![0_usize; zone_count];
         for zone in zones {
@@ -36,7 +40,7 @@ impl Spread {
         Self { owners, low, high, extra }
     }
 
-    /// The first owners along a walk that keep to this.
+    /// Fills `picked` with the first members of `walk` that satisfy this distribution.
     pub fn pick(&self, walk: impl IntoIterator<Item = u16>, zones: &[u16], picked: &mut Vec<u16>) {
         picked.clear();
         let mut counts = vec![0; self.low.len()];
@@ -57,7 +61,8 @@ impl Spread {
         }
     }
 
-    /// May `coming` take the place of `going` (`None`: a place nobody has) among these owners?
+    /// Returns true if `owners` still satisfies this distribution when `coming` replaces `going`, or is added if
+    /// `going` is `None`.
     pub fn allows(&self, owners: &[u16], going: Option<u16>, coming: u16, zones: &[u16]) -> bool {
         let mut counts = vec![0; self.low.len()];
         for owner in owners.iter().filter(|owner| Some(**owner) != going).chain([&coming]) {
@@ -68,7 +73,7 @@ impl Spread {
     }
 }
 
-/// Each member's fair share in [`UNIT`]s. Their sum is `partitions * spread.owners` but for rounding.
+/// Returns each member's fair share in [`UNIT`]s. Apart from rounding, the shares sum to `partitions * spread.owners`.
 pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions: u16) -> Vec<u64> {
     let mut by_zone: Vec<Vec<u32>> = vec![Vec::new(); spread.low.len()];
     for (weight, zone) in weights.iter().zip(zones) {
@@ -81,7 +86,7 @@ pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions
     let level = lowest(partitions, |level| {
         (0..by_zone.len()).map(|zone| zone_at(zone, level)).sum::<u128>() >= places(spread.owners)
     });
-    // A zone held at a limit of its own has a level of its own.
+    // A zone that is clamped at one of its limits has its own water level.
     let levels: Vec<u128> = (0..by_zone.len())
         .map(|zone| {
             let target = zone_at(zone, level);
@@ -95,17 +100,17 @@ pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions
     weights.iter().zip(zones).map(share).collect()
 }
 
-/// The level is searched in steps this many times finer than a partition per unit of weight.
+/// The fixed-point scale of the water level, which is measured in partitions per unit of weight.
 const FINE: u128 = 1 << 40;
 const ROUND: u128 = FINE / UNIT as u128;
 
-/// What members of these weights hold together when the water stands at `level`.
+/// Returns the total share of members with these weights at water level `level`.
 fn filled(weights: &[u32], level: u128, partitions: u16) -> u128 {
     let full = u128::from(partitions) * FINE;
     weights.iter().map(|weight| full.min(level * u128::from(*weight))).sum()
 }
 
-/// The lowest level that is `enough`. At one partition per unit of weight times Q everybody is full.
+/// Binary-searches for the lowest water level that is `enough`. At the upper bound every member owns all partitions.
 fn lowest(partitions: u16, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0, u128::from(partitions) * FINE);
     while low < high {
@@ -138,9 +143,9 @@ mod tests {
 
     #[test]
     fn zones_bound_the_shares() {
-        // One zone of three has a single member: it must own all, and the others share what is left.
+        // One of three zones has a single member, which must own every partition. The other members share the rest.
         assert_eq!(fair(&[1; 5], &[0, 1, 1, 2, 2], 3, 1_000), [1_000.0, 500.0, 500.0, 500.0, 500.0]);
-        // Two zones, three owners: one or two in each, and the bigger zone takes the second one as often as its weight says.
+        // With two zones and three owners, each zone has one or two. The weights decide how often it has two.
         assert_eq!(fair(&[1; 6], &[0, 0, 0, 1, 1, 1], 3, 1_000), [500.0; 6]);
         assert_eq!(fair(&[1; 6], &[0, 0, 1, 1, 1, 1], 3, 1_200), [600.0; 6]);
         assert_eq!(fair(&[1; 10], &[0, 0, 1, 1, 1, 1, 1, 1, 1, 1], 3, 1_200), {

@@ -1,4 +1,4 @@
-//! Who owns what: a versioned list of members.
+//! The cluster layout: a versioned list of members with the replication settings.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -9,44 +9,50 @@ use thiserror::Error;
 use super::slot::SLOTS;
 use crate::data::id::{NodeId, hash64};
 
-/// Most members a layout may have: a table has a 16-bit number for each member in each partition.
+/// The maximum number of members. The placement table stores a 16-bit index for every member in every partition.
 pub const MEMBERS_MAX: usize = 1_000;
-/// Most owners a partition may have.
+/// The maximum number of owners of a partition.
 pub const REPLICAS_MAX: u8 = 7;
-/// Most bytes of the name of a node or zone.
+/// The maximum length in bytes of a node name or zone name.
 pub const NAME_BYTES_MAX: usize = 63;
-/// Most a member may weigh. Weights are relative: 1 everywhere is the same as 1000 everywhere.
+/// The maximum weight of a member. Weights are relative: all 1 is equivalent to all 1,000.
 pub const WEIGHT_MAX: u32 = 1_000;
 
-/// One version of who the members are. Every node computes the same placement from the same layout.
+/// One version of the cluster's membership. Every node computes the same placement from the same layout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Layout {
+    /// The version number, starting at 1.
     pub version: u64,
-    /// Hash of the layout this one replaces; 0 for the first.
+    /// The hash of the layout that this one replaces, or 0 for the first.
     pub parent: u64,
-    /// N: owners of each partition (fewer when there are fewer members).
+    /// N, the number of owners of each partition. A cluster with fewer members uses all of them.
     pub replicas: u8,
-    /// Q: number of partitions, fixed at cluster birth.
+    /// Q, the number of partitions, fixed when the cluster is created.
     pub partitions: u16,
-    /// Sorted by name.
+    /// The members, sorted by name.
     pub members: Vec<Member>,
 }
 
+/// One node of a [`Layout`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
+    /// The ID derived from `name`.
     pub id: NodeId,
+    /// The node's unique name, which its certificate must match.
     pub name: String,
+    /// The node's failure domain. The owners of a partition are spread over the zones.
     pub zone: String,
+    /// The node's relative share of the partitions.
     pub weight: u32,
-    /// `host:port` at which peers and native clients reach it.
+    /// The `host:port` of the QUIC listener, used by peers and native clients.
     pub quic: String,
-    /// `host:port` of its RESP door.
+    /// The `host:port` of the Redis protocol listener.
     pub resp: String,
-    /// `host:port` of its HTTP door.
+    /// The `host:port` of the HTTP listener.
     pub http: String,
 }
 
-/// Why a layout is refused. Nothing was changed; each says what is allowed.
+/// The reason why a layout is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LayoutError {
     #[error("the layout has no members; name at least one")]
@@ -76,7 +82,7 @@ pub enum LayoutError {
 }
 
 impl Layout {
-    /// The first version of a cluster's layout. Sorts the members by name; refuses what [`Layout::validate`] refuses.
+    /// Builds and validates the first version of a cluster's layout, sorting the members by name.
     pub fn first(replicas: u8, partitions: u16, mut members: Vec<Member>) -> Result<Self, LayoutError> {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let layout = Self { version: 1, parent: 0, replicas, partitions, members };
@@ -84,7 +90,8 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Can a cluster run on this? To be asked of every layout that comes from outside: a file, a peer, a node's answer.
+    /// Checks that a cluster can run with this layout. Call it on every layout read from a file or received from a
+    /// node.
     pub fn validate(&self) -> Result<(), LayoutError> {
         if self.members.is_empty() {
             return Err(LayoutError::NoMembers);
@@ -103,7 +110,8 @@ impl Layout {
         self.addresses_differ()
     }
 
-    /// A sentence for a person when there are fewer members than owners asked for: allowed, but not what was meant for long.
+    /// Returns a warning if there are fewer members than `replicas`. Such a layout is valid but stores fewer copies
+    /// than asked.
     pub fn shortfall(&self) -> Option<String> {
         let (replicas, members) = (self.replicas, self.members.len());
         (members < usize::from(replicas)).then(|| {
@@ -111,8 +119,8 @@ impl Layout {
         })
     }
 
-    /// All that decides where keys lie, a setting a line, as a person reads it; not the addresses, which may change. Data folders keep these
-    /// lines, so their words are the same for ever.
+    /// Returns the settings that determine placement, one per line. Addresses are left out because they may change.
+    /// Data directories store this text and nodes compare its hash, so its format must never change.
     pub fn placement(&self) -> String {
         let mut text = format!("layout.replicas = {}\nlayout.partitions = {}\n", self.replicas, self.partitions);
         for Member { name, zone, weight, .. } in &self.members {
@@ -121,22 +129,23 @@ impl Layout {
         text
     }
 
-    /// Names the [placement](Self::placement): nodes that have another look for keys elsewhere.
+    /// Returns the hash of the [placement](Self::placement). Nodes with different hashes would look for keys on
+    /// different nodes.
     pub fn hash(&self) -> u64 {
         hash64(self.placement().as_bytes())
     }
 
-    /// The member with this id.
+    /// Returns the member with this ID.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Its place in `members`.
+    /// Returns the index in `members` of the member with this ID.
     pub fn index_of(&self, id: NodeId) -> Option<usize> {
         self.members.iter().position(|member| member.id == id)
     }
 
-    /// The distinct zone names, sorted.
+    /// Returns the distinct zone names, sorted.
     pub fn zones(&self) -> Vec<&str> {
         let mut zones: Vec<&str> = self.members.iter().map(|member| member.zone.as_str()).collect();
         zones.sort_unstable();
@@ -144,7 +153,7 @@ impl Layout {
         zones
     }
 
-    /// Where the zone of this member stands in [`Layout::zones`]; `None` for a stranger.
+    /// Returns the index in [`Layout::zones`] of a member's zone, or `None` if `id` is not a member.
     pub fn zone_index(&self, id: NodeId) -> Option<u16> {
         let zone = self.member(id)?.zone.as_str();
         let at = self.zones().binary_search(&zone).expect("a member's zone is among the zones");
@@ -169,7 +178,7 @@ impl Layout {
         }
     }
 
-    /// QUIC is UDP and the other doors are TCP: only within each must addresses differ.
+    /// Checks that no two listeners share an address. QUIC uses UDP, so it may share one with a TCP listener.
     fn addresses_differ(&self) -> Result<(), LayoutError> {
         let door = |member: &Member, door: &str| format!("the {door} door of {:?}", member.name);
         let quic = self.members.iter().map(|member| (member.quic.as_str(), door(member, "quic")));
@@ -220,7 +229,8 @@ fn name_allowed(what: &'static str, name: &str) -> Result<(), LayoutError> {
     Err(LayoutError::Name { what, name: name.into() })
 }
 
-/// `host:port`, with a name, an IPv4 address or an IPv6 address in brackets for a host. Resolving it is not done here.
+/// Returns true if `address` is `host:port`, where the host is a name, an IPv4 address or a bracketed IPv6 address.
+/// Names are not resolved.
 fn address_allowed(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -228,7 +238,7 @@ fn address_allowed(address: &str) -> bool {
         return false;
     }
     match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        // From `core`: an address and nothing that could be opened with it.
+        // Use the type from `core`, because this pure layer must not import `std`'s networking module.
         Some(v6) => v6.parse::<core::net::Ipv6Addr>().is_ok(),
         None => {
             let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
@@ -258,7 +268,8 @@ mod tests {
         vec![member("n3", 9_003), member("n1", 9_001), member("n2", 9_002)]
     }
 
-    /// What `change` makes of the member `n1` of a good layout is refused with an error that `says` these words.
+    /// Applies `change` to member `n1` of a valid layout, and asserts that validation fails with an error containing
+    /// `says`.
     fn refused(change: impl Fn(&mut Member), says: &str) {
         let mut members = three();
         change(&mut members[1]);
@@ -324,7 +335,7 @@ mod tests {
     #[test]
     fn whatever_moves_keys_moves_the_hash_and_an_address_does_not() {
         let layout = Layout::first(3, 1_024, three()).unwrap();
-        // Pinned: data folders and nodes of other versions have the same words.
+        // Existing data directories and nodes of other versions use exactly this text.
         let told = "layout.replicas = 3\nlayout.partitions = 1024\nlayout.members.n1 = \"weight 1 in zone default\"\n";
         assert!(layout.placement().starts_with(told), "{}", layout.placement());
         let changes: [fn(&mut Layout); 6] = [

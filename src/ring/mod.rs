@@ -1,21 +1,20 @@
-//! WHERE a key lives. Pure.
+//! Placement: maps each key to the nodes that store it. This layer is pure.
 //!
 //! ```text
 //!  key --CRC16 of its hash tag--> slot (16384) --range--> partition (Q) --table--> preference list
-//!                                                                           owners | stand-ins
-//!  layout: who the members are (a person decides)  --built once-->  table
-//!  layout + table + who is up (SWIM decides)       ------------->  view: what everybody else asks
+//!                                                                           owners | fallback nodes
+//!  layout: the members, set by the operator  --built once-->  table
+//!  layout + table + liveness from SWIM       ------------->   view, used by the other layers
 //! ```
 //!
-//! A [`layout::Layout`] is all that two nodes must agree on: the [`table::Table`] is a function of it and of nothing else, in
-//! integers only, so that every node and every client computes the same one. A [`view::View`] adds who is up, on which nodes may
-//! differ; it moves nothing, it only says whom to ask.
+//! Nodes need to agree only on the [`layout::Layout`]. The [`table::Table`] is computed from it with integer
+//! arithmetic, so every node and client gets the same table. A [`view::View`] adds liveness, on which nodes may
+//! disagree; liveness affects which nodes are contacted, never which nodes own a partition.
 //!
-//! Trusts: that a layout was validated before it is agreed on. (A table can be built of one that was not, without a panic; its
-//! balance is then nobody's promise.) Does not do: decide who is up (`node::membership`), move data between layouts, or pick whom
-//! to ask among the owners (`node::coordinator`).
+//! Callers must validate a layout first. Building a table from an invalid layout does not panic, but the result may be
+//! unbalanced. Failure detection is in `node::membership`, and the choice among owners is in `node::coordinator`.
 //!
-//! The only room that names the library `hashring`, and only `table` does.
+//! Only `table` uses the `hashring` crate, and only to sort the tokens.
 
 pub mod layout;
 pub mod slot;

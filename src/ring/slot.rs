@@ -1,33 +1,33 @@
-//! From a key to its slot and partition, by the function of Redis Cluster, so that every cluster-aware Redis client routes
-//! straight to an owner.
+//! Maps a key to its slot and partition. Slots follow Redis Cluster, so cluster-aware Redis clients route directly to
+//! an owner.
 
 use std::ops::RangeInclusive;
 
 use crate::data::id::Partition;
 
-/// Number of slots, as in Redis Cluster. A partition is a range of them.
+/// The number of slots, as in Redis Cluster. A partition is a contiguous range of slots.
 pub const SLOTS: u16 = 16_384;
 
-/// The slot of a key: CRC16 (XMODEM) of its hash tag, or of the whole key when it has none, modulo [`SLOTS`].
+/// Returns the slot of a key: the CRC16 (XMODEM) of its hash tag, or of the whole key if it has none, modulo [`SLOTS`].
 ///
-/// The hash tag is what stands between the first `{` and the first `}` after it, unless that is nothing: keys that share a tag
-/// share a slot, and with it their owners.
+/// The hash tag is the non-empty text between the first `{` and the next `}`. Keys with the same tag have the same
+/// owners.
 pub fn slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key)) % SLOTS
 }
 
-/// The partition of a slot, when the slots are cut into `partitions` (1 to [`SLOTS`]) ranges as equal as can be.
+/// Returns the partition of a slot, dividing the slots into `partitions` (1 to [`SLOTS`]) nearly equal ranges.
 pub fn partition_of_slot(slot: u16, partitions: u16) -> Partition {
     let partition = u32::from(slot % SLOTS) * u32::from(partitions) / u32::from(SLOTS);
     Partition(u16::try_from(partition).expect("less than `partitions`, since the slot is less than SLOTS"))
 }
 
-/// The partition of a key.
+/// Returns the partition of a key.
 pub fn partition(key: &[u8], partitions: u16) -> Partition {
     partition_of_slot(slot(key), partitions)
 }
 
-/// The slots of a partition: those for which [`partition_of_slot`] gives it. Never empty while `partition < partitions <= SLOTS`.
+/// Returns the slots that [`partition_of_slot`] maps to `partition`. Not empty if `partition < partitions <= SLOTS`.
 pub fn slots_of(partition: Partition, partitions: u16) -> RangeInclusive<u16> {
     let first = |partition: u32| (partition * u32::from(SLOTS)).div_ceil(u32::from(partitions.max(1)));
     let at = u32::from(partition.0);
@@ -48,7 +48,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (crc << 8) ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
-/// What each leading byte does to the rest: polynomial 0x1021, most significant bit first, nothing reflected.
+/// The CRC16 lookup table: polynomial 0x1021, most significant bit first, no reflection.
 const CRC16: [u16; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;

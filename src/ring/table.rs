@@ -1,14 +1,16 @@
-//! The table: every partition's preference list, built once per layout. The one file that names `hashring`.
+//! The placement table: the preference list of every partition, built once per layout.
 //!
-//! 1. Each member has [`TOKENS`] tokens on a circle of 64 bits, at the hash of its id and the token's number, whoever else is there.
-//! 2. A partition stands at an even distance from its neighbours. Its **walk** meets the members clockwise, each where its next token
-//!    is, at a distance divided by its weight: tokens lie as if thrown at random, so the nearest of two members with weights 2
-//!    and 1 is the first in two cases of three (the race of exponentials of weighted rendezvous hashing). Weighing the distance
-//!    instead of the number of tokens keeps every other member's tokens where they are when a weight changes, and the ring small.
-//! 3. The first N of the walk, zones spread, would be the owners. Loads are bounded: nobody owns more than 5 % above its fair share
-//!    (`assign`, `fair`).
-//! 4. Among its owners each partition has a first, whom readers and coordinators turn to: again the nearest with a bound on the load.
-//! 5. All other members follow as stand-ins, by walk, the zones that have fewest so far first.
+//! 1. Each member has `TOKENS` tokens on a 64-bit ring. A token's position is the hash of the member's ID and the
+//!    token's number, so it does not depend on the other members.
+//! 2. Partitions are evenly spaced on the ring. A partition's **walk** orders the members by the clockwise distance to
+//!    their next token, divided by their weight. Tokens are effectively random, so a member of weight 2 precedes one of
+//!    weight 1 two times in three, as in weighted rendezvous hashing. Weighting the distance instead of the token count
+//!    keeps the ring small, and leaves all tokens in place when a weight changes.
+//! 3. The owners are the first N members of the walk, subject to spreading over zones and to a load bound: no member
+//!    owns more than 5% above its fair share (see `assign` and `fair`).
+//! 4. One owner of each partition is put first and is preferred by readers and coordinators. It is the nearest owner,
+//!    again subject to a load bound.
+//! 5. The remaining members follow as fallback nodes, least represented zone first and otherwise in walk order.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -19,23 +21,25 @@ use super::fair::{Spread, UNIT, shares};
 use super::layout::{Layout, MEMBERS_MAX};
 use crate::data::id::{NodeId, Partition, hash64};
 
-/// Tokens of each member. With fewer, loads are uneven before they are bounded, and more moves when the bound is kept; with many
-/// more, neighbouring partitions have nothing in common and it is no better.
+/// The number of tokens per member. Fewer tokens give uneven loads, so the load bound moves more partitions; many more
+/// bring no further benefit.
 const TOKENS: u32 = 256;
 
-/// Who owns each partition and who stands in. A function of the layout alone.
+/// The owners and fallback nodes of every partition. It depends only on the layout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Table {
     partitions: u16,
     members: usize,
     owners: usize,
-    /// `members` entries for each partition.
+    /// The preference lists, concatenated: `members` entries for each partition.
     preferences: Vec<u16>,
 }
 
 impl Table {
-    /// Builds the table of a layout that [`Layout::validate`] accepts. (Of another one it builds something, without promises: members
-    /// past the limit own nothing, a weight of 0 counts as 1.) Takes about 10 ms for 30 members and 1,024 partitions.
+    /// Builds the table for a layout that [`Layout::validate`] accepts. This takes about 10 ms for 30 members and 1,024
+    /// partitions.
+    ///
+    /// An invalid layout does not cause a panic: members beyond the limit own nothing, and a weight of 0 counts as 1.
     pub fn build(layout: &Layout) -> Self {
         let members = &layout.members[..layout.members.len().min(MEMBERS_MAX)];
         let names = layout.zones();
@@ -63,38 +67,39 @@ impl Table {
         Self { partitions: layout.partitions, members: members.len(), owners: spread.owners, preferences }
     }
 
-    /// The preference list of a partition, as places in `layout.members`: the first [`Table::owner_count`] are the owners, then come
-    /// all other members as stand-ins. Empty for a partition that there is not.
+    /// Returns a partition's preference list as indexes into `layout.members`: [`Table::owner_count`] owners, then all
+    /// other members as fallback nodes. The list is empty if the partition does not exist.
     pub fn preference(&self, partition: Partition) -> &[u16] {
         let from = usize::from(partition.0) * self.members;
         if partition.0 < self.partitions { &self.preferences[from..from + self.members] } else { &[] }
     }
 
-    /// How many owners each partition has: N, or the number of members when that is less.
+    /// Returns the number of owners of each partition: N, or the number of members if that is smaller.
     pub fn owner_count(&self) -> usize {
         self.owners
     }
 
-    /// The owners of a partition, the first to be asked first.
+    /// Returns the owners of a partition in order of preference.
     pub fn owners(&self, partition: Partition) -> &[u16] {
         let preference = self.preference(partition);
         &preference[..self.owners.min(preference.len())]
     }
 
-    /// Q.
+    /// Returns the number of partitions.
     pub fn partitions(&self) -> u16 {
         self.partitions
     }
 }
 
-/// The most a member may have whose fair share is `share` ([`UNIT`]s): so many percent more, rounded down, but never so few that there is
-/// not room for all.
+/// Returns the most partitions allowed for a member whose fair share is `share` [`UNIT`]s: `percent` more than the
+/// share, rounded down, but at least the share rounded up so that every partition fits.
 fn cap(share: u64, percent: u64) -> usize {
     let bounded = share * (100 + percent) / 100 / UNIT;
     bounded.max(share.div_ceil(UNIT)) as usize
 }
 
-/// Puts one owner of each partition first, so that no member is first much more often than its part of what it owns.
+/// Moves one owner of each partition to the front, so that each member is first for about 1/N of the partitions it
+/// owns.
 fn first_owners_level(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], spread: &Spread) -> Vec<Vec<u16>> {
     let members = fair.len();
     let zones = vec![0; members];
@@ -111,7 +116,8 @@ fn first_owners_level(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], sp
     owners.into_iter().zip(firsts).map(lead).collect()
 }
 
-/// Owners, then everybody else: who would be the only one in its zone first, then the second of each, and so on; by walk among equals.
+/// Builds a preference list: the owners, then the other members, ordered by how many members of their zone precede them
+/// and then by `walk`.
 fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     let zone = |member: u16| usize::from(zones[usize::from(member)]);
     let mut counts = vec![0_usize; zones.iter().max().map_or(0, |zone| usize::from(*zone) + 1)];
@@ -127,7 +133,7 @@ fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     owners.iter().copied().chain(stand_ins.into_iter().map(|(_, member)| member)).collect()
 }
 
-/// Each partition's members, nearest first.
+/// Returns each partition's walk: all members, nearest first.
 fn walks(distances: &[u64], members: usize, partitions: u16) -> Vec<Vec<u16>> {
     (0..usize::from(partitions))
         .map(|partition| {
@@ -139,12 +145,13 @@ fn walks(distances: &[u64], members: usize, partitions: u16) -> Vec<Vec<u16>> {
         .collect()
 }
 
-/// `distances[p * members + m]`: how far clockwise of partition `p` the next token of member `m` lies, divided by its weight.
+/// Returns a matrix whose entry `p * members + m` is the clockwise distance from partition `p` to the next token of
+/// member `m`, divided by the member's weight.
 fn distances(ids: &[NodeId], weights: &[u32], partitions: u16) -> Vec<u64> {
     let ring = ring(ids);
     let mut distances = vec![u64::MAX; usize::from(partitions) * ids.len()];
     let step = (1_u128 << 64) / u128::from(partitions.max(1));
-    // Backwards along the circle, remembering each member's token last met. The first lap only makes its memory.
+    // Sweep the ring backwards, tracking each member's next token. The first pass initializes the wrap-around.
     let mut next = vec![0; ids.len()];
     for (point, member) in ring.iter().rev() {
         next[usize::from(*member)] = *point;
@@ -162,9 +169,11 @@ fn distances(ids: &[NodeId], weights: &[u32], partitions: u16) -> Vec<u64> {
     distances
 }
 
-/// All tokens in the order of the circle, with their members. `hashring` puts them there; how far apart they are, which it keeps to
-/// itself, comes from the same hash. It is asked just once, for everything: each asking copies the ring, and what it calls replicas
-/// are tokens, one more than asked for, not members.
+/// Returns every token's position and member, in ring order.
+///
+/// `hashring` sorts the tokens but does not expose their positions, so they are hashed again here. It is queried only
+/// once, because each query copies the ring. Its "replicas" are tokens, not members, and it returns one more than
+/// requested.
 fn ring(ids: &[NodeId]) -> Vec<(u64, u16)> {
     let mut ring = HashRing::with_hasher(TokenPoints);
     let tokens = |(member, id): (usize, &NodeId)| {
@@ -176,7 +185,7 @@ fn ring(ids: &[NodeId]) -> Vec<(u64, u16)> {
     all.into_iter().map(|token| (TokenPoints.hash_one(&token), token.member)).collect()
 }
 
-/// Where the circle begins: writes nothing, and the hash of nothing is 0.
+/// The start of the ring. It writes no bytes to the hasher, and so hashes to 0.
 struct Origin;
 
 impl Hash for Origin {
@@ -191,7 +200,7 @@ struct Token {
 }
 
 impl Hash for Token {
-    /// Explicit bytes: what a derived `Hash` writes is the library's and the machine's affair.
+    /// Writes explicit bytes, because the output of a derived `Hash` can vary between platforms and Rust versions.
     fn hash<H: Hasher>(&self, state: &mut H) {
         let mut bytes = [0; 12];
         bytes[..8].copy_from_slice(&self.id.0.to_be_bytes());
@@ -200,7 +209,7 @@ impl Hash for Token {
     }
 }
 
-/// The hash of the house as `std` wants to see one.
+/// Adapts [`hash64`] to the `BuildHasher` trait.
 #[derive(Clone, Copy)]
 struct TokenPoints;
 
@@ -258,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_table_is_a_function_of_the_layout() {
-        // Pinned: nodes of different builds must agree. A change here is a change of placement and needs a new layout version.
+        // Nodes of different builds must agree on placement, so this hash must never change.
         let table = Table::build(&layout(3, 1_024, &["a"; 5]));
         let bytes: Vec<u8> = table.preferences.iter().flat_map(|member| member.to_be_bytes()).collect();
         assert_eq!(hash64(&bytes), PINNED);

@@ -1,4 +1,4 @@
-//! What a node believes at one moment: the layout, and who is up. Never changes; a new belief is a new view.
+//! An immutable snapshot of the layout and of the members' liveness as one node sees it.
 
 use std::sync::Arc;
 
@@ -8,39 +8,40 @@ use super::table::Table;
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::{Key, Whereabouts};
 
-/// Layout, table and liveness. Cloning it, or changing who is up, copies one flag per member and shares the rest.
+/// A layout with its placement table and the liveness of each member. Clones share the layout and table, and copy only
+/// the per-member state.
 #[derive(Clone, Debug)]
 pub struct View {
     pub layout: Arc<Layout>,
     places: Arc<Places>,
-    /// `up[i]` speaks of `layout.members[i]`.
+    /// `up[i]` is the liveness of `layout.members[i]`.
     up: Vec<bool>,
-    /// What each member's data lie in, as far as it is known.
+    /// Each member's store ID, or 0 if it is unknown.
     stores: Vec<StoreId>,
 }
 
-/// What a layout alone decides, laid out for looking up.
+/// Lookup tables derived from the layout.
 #[derive(Debug)]
 struct Places {
     table: Table,
-    /// Sorted; with each member's place in the layout.
+    /// Each member's ID and index in the layout, sorted by ID.
     index: Vec<(NodeId, u16)>,
-    /// The owners of partition p, then of p + 1 and so on: asked for every request.
+    /// The owners of all partitions, concatenated. Every request looks them up.
     owners: Vec<NodeId>,
-    /// By place in the layout.
+    /// Each member's zone number, by index in the layout.
     zones: Vec<u16>,
     zone_names: Vec<String>,
 }
 
 impl View {
-    /// Everybody is down: what a node knows before it has heard of anybody. Builds the table, so not for the hot path; see
-    /// [`View::with_up`] for what changes often.
+    /// Creates a view in which every member is down. This builds the placement table, which is slow; use
+    /// [`View::with_up`] to change liveness.
     pub fn new(layout: Arc<Layout>) -> Self {
         let up = vec![false; layout.members.len()];
         Self::with_liveness(layout, up)
     }
 
-    /// As told by another node: `up[i]` speaks of `layout.members[i]`. Whoever it does not reach is down.
+    /// Creates a view in which `up[i]` is the liveness of `layout.members[i]`. Members beyond the end of `up` are down.
     pub fn with_liveness(layout: Arc<Layout>, mut up: Vec<bool>) -> Self {
         up.resize(layout.members.len(), false);
         let places = Arc::new(Places::new(&layout));
@@ -48,19 +49,19 @@ impl View {
         Self { layout, places, up, stores }
     }
 
-    /// The same with everybody up.
+    /// Returns a copy in which every member is up.
     pub fn all_up(&self) -> Self {
         Self { up: vec![true; self.up.len()], ..self.clone() }
     }
 
-    /// The same layout with `up[i]` for each of its members. Whoever it does not reach is down.
+    /// Returns a copy in which `up[i]` is the liveness of member `i`. Members beyond the end of `up` are down.
     pub fn with_flags(&self, up: &[bool]) -> Self {
         let mut up = up.to_vec();
         up.resize(self.up.len(), false);
         Self { up, ..self.clone() }
     }
 
-    /// The same with one member up or down. A stranger changes nothing.
+    /// Returns a copy in which `node` is up or down. Has no effect if `node` is not a member.
     pub fn with_up(&self, node: NodeId, up: bool) -> Self {
         let mut view = self.clone();
         if let Some(flag) = self.place(node).and_then(|at| view.up.get_mut(at)) {
@@ -69,7 +70,7 @@ impl View {
         view
     }
 
-    /// The same with what a member's data lie in. A stranger changes nothing.
+    /// Returns a copy that records the store ID of `node`. Has no effect if `node` is not a member.
     pub fn with_store(&self, node: NodeId, store: StoreId) -> Self {
         let mut view = self.clone();
         if let Some(held) = self.place(node).and_then(|at| view.stores.get_mut(at)) {
@@ -78,89 +79,89 @@ impl View {
         view
     }
 
-    /// What a member's data lie in, as it said when it was last up. `StoreId(0)`: not known.
+    /// Returns the store ID that a member reported when it was last up, or `StoreId(0)` if it is unknown.
     pub fn store_of(&self, node: NodeId) -> StoreId {
         self.place(node).map_or(StoreId::default(), |at| self.stores[at])
     }
 
-    /// The owners of a partition, the first to be asked first. None for a partition that there is not.
+    /// Returns the owners of a partition in order of preference, or none if the partition does not exist.
     pub fn owners(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         self.owner_ids(partition).iter().copied()
     }
 
-    /// How many owners each partition has: N, or the number of members when that is less.
+    /// Returns the number of owners of each partition: N, or the number of members if that is smaller.
     pub fn owner_count(&self) -> usize {
         self.places.table.owner_count()
     }
 
-    /// Is this node one of the owners?
+    /// Returns true if `node` owns `partition`.
     pub fn is_owner(&self, partition: Partition, node: NodeId) -> bool {
         self.owner_ids(partition).contains(&node)
     }
 
-    /// All members that are not owners, in the order in which they are to stand in.
+    /// Returns the partition's fallback nodes, which are all members other than its owners, in order of preference.
     pub fn stand_ins(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         let preference = self.places.table.preference(partition);
         let owners = self.owner_count().min(preference.len());
         preference[owners..].iter().map(|at| self.layout.members[usize::from(*at)].id)
     }
 
-    /// Is this member up? A stranger is not.
+    /// Returns true if `node` is a member and is up.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.place(node).is_some_and(|at| self.up[at])
     }
 
-    /// Who is up, in the order of the layout's members.
+    /// Returns the liveness of each member, in layout order.
     pub fn up(&self) -> &[bool] {
         &self.up
     }
 
-    /// The members that are up, in the order of the layout.
+    /// Returns the members that are up, in layout order.
     pub fn up_members(&self) -> impl Iterator<Item = &Member> + '_ {
         self.layout.members.iter().zip(&self.up).filter(|(_, up)| **up).map(|(member, _)| member)
     }
 
-    /// Every member but this one, in the order of the layout.
+    /// Returns every member except `me`, in layout order.
     pub fn peers_of(&self, me: NodeId) -> impl Iterator<Item = &Member> + '_ {
         self.layout.members.iter().filter(move |member| member.id != me)
     }
 
-    /// The member with this id.
+    /// Returns the member with this ID.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.place(node).map(|at| &self.layout.members[at])
     }
 
-    /// Its name; `?` for a stranger.
+    /// Returns a member's name, or `?` if `node` is not a member.
     pub fn name_of(&self, node: NodeId) -> &str {
         self.member(node).map_or("?", |member| &member.name)
     }
 
-    /// The number of its zone, the same on every node: a place among the sorted zone names. `u16::MAX` for a stranger.
+    /// Returns the index of a member's zone among the sorted zone names, or `u16::MAX` if `node` is not a member.
     pub fn zone_of(&self, node: NodeId) -> u16 {
         self.place(node).map_or(u16::MAX, |at| self.places.zones[at])
     }
 
-    /// The name of its zone; `?` for a stranger.
+    /// Returns the name of a member's zone, or `?` if `node` is not a member.
     pub fn zone_name(&self, node: NodeId) -> &str {
         self.member(node).map_or("?", |member| &member.zone)
     }
 
-    /// The sorted zone names, numbered as by [`View::zone_of`].
+    /// Returns the sorted zone names, indexed by [`View::zone_of`].
     pub fn zone_names(&self) -> &[String] {
         &self.places.zone_names
     }
 
-    /// The partition of a key.
+    /// Returns the partition of a key.
     pub fn partition_of(&self, key: &[u8]) -> Partition {
         slot::partition(key, self.layout.partitions)
     }
 
-    /// The partitions this node owns, in order.
+    /// Returns the partitions that `node` owns, in ascending order.
     pub fn partitions_owned(&self, node: NodeId) -> impl Iterator<Item = Partition> + '_ {
         (0..self.layout.partitions).map(Partition).filter(move |partition| self.is_owner(*partition, node))
     }
 
-    /// Where a key lives, for a person.
+    /// Describes a key's slot, partition and preference list, for display.
     pub fn whereabouts(&self, key: &Key) -> Whereabouts {
         let slot = slot::slot(&key.bytes);
         let partition = slot::partition_of_slot(slot, self.layout.partitions);
