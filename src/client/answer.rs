@@ -1,44 +1,46 @@
-//! What a call gives back when it was met.
+//! The results of successful calls.
 
 use bytes::Bytes;
 
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
 
-/// A value, and how it came about.
+/// The result of a successful call, with a report of how it was obtained.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Answer<T> {
+    /// The result itself.
     pub value: T,
-    /// Who answered, who was missing, what was repaired, how long the coordinator took.
+    /// The replicas that answered, were missing or were repaired, and the coordinator's latency.
     pub receipt: Receipt,
-    /// The name of the operation, for mutations.
+    /// The operation ID, if the call was a write.
     pub op_id: Option<OpId>,
-    /// How many tries it took.
+    /// The number of attempts that the call took.
     pub attempts: u32,
 }
 
 impl<T> Answer<T> {
-    /// The same with another value.
+    /// Transforms the value and keeps the other fields.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
         Answer { value: change(self.value), receipt: self.receipt, op_id: self.op_id, attempts: self.attempts }
     }
 }
 
-/// A piece of a set or of a hash.
+/// One page of a set or a hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page<T> {
-    /// May be empty, and the walk not done.
+    /// The members, or the fields with their values. A page may be empty without being the last.
     pub items: Vec<T>,
-    /// From where the next page begins; `None`: this was the last. What stayed in the collection throughout a walk is in just one of its
-    /// pages.
+    /// The cursor of the next page, or `None` after the last page. An item that stays in the collection for a whole
+    /// scan appears in exactly one page.
     pub next: Option<u64>,
 }
 
-/// Concurrent values of one key.
+/// The concurrent values of a multi-value register.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Siblings {
-    /// Sorted by birth. None: the key holds no siblings. More than one: they were written without knowledge of each other.
+    /// The values, sorted by the dot that wrote them. Empty if the key has none; several if they were written
+    /// concurrently.
     pub values: Vec<Bytes>,
-    /// What to give to [`put_sibling`](super::Client::put_sibling), so that the new value replaces these and no others.
+    /// The token to pass to [`put_sibling`](super::Client::put_sibling) to replace exactly these values.
     pub context: Bytes,
 }

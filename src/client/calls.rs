@@ -1,11 +1,14 @@
-//! How a call becomes tries: which node, how long, what to make of a failure, when to ask for the layout again.
+//! Runs a call as a series of attempts: picks nodes, sets time limits, classifies failures and refreshes the layout.
 //!
 //! ```text
-//!   request --> next_hop --> link --> answer -------------------------------------------> done
-//!                  ^                    | refused for good (a wrong type, a key too long) --> error
+//!   request --> next_hop --> link --> reply ----------------------------------------------> done
+//!                  ^                    | permanent error (wrong type, key too long) -----> error
 //!                  |                    v
-//!                  +-- pause, budget -- silent, broken, overloaded, unavailable: same operation id, not fresh
+//!                  +-- backoff, budget -- timeout, broken link, overloaded, unavailable: retry with the same ID
 //! ```
+//!
+//! `routing` makes the decisions, `pool` tracks connections and node health, and `link` multiplexes requests over
+//! `quic`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,21 +34,22 @@ use crate::wire::status::TIME;
 
 const BACKOFF_BASE: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(1);
-/// A clock that is wrong by no more than this does no harm: nodes cannot be set to remember names for a shorter time.
+/// A clock error up to this size is harmless, because `op_id_window` cannot be set any shorter.
 const CLOCK_WRONG_MS: u64 = 1_000;
-/// A failure makes the client ask for the layout again, but not more often than this.
+/// The minimum interval between layout refreshes that failures trigger.
 const REFRESH_GAP: Duration = Duration::from_millis(300);
-/// After this part of its time, a quarter, a call that cannot be met is told so.
+/// A call that finds too few replicas at every node fails after this fraction (1/4) of its timeout.
 const UNAVAILABLE_SHARES: u32 = 4;
-/// A seed that has not told the layout after so long is no longer waited for alone: the next is asked as well.
+/// If a seed has not returned the layout after this long, the next seed is contacted in parallel.
 const SEED_ALONE: Duration = Duration::from_millis(200);
-/// Of a try's time a node is not told this part, a tenth, so that its answer "not in time" still comes in time.
+/// The node's deadline is shorter than the attempt's by this fraction (1/10), so that its timeout error arrives in
+/// time.
 const RETURN_SHARES: u32 = 10;
 
-/// What the client knows of the cluster.
+/// The client's cached view of the cluster.
 pub(crate) struct Map {
     pub layout: Layout,
-    /// `up[i]` speaks of `layout.members[i]`.
+    /// `up[i]` is the liveness of `layout.members[i]`.
     pub up: Vec<bool>,
     owners: Owners,
 }
@@ -62,7 +66,7 @@ impl Map {
     }
 }
 
-/// The inside of a [`Client`](super::Client), shared by its clones.
+/// The state that all clones of a [`Client`](super::Client) share.
 pub(crate) struct Calls {
     pool: Arc<Pool>,
     options: ClientOptions,
@@ -71,13 +75,13 @@ pub(crate) struct Calls {
     born: Instant,
     refreshed: Mutex<Instant>,
     refreshing: AtomicBool,
-    /// What time it was by the nodes when this client was `born`, in milliseconds since 1970, if it had to ask them; 0: it goes by its own clock.
+    /// The cluster's time at `born` in Unix milliseconds, or 0 while the client trusts this machine's clock.
     born_ms: AtomicU64,
-    /// Held by the one call that asks what time it is, for all that need to know.
+    /// Held while fetching the cluster's time, so that concurrent calls do not all fetch it.
     learning: tokio::sync::Mutex<()>,
 }
 
-/// What a question to the cluster is about, and so whom to ask first.
+/// The subject of a request, which determines the nodes to prefer.
 #[derive(Clone, Copy, Debug)]
 enum About<'a> {
     Key(&'a Key),
@@ -85,20 +89,20 @@ enum About<'a> {
     Nothing,
 }
 
-/// A try that gave no usable answer.
+/// An attempt that produced no usable reply.
 struct Miss {
     last: String,
-    /// The node's words, when it said some.
+    /// The node's error and receipt, if it replied.
     refused: Option<(RequestError, Receipt)>,
-    /// The node may be away: others should be asked.
+    /// True if the node itself may be at fault, so the layout should be refreshed and other nodes tried.
     node_failed: bool,
-    /// The question may have arrived.
+    /// True if the request may have reached the node and taken effect.
     sent: bool,
-    /// And may yet be answered.
+    /// The pending reply, if it may still arrive.
     late: Option<Late>,
 }
 
-/// A request that was met.
+/// The result of a successful request.
 pub(crate) struct Met {
     pub reply: Reply,
     pub receipt: Receipt,
@@ -106,7 +110,7 @@ pub(crate) struct Met {
 }
 
 impl Calls {
-    /// Asks the seeds for the layout.
+    /// Fetches the layout from the seeds.
     pub async fn connect(transport: Arc<dyn Transport>, options: ClientOptions) -> Result<Arc<Self>, ClientError> {
         let pool = Arc::new(Pool::new(
             transport,
@@ -143,11 +147,11 @@ impl Calls {
         self.map.read().expect("nothing that can panic happens under the lock").clone()
     }
 
-    /// Milliseconds since 1970, for the names of operations.
+    /// Returns the time for operation IDs, in Unix milliseconds.
     pub fn wall_ms(&self) -> u64 {
         match self.born_ms.load(Ordering::Relaxed) {
             0 => entropy::wall_ms(),
-            // Whatever becomes of this machine's clock.
+            // Advance by the monotonic clock, so that further jumps of this machine's wall clock have no effect.
             born_ms => born_ms + self.age_ms(),
         }
     }
@@ -156,9 +160,10 @@ impl Calls {
         (entropy::instant() - self.born).as_millis() as u64
     }
 
-    /// All nodes have refused this name since it is further than `window_ms` from the time that they have. Would they take a new one? A node is
-    /// asked what time it is, unless this client's own time agrees with them: then the name has waited for too long, or another call has just
-    /// learnt that this machine's clock is wrong.
+    /// Returns true if a new operation ID would be accepted, after the nodes rejected `op_id` as outside `window_ms`.
+    ///
+    /// If the ID is also expired by the client's time, either it waited too long or another call has just corrected the
+    /// clock. Otherwise this fetches the cluster's time and adopts it if that explains the rejection.
     pub async fn needs_new_name(self: &Arc<Self>, op_id: OpId, window_ms: u64, timeout: Duration) -> bool {
         let _learning = self.learning.lock().await;
         if !is_remembered(op_id, window_ms, self.wall_ms()) {
@@ -170,7 +175,7 @@ impl Calls {
         true
     }
 
-    /// Asks a node what time it is, and goes by that if this client's own time is another. When none tells it, nothing changes.
+    /// Fetches the cluster's time and adopts it if it differs from the client's. Does nothing if no node answers.
     pub async fn learn_time(self: &Arc<Self>, timeout: Duration) {
         let _learning = self.learning.lock().await;
         if let Some(time_ms) = self.ask_time(timeout).await
@@ -180,7 +185,7 @@ impl Calls {
         }
     }
 
-    /// What time a node has; `None`: none tells it.
+    /// Returns a node's time in Unix milliseconds, or `None` if no node reports it.
     async fn ask_time(self: &Arc<Self>, timeout: Duration) -> Option<u64> {
         let read = |message| match message {
             ServerMessage::Status { status, .. } => Ok(status.counters.get(TIME).copied()),
@@ -204,8 +209,8 @@ impl Calls {
         self.refreshed.lock().expect("nothing that can panic happens under the lock")
     }
 
-    /// Meets a request or says why not, within `timeout`. `request.fresh` speaks of the first try: a name that is not fresh was sent by an
-    /// earlier call.
+    /// Runs a request with retries within `timeout`. If `request.fresh` is false on entry, an earlier call has already
+    /// sent its operation ID.
     pub async fn request(self: &Arc<Self>, request: &mut Request, timeout: Duration) -> Result<Met, ClientError> {
         let (op_id, mutation) = (request.op_id, !request.op.is_read());
         let replicas = self.map().layout.replicas;
@@ -251,7 +256,7 @@ impl Calls {
         }
     }
 
-    /// One page of the walk over a partition.
+    /// Fetches one page of a partition's keys, with retries.
     pub async fn scan(self: &Arc<Self>, mut scan: ScanRequest, timeout: Duration) -> Result<ScanPage, ClientError> {
         let mut tries = Tries::begin(self, timeout, false);
         loop {
@@ -279,7 +284,7 @@ impl Calls {
         }
     }
 
-    /// A question that any node can answer, first of all an owner of `key`.
+    /// Sends a request that any node can answer, with retries, preferring the owners of `key`.
     pub async fn ask_any<T>(
         self: &Arc<Self>,
         key: Option<&Key>,
@@ -297,7 +302,7 @@ impl Calls {
         }
     }
 
-    /// A question to one node and no other. Tried once, and once more when the link turned out to be broken.
+    /// Sends a request to one specific node, and retries once if the connection turns out to be broken.
     pub async fn ask_node(
         self: &Arc<Self>,
         node: NodeId,
@@ -307,7 +312,8 @@ impl Calls {
         self.ask_node_times(node, question, 2, timeout).await
     }
 
-    /// As [`ask_node`](Self::ask_node). With one try nothing is asked twice: when no answer came, it may have been done.
+    /// Like [`ask_node`](Self::ask_node), with at most `tries` attempts. Pass 1 for a request that is not idempotent; a
+    /// missing reply then has an unknown outcome.
     pub async fn ask_node_times(
         self: &Arc<Self>,
         node: NodeId,
@@ -339,7 +345,7 @@ impl Calls {
         }
     }
 
-    /// One try at one member; the pool is told how it went.
+    /// Makes one attempt at one member and records the result in the pool.
     async fn ask_member(
         &self,
         member: &Member,
@@ -391,7 +397,7 @@ impl Calls {
         }
     }
 
-    /// Starts asking for the layout when what is known is older than `age`; never waits for it.
+    /// Starts a background refresh of the layout if the cached one is older than `age`.
     fn refresh_when_older(self: &Arc<Self>, age: Duration) {
         if entropy::instant() - *self.refreshed() < age || self.refreshing.swap(true, Ordering::AcqRel) {
             return;
@@ -406,7 +412,7 @@ impl Calls {
         });
     }
 
-    /// Asks a few nodes, those in good standing first, then the seeds, for the layout.
+    /// Fetches the layout from up to three members, healthiest first, and then from the seeds.
     pub async fn refresh(self: &Arc<Self>) -> Result<Arc<Map>, String> {
         let map = self.map();
         let mut failures = BTreeMap::new();
@@ -428,7 +434,7 @@ impl Calls {
         }
     }
 
-    /// Takes over a layout unless a newer one is known.
+    /// Caches a layout and its liveness flags, unless a newer layout is already cached.
     fn learn(&self, layout: Layout, up: Vec<bool>) -> Result<Arc<Map>, String> {
         let known = self.map();
         let news = if layout == known.layout {
@@ -478,7 +484,7 @@ impl Drop for Calls {
     }
 }
 
-/// The tries of one call: what has failed so far and how much time is left.
+/// The retry state of one call.
 struct Tries<'a> {
     calls: &'a Arc<Calls>,
     began: Instant,
@@ -487,21 +493,21 @@ struct Tries<'a> {
     failures: BTreeMap<NodeId, u32>,
     spread: u64,
     attempts: u32,
-    /// What each try has to send, about.
+    /// The approximate size of each attempt's request.
     payload_bytes: usize,
-    /// Earlier tries that were waited for in vain. A large answer on a slow way may be nearly here by then, and nobody can see that: so it is
-    /// still taken while another node is being asked.
+    /// Earlier attempts that timed out. A large reply on a slow link may be almost complete, which the client cannot
+    /// see, so their replies are still accepted while another node is tried.
     late: Vec<Late>,
-    /// What one of them was answered while the next try had to wait: nobody needs to be asked any more.
+    /// A late reply that arrived during the backoff, which makes the next attempt unnecessary.
     answered: Option<ServerMessage>,
-    /// Whom the last try went to.
+    /// The node that received the last attempt.
     asked: Option<NodeId>,
-    /// Some try of this mutation may have been applied.
+    /// True if an attempt of this write may have been applied.
     perhaps_applied: bool,
-    /// An earlier call has sent this mutation. Only a node that judges it finds out what became of that.
+    /// True if an earlier call sent this write. Its outcome stays unknown until a node evaluates the operation.
     sent_before: bool,
-    /// The last words of a node that answered and that another try may change, before all others those of one that could not reach enough
-    /// replicas.
+    /// The last retryable error from a node. An `Unavailable` error is kept in preference to later errors of other
+    /// kinds.
     refusal: Option<(RequestError, Receipt)>,
 }
 
@@ -531,7 +537,7 @@ impl<'a> Tries<'a> {
         self.timeout.saturating_sub(entropy::instant() - self.began)
     }
 
-    /// One try at the node that looks best now. Ends early when an earlier one is answered after all, and is not made when that was before it.
+    /// Makes one attempt at the best node. Returns the late reply to an earlier attempt instead, if one arrives first.
     async fn ask(
         &mut self,
         about: About<'_>,
@@ -550,8 +556,9 @@ impl<'a> Tries<'a> {
         let others = routing::others_to_try(&hops, Some(chosen));
         let first = self.calls.options.first_try_timeout;
         let longest = routing::allowance(self.attempts, first, self.payload_bytes, self.left(), others);
-        // Nodes go by it that nobody asks for the same write elsewhere before this time is over: whoever has been answered there may have written
-        // something newer by the time that this comes to be done.
+        // A write always waits for its full allowance. Nodes rely on the client not retrying it elsewhere before its
+        // deadline: after a reply from there, the client could issue a later write that this attempt would then
+        // overwrite.
         let patience = Patience { longest, others: others > 0 && !self.mutation };
         self.attempts += 1;
         self.asked = Some(member.id);
@@ -574,7 +581,7 @@ impl<'a> Tries<'a> {
         }
         self.late = late;
         let (pool, replicas, now) = (&self.calls.pool, map.layout.replicas, entropy::instant());
-        // Whether it would fail others too; `None`: it did what it was asked.
+        // On failure, whether the node would fail other requests too. `None` on success.
         let isolated = match &asked {
             Ok(ServerMessage::Response { response: Response { result: Err(error), .. }, .. }) => {
                 Some(routing::is_isolated(error, replicas) || routing::is_out_of_service(error, &member.name))
@@ -603,8 +610,8 @@ impl<'a> Tries<'a> {
         asked
     }
 
-    /// A mutation that is sent to a node which does not answer may have happened. So one that is probably away is asked something
-    /// harmless first: only when it answers is it sent the mutation.
+    /// Probes a node that is probably down with a layout request, and sends the write only if it answers. Sending the
+    /// write directly would leave its outcome unknown.
     async fn ask_doubtful(
         &self,
         member: &Member,
@@ -615,23 +622,23 @@ impl<'a> Tries<'a> {
         let brief = Patience { longest: patience.longest.min(self.calls.options.first_try_timeout / 2), ..patience };
         match self.calls.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, brief).await {
             Ok(ServerMessage::Layout { layout, up, .. }) => {
-                // A layout that is not to be believed is no reason not to ask.
+                // An invalid layout still shows that the node is reachable.
                 let _ = self.calls.learn(layout, up);
             }
             Ok(_) => {}
-            // Whatever comes late is no answer to `question`.
+            // A late reply to the probe must not be mistaken for the reply to the write.
             Err(miss) => return Err(Miss { sent: false, late: None, ..miss }),
         }
         let longest = patience.longest.saturating_sub(entropy::instant() - began);
         self.calls.ask_member(member, question, Patience { longest, ..patience }).await
     }
 
-    /// Returns when another try may be made, or an earlier one is answered after all, which the next [`ask`](Self::ask) then gives; else with
-    /// what to tell the caller.
+    /// Handles a failed attempt. Returns `Ok` when the call may retry, or when a late reply has arrived for the next
+    /// [`ask`](Self::ask) to return. Otherwise returns the call's final error.
     async fn go_on(&mut self, miss: Miss, op_id: Option<OpId>) -> Result<(), ClientError> {
         let mut late = std::mem::take(&mut self.late);
         let paused = tokio::select! {
-            // The answer first: what is known to be done must not be told as unknown, even when the time is over.
+            // Check for a reply first, so that an applied write is not reported as unknown even if time has run out.
             biased;
             message = answered_late(&mut late) => {
                 self.answered = Some(message);
@@ -643,10 +650,10 @@ impl<'a> Tries<'a> {
         paused
     }
 
-    /// Returns after a pause when another try may be made, else with what to tell the caller.
+    /// Waits for the backoff and the retry budget, or returns the call's final error if it must not retry.
     async fn pause(&mut self, miss: Miss, op_id: Option<OpId>) -> Result<(), ClientError> {
         self.perhaps_applied |= self.mutation && miss.sent;
-        // By our clock it has not expired: that node's is wrong, and others' may not be.
+        // If the ID has not expired by the client's clock, that node's clock is wrong and another node may accept it.
         let by_clock = miss.refused.as_ref().is_some_and(|(error, _)| match (error, op_id) {
             (RequestError::OpIdExpired { window_ms }, Some(op_id)) => {
                 is_remembered(op_id, *window_ms, self.calls.wall_ms())
@@ -678,13 +685,13 @@ impl<'a> Tries<'a> {
             return Err(self.give_up(miss, op_id));
         };
         tokio::time::sleep(pause).await;
-        // Not before the pause: of nodes that fail together each is known to have failed by now.
+        // Check this after the backoff, when nodes that failed together are all known to have failed.
         if self.attempts == 1 && self.is_way_round() {
             return Ok(());
         }
         loop {
             let now_ms = (entropy::instant() - self.calls.born).as_millis() as u64;
-            // Taken before the wait: a lock must not be held across it.
+            // A separate statement, so that the lock is not held across the sleep.
             let taken = self.calls.budget().take(now_ms);
             let Err(wait_ms) = taken else { return Ok(()) };
             let wait = Duration::from_millis(wait_ms);
@@ -695,9 +702,11 @@ impl<'a> Tries<'a> {
         }
     }
 
-    /// The pause to make, if there is any hope. There is none when the client was closed; nor when too few replicas can be reached,
-    /// everybody who could be asked says so, and it is not the moment after a start or a crash any more, in which they find each other: the
-    /// caller is better told now than at the end of its patience.
+    /// Returns the backoff to use, or `None` if retrying is pointless.
+    ///
+    /// It is pointless once the client is closed. It is also pointless if every healthy node reports too few replicas
+    /// and a grace period has passed, which gives nodes time to reconnect after a start or crash. The call then fails
+    /// early.
     fn hope(&self, pause: Duration) -> Option<Duration> {
         if self.calls.pool.is_closed() {
             return None;
@@ -709,7 +718,7 @@ impl<'a> Tries<'a> {
         (!moment.is_zero()).then_some(pause.min(moment))
     }
 
-    /// Has a node said that it cannot reach enough replicas?
+    /// Returns true if a node has reported that it cannot reach enough replicas.
     fn is_unavailable(&self) -> bool {
         matches!(&self.refusal, Some((RequestError::Unavailable { .. }, _)))
     }
@@ -721,13 +730,13 @@ impl<'a> Tries<'a> {
         failed.is_some_and(|failed| routing::is_way_round(&hops, failed))
     }
 
-    /// Members that have not failed this call yet.
+    /// Returns the number of healthy members that have not failed this call yet.
     fn others_to_try(&self) -> usize {
         routing::others_to_try(&self.calls.hops(&self.calls.map(), About::Nothing, self.mutation, &self.failures), None)
     }
 
     fn give_up(&mut self, miss: Miss, op_id: Option<OpId>) -> ClientError {
-        // That somebody else did not answer is no news beside it.
+        // An error from an earlier attempt is more informative than a later timeout.
         let refusal = miss.refused.or(self.refusal.take());
         let is_judged = refusal.as_ref().is_some_and(|(error, _)| is_judgement(error));
         let perhaps_applied = self.perhaps_applied || self.sent_before && !is_judged;
@@ -740,17 +749,18 @@ impl<'a> Tries<'a> {
     }
 }
 
-/// Do nodes that have this time remember what was done under this name, if it was?
+/// Returns true if `op_id` is within the deduplication window of a node whose clock reads `time_ms`.
 fn is_remembered(op_id: OpId, window_ms: u64, time_ms: u64) -> bool {
     op_id.wall_ms().abs_diff(time_ms) <= window_ms
 }
 
-/// Does the error speak of the operation, and not of who could not look at it?
+/// Returns true if a node evaluated the operation itself to produce this error, rather than being unable to run it.
 fn is_judgement(error: &RequestError) -> bool {
     !error.retryable() && !matches!(error, RequestError::OpIdExpired { .. } | RequestError::BadConsistency(_))
 }
 
-/// What does not fit into a message is one value that is too large, or many that may be sent in parts.
+/// Changes `ValueTooLarge` to `CollectionTooLarge` if the oversized request has several items that could be sent in
+/// parts.
 fn tell_parts(error: &mut RequestError, op: &Op) {
     let count = match op {
         Op::SetAdd { members } | Op::SetRemove { members } | Op::SetContains { members } => members.len(),
@@ -765,7 +775,7 @@ fn tell_parts(error: &mut RequestError, op: &Op) {
     }
 }
 
-/// Does the error say that this node, rather than the cluster, cannot do it?
+/// Returns true if the error is specific to the node that returned it, so that another node may succeed.
 fn is_about_the_node(error: &RequestError) -> bool {
     matches!(
         error,
@@ -801,8 +811,8 @@ pub(crate) fn unknown(map: &Map, node: &str) -> ClientError {
     ClientError::UnknownNode { node: node.to_owned(), members: names.join(", ") }
 }
 
-/// The first layout that a seed tells and that is usable; else each seed with what went wrong. One that is slow holds up nobody, and may still
-/// be the first.
+/// Returns the first usable layout from any seed, or else each seed's error. Seeds are contacted at staggered times and
+/// then race, so a slow seed does not delay the others.
 async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<Map, Vec<(String, String)>> {
     let mut seeds = options.seeds.iter().cloned().enumerate();
     let mut asked = JoinSet::new();
@@ -821,7 +831,7 @@ async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<Map, Vec
         };
         match tokio::time::timeout(pause, asked.join_next()).await {
             Ok(Some(Ok((_, _, Ok(map))))) => {
-                // Whoever is still being dialled is let go of before anybody goes on.
+                // Cancel the remaining dials before the caller starts using the pool.
                 asked.shutdown().await;
                 return Ok(map);
             }
@@ -829,7 +839,7 @@ async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<Map, Vec
                 tried.insert(at, (seed, why));
             }
             Ok(None) => return Err(tried.into_values().collect()),
-            // It is slow; or its task was ended with the runtime.
+            // The seed is slow, or its task was cancelled by a runtime shutdown.
             Err(_) | Ok(Some(Err(_))) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! What can go wrong between a program and its cluster, and what state that leaves.
+//! The client's error type.
 
 use thiserror::Error;
 
@@ -6,42 +6,74 @@ use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 
-/// Why a call did not give what it was asked for. [`ClientError::outcome`] says what became of it.
+/// The reason why a call failed. [`ClientError::outcome`] says whether a write may still have been applied.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// The certificate or the key cannot be used; nothing was sent.
+    /// The client's certificate or key is unusable. No request was sent.
     #[error("the client's identity cannot be used: {cause}")]
-    Identity { cause: String },
-    /// No seed told the layout; nothing was asked of the data.
+    Identity {
+        /// The reason.
+        cause: String,
+    },
+    /// No seed node returned a layout. No data request was sent.
     #[error("no node answered: {}", told(.tried))]
     NoSeed {
-        /// Each address and what went wrong there.
+        /// Each address with the error that it gave.
         tried: Vec<(String, String)>,
     },
-    /// A node refused the request, or could not meet it: on the last try, or on an earlier one if the last had no answer.
+    /// A node returned an error: on the last attempt, or on an earlier one if the last got no reply.
     #[error("{error}")]
     Refused {
+        /// The node's error.
         error: RequestError,
-        /// Of all tries together, and of earlier calls under the same name: one of them may have been applied though the last was not.
+        /// The outcome over all attempts, including earlier calls with the same operation ID. An earlier attempt may
+        /// have been applied even though the last was not.
         outcome: Outcome,
-        /// What to name a repetition of this mutation, so that it counts once.
+        /// The operation ID with which to retry a write so that it is applied once.
         op_id: Option<OpId>,
-        /// What the try achieved that was refused.
+        /// The receipt of the attempt that failed with `error`.
         receipt: Box<Receipt>,
+        /// The number of attempts made.
         attempts: u32,
     },
-    /// No node gave an answer in time.
+    /// No node replied in time.
     #[error("no answer within {waited_ms} ms{}: {last}", tries(*.attempts))]
-    NoAnswer { last: String, waited_ms: u64, outcome: Outcome, op_id: Option<OpId>, attempts: u32 },
-    /// The node answered something else than what was asked: a bug or another version. A mutation may have been applied.
+    NoAnswer {
+        /// The reason why the last attempt failed.
+        last: String,
+        /// The duration of the call in milliseconds.
+        waited_ms: u64,
+        /// Whether any attempt may have been applied.
+        outcome: Outcome,
+        /// The operation ID with which to retry a write so that it is applied once.
+        op_id: Option<OpId>,
+        /// The number of attempts made.
+        attempts: u32,
+    },
+    /// The reply does not match the request, because of a bug or a version mismatch. A write may have been applied.
     #[error("the node's answer does not fit the question: wanted {wanted}, got {got}")]
-    UnexpectedReply { wanted: &'static str, got: String },
-    /// No member of the layout has this id or name; nothing was sent.
+    UnexpectedReply {
+        /// The kind of reply expected.
+        wanted: &'static str,
+        /// The reply received.
+        got: String,
+    },
+    /// The layout has no member with this ID or name. No request was sent.
     #[error("the layout has no node {node}; it has {members}")]
-    UnknownNode { node: String, members: String },
-    /// No member of the layout is in the zone that the client was told to be in; nothing was asked of the data.
+    UnknownNode {
+        /// The requested ID or name.
+        node: String,
+        /// The names of the members, separated by commas.
+        members: String,
+    },
+    /// No member is in [`ClientOptions::zone`](super::ClientOptions::zone). No data request was sent.
     #[error("the layout has no zone {zone}; it has {zones}")]
-    UnknownZone { zone: String, zones: String },
+    UnknownZone {
+        /// The requested zone.
+        zone: String,
+        /// The layout's zones, separated by commas.
+        zones: String,
+    },
 }
 
 fn tries(attempts: u32) -> String {
@@ -54,7 +86,7 @@ fn told(tried: &[(String, String)]) -> String {
 }
 
 impl ClientError {
-    /// What became of the request. Reads are never `Unknown`.
+    /// Returns whether the failed call may have taken effect. A read that timed out or was rejected is `NotApplied`.
     pub fn outcome(&self) -> Outcome {
         match self {
             ClientError::Refused { outcome, .. } | ClientError::NoAnswer { outcome, .. } => *outcome,
@@ -66,7 +98,8 @@ impl ClientError {
         }
     }
 
-    /// It was not done because its name is further from the nodes' time than so many milliseconds, for which they remember names.
+    /// Returns the deduplication window in milliseconds if the write was not applied because its operation ID was
+    /// outside it.
     pub(super) fn name_window_ms(&self) -> Option<u64> {
         match self {
             ClientError::Refused {
@@ -78,7 +111,8 @@ impl ClientError {
         }
     }
 
-    /// The name to repeat a mutation under when its outcome is unknown.
+    /// Returns the operation ID to pass to [`Client::named`](super::Client::named) to retry a write whose outcome is
+    /// unknown.
     pub fn op_id(&self) -> Option<OpId> {
         match self {
             ClientError::Refused { op_id, .. } | ClientError::NoAnswer { op_id, .. } => *op_id,
@@ -86,7 +120,7 @@ impl ClientError {
         }
     }
 
-    /// The node's own words, when it was a node that refused.
+    /// Returns the node's error if this is [`ClientError::Refused`].
     pub fn refusal(&self) -> Option<&RequestError> {
         match self {
             ClientError::Refused { error, .. } => Some(error),
@@ -94,7 +128,7 @@ impl ClientError {
         }
     }
 
-    /// May the same call, made again later, be met?
+    /// Returns true if the same call may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
             ClientError::Refused { error, .. } => error.retryable(),

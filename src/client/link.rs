@@ -1,7 +1,7 @@
-//! One link to one node, with many questions under way on it: tickets go out, answers find their way back by them.
+//! One connection to one node. It multiplexes many requests and matches replies to them by ticket.
 //!
-//! What carries the frames is behind two traits, so that everything above can be tried against a node that lies, stalls or
-//! vanishes without a network.
+//! The transport is behind traits, so that tests can simulate nodes that misbehave, stall or disappear without a
+//! network.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -23,7 +23,7 @@ use crate::wire::codec;
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Opens links. `name`: the node that must be at the other end; `None`: any node of the cluster.
+/// Opens connections. In `dial`, `name` is the node that must answer; `None` accepts any node of the cluster.
 pub(crate) trait Transport: Send + Sync + 'static {
     fn dial<'a>(
         &'a self,
@@ -32,30 +32,30 @@ pub(crate) trait Transport: Send + Sync + 'static {
         ear: Arc<dyn Ear>,
     ) -> BoxFuture<'a, Result<Dialled, String>>;
 
-    /// No more links: those that are open are closed.
+    /// Closes all open connections and prevents new ones.
     fn close(&self);
 }
 
-/// A link that was opened, and the name of the node that it leads to.
+/// A newly opened connection and the name of the node at its other end.
 pub(crate) struct Dialled {
     pub name: String,
     pub wire: Box<dyn Wire>,
 }
 
-/// The sending half.
+/// The sending half of a connection.
 pub(crate) trait Wire: Send + Sync + 'static {
     fn send(&self, frame: &Bytes) -> Result<(), SendRefused>;
     fn pulse(&self) -> Pulse;
     fn close(&self, why: &str);
 }
 
-/// The receiving half.
+/// The callbacks for the receiving half of a connection.
 pub(crate) trait Ear: Send + Sync + 'static {
     fn on_frames(&self, frames: Vec<Bytes>);
     fn on_closed(&self, why: &str);
 }
 
-/// Nothing of the frame was sent.
+/// The reason why a frame was not sent. No part of it was sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum SendRefused {
     Full,
@@ -63,90 +63,95 @@ pub(crate) enum SendRefused {
     TooLarge { size: u64, limit: u64 },
 }
 
-/// Whether anybody is at the other end: who is there acknowledges what it is sent, however long its answer takes.
+/// Transport statistics that show whether the peer is alive. A live peer acknowledges packets even while its reply is
+/// slow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Pulse {
-    /// Packets that have come, of whatever kind, and their bytes.
+    /// The number of packets of any kind received so far.
     pub packets: u64,
     pub bytes: u64,
     pub round_trip: Duration,
 }
 
-/// How long a question may wait.
+/// The limits on waiting for one reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Patience {
     pub longest: Duration,
-    /// Somebody else can be asked, and for the same: it ends earlier where nothing at all comes from the other end, or where nobody is
-    /// answered there.
+    /// True if the request can be retried at another node. The wait then ends early if the node sends no packets, or
+    /// answers no requests at all.
     pub others: bool,
 }
 
 impl Patience {
-    /// Nobody else is to be asked before.
+    /// Returns limits that wait the full `longest` time without failing over early.
     pub fn alone(longest: Duration) -> Self {
         Self { longest, others: false }
     }
 }
 
-/// Nothing has come for this long, or for as many round trips, since a question was sent: nobody is there.
+/// A node is considered unreachable if no packet arrives after a request for this long, or for `MUTE_ROUND_TRIPS` round
+/// trips if that is longer.
 const MUTE_AFTER: Duration = Duration::from_millis(60);
 const MUTE_ROUND_TRIPS: u32 = 4;
-/// Who has answered so many questions is known well enough to be found slow.
+/// The number of replies needed before a link's latency is known well enough to call a reply late.
 const ANSWERS_MIN: u64 = 64;
-/// When more has come since, an answer may be on its way.
+/// If more bytes than this have arrived since a request, its reply may be in transit, so the node is not considered
+/// stuck.
 const STUCK_BYTES_MAX: u64 = 16 << 10;
 
-/// Why a question on a link got no answer.
+/// The reason why a request on a link got no reply.
 pub(crate) enum CallFailure {
-    /// Too much is under way; nothing was sent.
+    /// Too many requests are in flight. The request was not sent.
     Full,
-    /// The message is longer than may be sent, or than the node takes: nobody has read it.
+    /// The request exceeds the client's or the node's frame size limit, and was not processed.
     TooLarge { size: u64, limit: u64 },
-    /// The link is over. `sent`: the question may have arrived.
+    /// The connection is closed. If `sent` is true, the request may have arrived.
     Broken { why: String, sent: bool },
-    /// No answer came in time; the question may have arrived.
+    /// No reply arrived in time. The request may have arrived.
     Silent(Late),
-    /// Nobody has been answered since, by a node that is there and mostly takes less than half as long: it may be cut off from the others.
+    /// The node is reachable but has answered no request for twice its usual worst latency. It may be partitioned from
+    /// its peers.
     Stuck(Late),
 }
 
-/// Why a question is not waited for any more.
+/// The reason why the client stopped waiting for a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Quiet {
-    /// Nothing at all has come.
+    /// No packet has arrived since the request was sent.
     Mute,
     /// See [`CallFailure::Stuck`].
     Stuck,
-    /// Its time is over.
+    /// The time limit has passed.
     Slow,
 }
 
-/// After so many questions in a row without an answer, each asked after the one before had been waited for in vain, the link is given up and
-/// a new one is dialled.
+/// The link is closed, to be dialled again, after this many consecutive timeouts. Each counts only if its request was
+/// sent after the previous timeout.
 const SILENT_MAX: u32 = 3;
-/// A question that is waited for less long tells nothing of the link, on which others may be more patient.
+/// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
 const SILENT_AFTER: Duration = Duration::from_millis(100);
 
-/// An open link. It is closed when nobody holds it any more.
+/// An open connection to a node. Dropping it closes the connection.
 pub(crate) struct Link {
     wire: Box<dyn Wire>,
     desk: Arc<Desk>,
 }
 
-/// Where answers wait to be fetched. It is there before the link is, because answers may come as soon as there is one.
+/// The requests in flight on one link, with its health statistics. It is created before the link, because frames can
+/// arrive as soon as the connection opens.
 pub(crate) struct Desk {
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<ServerMessage>>>,
     in_flight_max: usize,
     frame_bytes_max: usize,
     next_ticket: AtomicU64,
-    /// Silences in a row.
+    /// The number of consecutive timeouts.
     silent: AtomicU32,
-    /// The ticket that was next when a frame came or a silence was counted, whichever was last.
+    /// The value of `next_ticket` when a frame last arrived or a timeout was last counted.
     news_at: AtomicU64,
     answers: AtomicU64,
-    /// The longest that an answer has taken of late, in microseconds: a longer one counts at once, and fades with those that follow.
+    /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
-    /// Why it is over, once it is.
+    /// The reason why the link closed, once it has.
     over: OnceLock<String>,
 }
 
@@ -169,14 +174,14 @@ impl Desk {
         self.waiting.lock().expect("nothing that can panic happens under the lock")
     }
 
-    /// Question `number` was waited for in vain. Is the link to be given up?
+    /// Records that the request with ticket `number` timed out, and returns true if the link should be closed.
     ///
-    /// Many questions that wait side by side are one silence, and one during which a frame came is none: only a question that was asked after
-    /// the last news counts.
+    /// A request counts only if it was sent after the last received frame and the last counted timeout, so concurrent
+    /// requests count as one timeout.
     fn handle_silence(&self, number: u64) -> bool {
         let known = self.news_at.load(Ordering::Relaxed);
         let next = self.next_ticket.load(Ordering::Relaxed);
-        // Of several at this very moment one gets through.
+        // The compare-and-swap lets only one of several simultaneous timeouts count.
         let counts =
             number >= known && self.news_at.compare_exchange(known, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= SILENT_MAX
@@ -188,7 +193,7 @@ impl Desk {
         self.answers.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// After what time an answer is late; `None`: that is not known yet.
+    /// Returns the latency above which a reply is late, or `None` if there are too few samples.
     fn late_after(&self) -> Option<Duration> {
         let known = self.answers.load(Ordering::Relaxed) >= ANSWERS_MIN;
         known.then(|| Duration::from_micros(self.slowest_us.load(Ordering::Relaxed) * 2))
@@ -196,7 +201,7 @@ impl Desk {
 
     fn end(&self, why: &str) {
         let _ = self.over.set(why.to_owned());
-        // Dropping the senders wakes everybody who waits.
+        // Dropping the senders wakes all waiting callers.
         drop(std::mem::take(&mut *self.lock()));
     }
 }
@@ -210,7 +215,7 @@ impl Ear for Desk {
                 Ok(message) => message,
                 Err(error) => return self.end(&error.to_string()),
             };
-            // Nobody waits any more for an answer that comes after the call is over.
+            // A reply that arrives after its call has ended has no receiver and is dropped.
             if let Some(asker) = self.lock().remove(&ticket(&message)) {
                 let _ = asker.send(message);
             }
@@ -234,7 +239,7 @@ fn ticket(message: &ServerMessage) -> u64 {
     }
 }
 
-/// Takes a ticket back when nobody waits any more, be it by time or because the caller was dropped.
+/// A guard that unregisters an in-flight request when its call ends or is cancelled.
 struct Ticket {
     desk: Arc<Desk>,
     number: u64,
@@ -246,14 +251,14 @@ impl Drop for Ticket {
     }
 }
 
-/// A question that is no longer waited for alone. Its answer may yet come.
+/// A request that timed out but whose reply may still arrive.
 pub(crate) struct Late {
     answer: oneshot::Receiver<ServerMessage>,
     _ticket: Ticket,
 }
 
-/// The first answer that comes to any of these questions after all; never ends when none comes. A refusal does not count: somebody else is
-/// being asked already, or will be.
+/// Waits for the first successful late reply to any of `questions`, forever if none arrives. Error replies are ignored,
+/// because the call is already being retried elsewhere.
 pub(crate) async fn answered_late(questions: &mut Vec<Late>) -> ServerMessage {
     poll_fn(|context| {
         let mut found = None;
@@ -297,7 +302,7 @@ impl Link {
         self.desk.end(why);
     }
 
-    /// Why a message of so many bytes gets no answer on a link that is over.
+    /// Returns the failure for a request of `size` bytes on a link that has closed.
     fn broken(&self, size: usize, sent: bool) -> CallFailure {
         let why = self.desk.over.get().cloned().unwrap_or_else(|| "the link is closed".into());
         match bound_told(&why).filter(|limit| size as u64 > *limit) {
@@ -306,7 +311,7 @@ impl Link {
         }
     }
 
-    /// Asks and waits. `question` is given its ticket.
+    /// Sends the request that `question` builds from a new ticket, and waits for the reply.
     pub async fn call(
         &self,
         question: impl FnOnce(u64) -> ClientMessage,
@@ -323,7 +328,7 @@ impl Link {
             waiting.insert(number, asker);
         }
         let ticket = Ticket { desk: self.desk.clone(), number };
-        // Looked at after the ticket is in: an end that comes from here on finds it.
+        // Check after registering the ticket, so that a concurrent close is either seen here or wakes this call.
         if self.is_over() {
             return Err(self.broken(frame.len(), false));
         }
@@ -342,7 +347,7 @@ impl Link {
             }
             Ok(Err(_)) => Err(self.broken(frame.len(), true)),
             Err(Quiet::Stuck) => {
-                // Where all has become slow it is given more time.
+                // Raise the latency estimate, so that a node that has become uniformly slow gets more time.
                 self.desk.slowest_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
                 Err(CallFailure::Stuck(Late { answer, _ticket: ticket }))
             }
@@ -356,8 +361,8 @@ impl Link {
         }
     }
 
-    /// Waits for an answer for as long as there is reason to. `before`: the pulse when the question was asked; `None`: nobody
-    /// else is to be asked before `longest` is over.
+    /// Waits up to `longest` for a reply. If `before` holds the transport statistics from when the request was sent,
+    /// the wait ends early when the node appears unreachable or stuck.
     async fn wait(
         &self,
         answer: &mut oneshot::Receiver<ServerMessage>,
@@ -387,8 +392,8 @@ impl Link {
     }
 }
 
-/// A node closes the link over which a longer message comes than it takes, and says how long one may be: the words of
-/// [`FrameError::TooLarge`](crate::wire::frame::FrameError::TooLarge).
+/// Extracts the node's frame size limit from a close reason. A node that receives an oversized frame closes the
+/// connection with the text of [`FrameError::TooLarge`](crate::wire::frame::FrameError::TooLarge).
 fn bound_told(why: &str) -> Option<u64> {
     let (_, rest) = why.split_once("but the bound is ")?;
     let (bound, _) = rest.split_once(" (setting quic.frame_size_max)")?;
@@ -400,7 +405,7 @@ mod tests {
     use super::*;
     use crate::data::op::ScanPage;
 
-    /// Takes everything and says nothing.
+    /// A connection that accepts every frame and never replies.
     struct Mute;
 
     impl Wire for Mute {
@@ -439,7 +444,7 @@ mod tests {
     async fn a_frame_that_comes_meanwhile_shows_that_somebody_is_there() {
         let link = mute();
         let hear = async {
-            // Not before the questions were sent.
+            // Deliver the frame after the requests have been sent.
             tokio::task::yield_now().await;
             let page = Ok(ScanPage { keys: Vec::new(), next: None });
             link.desk.on_frames(vec![codec::encode(&ServerMessage::ScanPage { ticket: 0, page })]);

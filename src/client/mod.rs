@@ -1,23 +1,38 @@
-//! The LIBRARY that others embed: a client that knows the cluster.
+//! The asynchronous Rust client, which connects to a cluster over QUIC. It needs a Tokio runtime.
 //!
-//! ```text
-//!   Client (what a program calls)
-//!      |  choices: consistency, timeout, operation id
-//!   calls      tries, pauses, one outcome of all tries together
-//!      |    \
-//!   pool     routing   which node next (pure)
-//!      |
-//!   link       tickets: many requests under way on one link
-//!      |
-//!   quic -> net
+//! A [`Client`] fetches the layout from any node and sends each request to a live owner of its key. If that node does
+//! not answer, the client retries at another node with the same operation ID until the call times out. An acknowledged
+//! write is therefore applied once however many attempts it took, and a failed call reports whether it may have been
+//! applied ([`ClientError::outcome`]).
+//!
+//! The client authenticates nodes by their certificates and trusts the layout that they send. It does not cache values,
+//! batch keys or order concurrent calls. To work on many keys, issue the calls concurrently; they share connections.
+//!
+//! # Example
+//!
+//! This program runs against the local cluster that `tidewater dev` starts in the same directory.
+//!
+//! ```no_run
+//! use std::path::Path;
+//! use std::time::{SystemTime, UNIX_EPOCH};
+//!
+//! use tidewater::client::{Client, ClientOptions};
+//! use tidewater::net::tls::Identity;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let tls = Path::new("tidewater-data/tls");
+//!     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
+//!     let identity = Identity::load(&tls.join("ca.crt"), &tls.join("client.crt"), &tls.join("client.key"), now_ms)?;
+//!     let client = Client::connect(ClientOptions::new(["127.0.0.1:9001", "127.0.0.1:9002"], identity)).await?;
+//!
+//!     client.set("greeting", "hello").await?;
+//!     let answer = client.get("greeting").await?;
+//!     assert_eq!(answer.value.as_deref(), Some(&b"hello"[..]));
+//!     println!("{} owners answered", answer.receipt.owners());
+//!     Ok(())
+//! }
 //! ```
-//!
-//! A client learns the layout from any node, sends each request to an owner of its key that is up, and when a node does not answer
-//! goes on with the next, under the same operation id, until the call's timeout. So a write that was acknowledged counts once,
-//! whatever happened on the way, and a call that failed says whether it may have been applied ([`ClientError::outcome`]).
-//!
-//! Trusts: the nodes' certificates for who they are, and the nodes for the layout. Does not do: caching values, batching several keys
-//! into one request (send them side by side: they share links), ordering of one caller's requests under way at once.
 
 mod answer;
 mod calls;
@@ -56,25 +71,28 @@ use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::status::{KeyStatus, NodeStatus};
 
-/// A handle to a cluster. Clones are cheap and share links, layout and retry budget; [`with`](Client::with),
-/// [`within`](Client::within) and [`named`](Client::named) give clones that ask for something else.
+/// A handle to a cluster. Clones are cheap and share connections, the layout and the retry budget.
+/// [`with`](Client::with), [`within`](Client::within) and [`named`](Client::named) return clones with different
+/// options.
 ///
 /// ```no_run
-/// use tidewater::client::{Client, ClientOptions};
+/// use tidewater::client::Client;
 /// use tidewater::data::consistency::{Consistency, Level};
-/// # async fn example(identity: tidewater::net::tls::Identity) -> Result<(), tidewater::client::ClientError> {
-/// let client = Client::connect(ClientOptions::new(["127.0.0.1:9001", "127.0.0.1:9002"], identity)).await?;
+/// use tidewater::data::op::Outcome;
+/// # async fn example(client: Client) -> Result<(), tidewater::client::ClientError> {
+/// // For this call, every owner must acknowledge and two of them must have fsynced.
+/// let durable = Consistency { write: Level::All, durable: Some(Level::Count(2)), ..Consistency::default() };
+/// client.with(durable).increment("visits", 1).await?;
 ///
-/// client.set("greeting", "hello").await?;
-/// let answer = client.get("greeting").await?;
-/// assert_eq!(answer.value.as_deref(), Some(&b"hello"[..]));
-/// println!("{} owners answered", answer.receipt.owners());
+/// // If the outcome of a write is unknown, repeat it with the same operation ID.
+/// if let Err(error) = client.increment("visits", 1).await {
+///     match (error.outcome(), error.op_id()) {
+///         (Outcome::Unknown, Some(op_id)) => client.named(op_id).increment("visits", 1).await?,
+///         _ => return Err(error),
+///     };
+/// }
 ///
-/// // One call with other choices: every owner must acknowledge, and two of them must have fsynced.
-/// let careful = Consistency { write: Level::All, durable: Some(Level::Count(2)), ..Consistency::default() };
-/// client.with(careful).increment("visits", 1).await?;
-///
-/// // Siblings: concurrent writes are both kept until somebody who saw both writes again.
+/// // Concurrent sibling writes are all kept until a client that has read them writes again.
 /// let cart = client.siblings("cart").await?.value;
 /// client.put_sibling("cart", "[1,2,3]", Some(&cart.context)).await?;
 /// # Ok(())
@@ -107,14 +125,14 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// Asks the seeds for the layout; with that the client is ready. Links to nodes are opened when they are needed.
+    /// Connects to a cluster by fetching the layout from a seed node. Connections to other nodes are opened on demand.
     ///
     /// # Errors
-    /// [`ClientError::NoSeed`] when none of the seeds answered with a layout, [`ClientError::Identity`] when the certificate cannot be
-    /// used, or is that of a node.
+    /// [`ClientError::NoSeed`] if no seed returns a layout, [`ClientError::Identity`] if the certificate is unusable or
+    /// belongs to a node, and [`ClientError::UnknownZone`] if no member is in [`ClientOptions::zone`].
     pub async fn connect(options: ClientOptions) -> Result<Self, ClientError> {
         if let bearer @ PeerIdentity::Node(_) = options.identity.bearer() {
-            // The others would take its links for those of the node.
+            // Nodes would mistake this client's connections for those of that node.
             let cause = format!(
                 "it is that of {bearer}: issue one with `tidewater tls issue --dir DIR --name client --role client`"
             );
@@ -130,38 +148,45 @@ impl Client {
         Ok(Self { calls: Calls::connect(transport, options).await?, choices })
     }
 
-    /// Closes the links of this client and all its clones. Calls under way fail. Dropping the last clone does the same.
+    /// Closes the connections of this client and all its clones, failing calls in flight. Dropping the last clone does
+    /// the same.
     pub fn close(&self) {
         self.calls.close();
     }
 
-    // --- choices
+    // Per-call options.
 
-    /// This client with other consistency.
+    /// Returns a clone that uses `consistency`.
     pub fn with(&self, consistency: Consistency) -> Self {
         Self { choices: Choices { consistency, ..self.choices }, ..self.clone() }
     }
 
-    /// This client with another timeout, for all tries of a call together.
+    /// Returns a clone that uses `timeout` for each call, including its retries.
     pub fn within(&self, timeout: Duration) -> Self {
         Self { choices: Choices { timeout, ..self.choices }, ..self.clone() }
     }
 
-    /// This client, adding to keys whatever else they hold if `mixes`: a set then comes to stand beside a string, which is refused otherwise, and a
-    /// string leaves a set that it would replace. It is for bringing back what writes on both sides of a partition have left so.
+    /// Returns a clone whose writes ignore other data types in a key, if `mixes` is true. Adding a set member to a
+    /// string key then succeeds, and writing a string keeps an existing set. Use it to restore a key that concurrent
+    /// writes left with several types.
     pub fn mixing_kinds(&self, mixes: bool) -> Self {
         Self { choices: Choices { mixes, ..self.choices }, ..self.clone() }
     }
 
-    /// This client with a name for the next mutation, and for no more than one, that may have been sent before: it will count once. If no node
-    /// judges it now, its outcome is unknown, since it may have been applied then.
+    /// Returns a clone that writes with the operation ID `op_id`, which may have been sent before. The write is applied
+    /// at most once. Use the clone for only one write.
+    ///
+    /// If no node can evaluate the request, the outcome is [`Unknown`](crate::data::op::Outcome::Unknown), because the
+    /// earlier attempt may have been applied.
     pub fn named(&self, op_id: OpId) -> Self {
         self.name(Name { op_id, fresh: false })
     }
 
-    /// As [`named`](Client::named) for a name that was never sent, or of which it was told that nothing was applied: that spares the coordinator
-    /// a look. It may be sent again, as `named`, as long as no answer has come. Afterwards not: an operation that found nothing to do is not
-    /// remembered, and might then find something.
+    /// Like [`named`](Client::named), for an operation ID that was never sent or is known not to have been applied.
+    /// This saves the coordinator a search for earlier attempts.
+    ///
+    /// The write may be retried with `named` until it gets a reply, but not afterwards: nodes do not record a first
+    /// attempt that had no effect, so a retry could have one.
     pub fn freshly_named(&self, op_id: OpId) -> Self {
         self.name(Name { op_id, fresh: true })
     }
@@ -170,26 +195,28 @@ impl Client {
         Self { choices: Choices { name: Some(name), ..self.choices }, ..self.clone() }
     }
 
-    /// A name for an operation: this moment, by this machine's clock, and 74 random bits.
+    /// Generates an operation ID from this machine's clock and 74 random bits.
     pub fn new_op_id() -> OpId {
         Self::op_id_at(entropy::wall_ms())
     }
 
-    /// As [`new_op_id`](Client::new_op_id) by the time that this client goes by: the nodes', once it has learnt that this machine's clock is
-    /// wrong.
+    /// Generates an operation ID like [`new_op_id`](Client::new_op_id), but uses the cluster's time if the client has
+    /// found this machine's clock to be wrong.
     pub fn next_op_id(&self) -> OpId {
         Self::op_id_at(self.calls.wall_ms())
     }
 
-    /// Asks a node what time it is, in case this machine's clock is wrong by over a second. Nodes refuse names that are far from their time, and a
-    /// client replaces only those that it has made for a single call: whoever names operations beforehand asks first. When no node tells the
-    /// time, nothing changes.
+    /// Fetches the cluster's time, and adopts it if this machine's clock is off by more than a second. Does nothing if
+    /// no node answers.
+    ///
+    /// Nodes reject operation IDs whose time is far from theirs, and the client replaces only the IDs that it generated
+    /// itself. Call this before generating IDs in advance with [`next_op_id`](Client::next_op_id).
     pub async fn learn_time(&self) {
         self.calls.learn_time(self.choices.timeout).await;
     }
 
-    /// What time it is, in milliseconds since 1970, by the clock that [`next_op_id`](Client::next_op_id) goes by. Deadlines are judged by the
-    /// nodes' time: whoever counts one from now learns that first.
+    /// Returns the client's current time in Unix milliseconds. Nodes evaluate expiry by their own time, so call
+    /// [`learn_time`](Client::learn_time) before computing an expiry from this value.
     pub fn time_ms(&self) -> u64 {
         self.calls.wall_ms()
     }
@@ -198,9 +225,9 @@ impl Client {
         OpId::new(wall_ms, entropy::random_bytes())
     }
 
-    // --- any component
+    // Any type.
 
-    /// Asks any [`Op`]; the verbs below are this with the fitting types.
+    /// Runs any [`Op`] on `key`. The other key methods are typed wrappers around this one.
     pub async fn request(&self, key: impl AsRef<[u8]>, op: Op) -> Result<Answer<Reply>, ClientError> {
         let name = if op.is_read() {
             None
@@ -223,7 +250,7 @@ impl Client {
             && let Some(op_id) = request.op_id.filter(|_| self.choices.name.is_none())
             && tokio::time::timeout(left(), self.calls.needs_new_name(op_id, window_ms, left())).await == Ok(true)
         {
-            // Nobody did it under the old name.
+            // No node applied the write under the old ID, so a new ID cannot duplicate it.
             request.op_id = Some(self.next_op_id());
             met = self.calls.request(&mut request, left()).await;
         }
@@ -231,42 +258,44 @@ impl Client {
         Ok(Answer { value: met.reply, receipt: met.receipt, op_id: request.op_id, attempts: met.attempts })
     }
 
-    /// What the key holds; `None`: nothing.
+    /// Returns the key's data type, or `None` if the key does not exist.
     pub async fn kind(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Kind>>, ClientError> {
         let answer = self.request(key, Op::Kind).await?;
         expect(answer, "a kind", |reply| if let Reply::Kind(kind) = reply { Ok(kind) } else { Err(reply) })
     }
 
-    /// All kinds that the key holds, in the order of [`Kind`]: writes on both sides of a partition may leave several.
+    /// Returns every data type that the key holds, in the order of [`Kind`]. Concurrent writes can leave several.
     pub async fn kinds(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Kind>>, ClientError> {
         let answer = self.request(key, Op::Kinds).await?;
         expect(answer, "kinds", |reply| if let Reply::Kinds(kinds) = reply { Ok(kinds) } else { Err(reply) })
     }
 
-    /// Does the key hold anything?
+    /// Returns true if the key exists.
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<Answer<bool>, ClientError> {
         boolean(self.request(key, Op::Exists).await?)
     }
 
-    /// Removes whatever the key holds, as far as it was seen. Was anything there?
+    /// Deletes the key; a concurrent write that the delete did not observe survives. Returns true if the key existed.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Answer<bool>, ClientError> {
         boolean(self.request(key, Op::Delete).await?)
     }
 
-    /// When the key expires: `None`: no such key, `Some(None)`: never, else milliseconds since 1970.
+    /// Returns `None` if the key does not exist, `Some(None)` if it never expires, or else its expiry in Unix
+    /// milliseconds.
     pub async fn deadline(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Option<u64>>>, ClientError> {
         let answer = self.request(key, Op::Deadline).await?;
         expect(answer, "a deadline", |reply| if let Reply::Deadline(at) = reply { Ok(at) } else { Err(reply) })
     }
 
-    /// Lets the key live until `at_ms` (milliseconds since 1970), or for ever. False: there is no such key, or it lives for ever already.
+    /// Sets the key's expiry to `at_ms` in Unix milliseconds, or clears it if `None`. Returns false if the key does not
+    /// exist or there was no expiry to clear.
     pub async fn expire_at(&self, key: impl AsRef<[u8]>, at_ms: Option<u64>) -> Result<Answer<bool>, ClientError> {
         boolean(self.request(key, Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }).await?)
     }
 
-    // --- strings and counters
+    // Strings and counters.
 
-    /// The string; `None`: the key holds none.
+    /// Returns the key's string, or `None` if the key does not exist. A counter is returned as decimal text.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Bytes>>, ClientError> {
         value(self.request(key, Op::Get).await?)
     }
@@ -276,7 +305,8 @@ impl Client {
         Ok(self.set_if(key, value, Condition::Always, SetExpiry::Never).await?.map(|_| ()))
     }
 
-    /// Writes a string. False: the condition did not hold. A condition is best effort: two writers at once may both find it to hold.
+    /// Writes a string if `condition` holds, and returns whether it did. The condition is best effort: two concurrent
+    /// writers may both find that it holds.
     pub async fn set_if(
         &self,
         key: impl AsRef<[u8]>,
@@ -287,19 +317,19 @@ impl Client {
         boolean(self.request(key, Op::Set { value: value.into(), expiry, condition, old: false }).await?)
     }
 
-    /// Adds to a counter and gives its sum as the coordinator sees it.
+    /// Adds `by` to a counter. Returns the total as the coordinator sees it, which may omit concurrent increments.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<Answer<i64>, ClientError> {
         integer(self.request(key, Op::Increment { by: Decimal::from_integer(by), integer: true }).await?)
     }
 
-    /// Adds a decimal number to a counter.
+    /// Adds a decimal number to a counter. Returns the total as the coordinator sees it.
     pub async fn increment_decimal(&self, key: impl AsRef<[u8]>, by: Decimal) -> Result<Answer<Decimal>, ClientError> {
         decimal(self.request(key, Op::Increment { by, integer: false }).await?)
     }
 
-    // --- sets
+    // Sets.
 
-    /// Adds members. How many did the coordinator not know yet?
+    /// Adds members to a set. Returns the number of members that were new to the coordinator.
     pub async fn add_to_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -308,7 +338,7 @@ impl Client {
         integer(self.request(key, Op::SetAdd { members: list(members) }).await?)
     }
 
-    /// Removes members as far as they were seen: one that is added at the same time stays. How many were there?
+    /// Removes members from a set; a concurrent add wins. Returns the number of members that were present.
     pub async fn remove_from_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -317,15 +347,16 @@ impl Client {
         integer(self.request(key, Op::SetRemove { members: list(members) }).await?)
     }
 
-    /// All members, sorted. Up to 10,000, or 1 MiB of them, are read at one moment; more are read page by page, each within the timeout.
-    /// The receipt is that of all pages: the fewest acknowledgements, and whatever happened at any of them.
+    /// Returns all members, sorted. A set of more than 10,000 members or 1 MiB is read page by page, with the timeout
+    /// applying to each page, so the result is not a snapshot. The receipt combines those of all pages.
     pub async fn set_members(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Bytes>>, ClientError> {
         let key = key.as_ref();
         self.walk(|from| self.set_page(key, from, PAGE_PLACES)).await
     }
 
-    /// About `limit` members from a place on: 0 first, and then the place that came with the page before, until none comes. At least 1
-    /// and at most 10,000 are given at once, fewer when they are large. Costs the page, not the set.
+    /// Returns one page of about `limit` members. Pass 0 as `from` for the first page, then [`Page::next`] until it is
+    /// `None`. `limit` is clamped to between 1 and 10,000, and large members give shorter pages. The cost depends on
+    /// the page size, not on the size of the set.
     pub async fn set_page(
         &self,
         key: impl AsRef<[u8]>,
@@ -339,7 +370,7 @@ impl Client {
         })
     }
 
-    /// Which of these are members, in the order asked?
+    /// Returns, for each of `members` in order, whether the set contains it.
     pub async fn set_contains(
         &self,
         key: impl AsRef<[u8]>,
@@ -349,14 +380,14 @@ impl Client {
         expect(answer, "yes and no", |reply| if let Reply::Bools(each) = reply { Ok(each) } else { Err(reply) })
     }
 
-    /// How many members? Read at one moment: of a large set this takes long.
+    /// Returns the number of members. This reads the whole set in one request, so it is slow for a large set.
     pub async fn set_length(&self, key: impl AsRef<[u8]>) -> Result<Answer<i64>, ClientError> {
         integer(self.request(key, Op::SetLength).await?)
     }
 
-    // --- hashes
+    // Hashes.
 
-    /// Writes fields. How many did the coordinator not know yet?
+    /// Writes hash fields. Returns the number of fields that were new to the coordinator.
     pub async fn hash_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -367,7 +398,7 @@ impl Client {
         integer(self.request(key, Op::HashSet { fields, absent_only: false }).await?)
     }
 
-    /// The values of fields, in the order asked.
+    /// Returns the value of each of `fields` in order, or `None` for an absent field.
     pub async fn hash_get(
         &self,
         key: impl AsRef<[u8]>,
@@ -377,13 +408,14 @@ impl Client {
         expect(answer, "values", |reply| if let Reply::Values(each) = reply { Ok(each) } else { Err(reply) })
     }
 
-    /// All fields with their values, sorted by field; large ones page by page, as [`Client::set_members`].
+    /// Returns all fields and values, sorted by field. A large hash is read page by page, as in
+    /// [`Client::set_members`].
     pub async fn hash_all(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<(Bytes, Bytes)>>, ClientError> {
         let key = key.as_ref();
         self.walk(|from| self.hash_page(key, from, PAGE_PLACES)).await
     }
 
-    /// About `limit` fields with their values, as [`Client::set_page`].
+    /// Returns one page of about `limit` fields and values. Paging works as in [`Client::set_page`].
     pub async fn hash_page(
         &self,
         key: impl AsRef<[u8]>,
@@ -397,7 +429,7 @@ impl Client {
         })
     }
 
-    /// Removes fields as far as they were seen. How many were there?
+    /// Removes hash fields; a concurrent write wins. Returns the number of fields that were present.
     pub async fn hash_remove(
         &self,
         key: impl AsRef<[u8]>,
@@ -406,7 +438,7 @@ impl Client {
         integer(self.request(key, Op::HashRemove { fields: list(fields) }).await?)
     }
 
-    /// Adds to a field that is a counter.
+    /// Adds `by` to the counter in a hash field. Returns the total as the coordinator sees it.
     pub async fn hash_increment(
         &self,
         key: impl AsRef<[u8]>,
@@ -417,7 +449,7 @@ impl Client {
         integer(self.request(key, op).await?)
     }
 
-    /// All pages of a collection as one answer.
+    /// Reads every page of a collection and combines them into one sorted answer.
     async fn walk<T: Ord, F>(&self, page: impl Fn(u64) -> F) -> Result<Answer<Vec<T>>, ClientError>
     where
         F: Future<Output = Result<Answer<Page<T>>, ClientError>>,
@@ -434,14 +466,15 @@ impl Client {
         Ok(Answer { value: items, receipt, op_id, attempts })
     }
 
-    // --- siblings and flags
+    // Siblings and flags.
 
-    /// The concurrent values of the key, and the context to write with.
+    /// Returns the key's concurrent values, and the context to pass to [`put_sibling`](Client::put_sibling).
     pub async fn siblings(&self, key: impl AsRef<[u8]>) -> Result<Answer<Siblings>, ClientError> {
         siblings(self.request(key, Op::SiblingsGet).await?)
     }
 
-    /// Writes one value in place of just those that `context` saw. `None` replaces nothing and so adds a sibling. Gives the state after it.
+    /// Writes a value that replaces exactly the siblings read with `context`. With `None` it replaces none and adds a
+    /// sibling. Returns the siblings after the write.
     pub async fn put_sibling(
         &self,
         key: impl AsRef<[u8]>,
@@ -451,26 +484,28 @@ impl Client {
         siblings(self.request(key, Op::SiblingsPut { value: value.into(), context: context.cloned() }).await?)
     }
 
-    /// Is the flag on?
+    /// Returns true if the flag is on.
     pub async fn flag(&self, key: impl AsRef<[u8]>) -> Result<Answer<bool>, ClientError> {
         boolean(self.request(key, Op::FlagGet).await?)
     }
 
-    /// Sets the flag; on wins over an off that did not see it. Gives the former state.
+    /// Sets the flag; turning it on wins over a concurrent turning off. Returns the previous state.
     pub async fn set_flag(&self, key: impl AsRef<[u8]>, on: bool) -> Result<Answer<bool>, ClientError> {
         boolean(self.request(key, Op::FlagSet { on }).await?)
     }
 
-    // --- the cluster
+    // The cluster.
 
-    /// A walk over all keys, partition by partition, pages of about `page` keys. It is no snapshot: keys written meanwhile may or may
-    /// not be seen. Unless the read level is one, a majority of the owners must tell each page.
+    /// Starts a scan of all keys, partition by partition, in pages of about `page` keys. It is not a snapshot: keys
+    /// written during the scan may or may not appear. Unless the read level is `one`, each page needs a majority of its
+    /// owners.
     pub fn scan(&self, page: u32) -> Scan {
         let partitions = self.calls.map().layout.partitions;
         Scan { client: self.clone(), limit: page.max(1), partition: 0, partitions, after: None }
     }
 
-    /// One page of the walk over one partition, for those who walk several at once.
+    /// Returns one page of one partition's keys, for callers that scan partitions in parallel. `after` is `None` for
+    /// the first page, then [`ScanPage::next`].
     pub async fn scan_page(
         &self,
         partition: Partition,
@@ -482,7 +517,7 @@ impl Client {
         self.calls.scan(scan, self.choices.timeout).await
     }
 
-    /// Slot, partition, owners and stand-ins of a key.
+    /// Returns a key's slot, partition, owners and fallback nodes.
     pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<Whereabouts, ClientError> {
         let key = Key::new(copy(key));
         let question = |ticket| ClientMessage::Where { ticket, key: key.clone() };
@@ -493,7 +528,7 @@ impl Client {
         self.calls.ask_any(Some(&key), question, "whereabouts", read, self.choices.timeout).await
     }
 
-    /// How one node is, in its own words.
+    /// Returns the status that `node` reports.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         let asked = self.calls.ask_node(node, |ticket| ClientMessage::Status { ticket }, self.choices.timeout);
         match asked.await? {
@@ -502,7 +537,8 @@ impl Client {
         }
     }
 
-    /// Makes one node compare all its rows with the other owners. Its status, then and later, tells how far it has come.
+    /// Starts a scrub, in which `node` compares all its rows with the other owners. [`NodeStatus::scrub`] shows its
+    /// progress.
     pub async fn scrub(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         match self.calls.ask_node(node, |ticket| ClientMessage::Scrub { ticket }, self.choices.timeout).await? {
             ServerMessage::Status { status, .. } => Ok(*status),
@@ -510,9 +546,12 @@ impl Client {
         }
     }
 
-    /// Has one node suffer a fault, or heals it; the node must have been started with `allow_faults`. Gives all faults that are on there
-    /// then. For [`FaultOrder::Kill`], [`FaultOrder::Wipe`] and [`FaultOrder::Pause`] the answer comes about 50 ms before; these are not tried
-    /// again when there is none, and the error says whether they may have happened.
+    /// Injects or heals a fault at `node`, which must have been started with `allow_faults`. Returns the faults then
+    /// active there.
+    ///
+    /// For [`FaultOrder::Kill`], [`FaultOrder::Wipe`] and [`FaultOrder::Pause`] the node replies about 50 ms before it
+    /// acts. These orders are never retried; if no reply arrives, the error says whether they may have been carried
+    /// out.
     pub async fn fault(&self, node: NodeId, order: FaultOrder) -> Result<FaultStatus, ClientError> {
         let tries = if order.is_repeatable() { 2 } else { 1 };
         let question = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
@@ -523,7 +562,7 @@ impl Client {
         }
     }
 
-    /// What one node knows of a key.
+    /// Returns the rows, causal context and hints that `node` stores for a key.
     pub async fn explain(&self, node: NodeId, key: impl Into<Bytes>) -> Result<KeyStatus, ClientError> {
         let key = Key::new(key.into());
         let question = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
@@ -534,20 +573,20 @@ impl Client {
         }
     }
 
-    /// The layout as the client knows it, and who is up (`up[i]` speaks of `layout.members[i]`).
+    /// Returns the client's cached layout, and for each of its members whether it is up.
     pub fn layout(&self) -> (Layout, Vec<bool>) {
         let map = self.calls.map();
         (map.layout.clone(), map.up.clone())
     }
 
-    /// Asks the cluster for the layout and who is up, now.
+    /// Fetches the current layout and liveness from the cluster, and returns them as [`layout`](Client::layout) does.
     pub async fn refresh_layout(&self) -> Result<(Layout, Vec<bool>), ClientError> {
         let refreshed = self.calls.refresh().await;
         let map = refreshed.map_err(|why| ClientError::NoSeed { tried: vec![("the cluster".into(), why)] })?;
         Ok((map.layout.clone(), map.up.clone()))
     }
 
-    /// The member called `name`.
+    /// Returns the member called `name`, or [`ClientError::UnknownNode`].
     pub fn member(&self, name: &str) -> Result<Member, ClientError> {
         let map = self.calls.map();
         let found = map.layout.members.iter().find(|member| member.name == name);
@@ -555,7 +594,7 @@ impl Client {
     }
 }
 
-/// A walk over all keys of the cluster; see [`Client::scan`].
+/// A scan of all keys in the cluster, started by [`Client::scan`].
 pub struct Scan {
     client: Client,
     limit: u32,
@@ -565,8 +604,8 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// The next keys with their kinds, perhaps none; `None` when every partition is done. After an error the same page may be asked for
-    /// again.
+    /// Returns the next page of keys with their types, or `None` after the last partition. A page may be empty. After
+    /// an error, calling this again retries the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Kind)>>, ClientError> {
         if self.partition >= self.partitions {
             return Ok(None);
@@ -579,13 +618,13 @@ impl Scan {
         Ok(Some(page.keys))
     }
 
-    /// How many partitions are done, and of how many.
+    /// Returns the number of finished partitions and the total number of partitions.
     pub fn progress(&self) -> (u16, u16) {
         (self.partition, self.partitions)
     }
 }
 
-/// A question that is no request was refused.
+/// Wraps a node's rejection of an administrative request.
 fn refused(error: RequestError) -> ClientError {
     let outcome = error.outcome();
     ClientError::Refused { error, outcome, op_id: None, receipt: Box::default(), attempts: 1 }
@@ -599,7 +638,7 @@ fn list(items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<Bytes> {
     items.into_iter().map(copy).collect()
 }
 
-/// The answer's value as the type that the verb promises.
+/// Extracts the reply variant that the calling method expects, or returns [`ClientError::UnexpectedReply`].
 fn expect<T>(
     answer: Answer<Reply>,
     wanted: &'static str,

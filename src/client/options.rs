@@ -1,42 +1,44 @@
-//! What a client may be told when it connects.
+//! The client's connection options.
 
 use std::time::Duration;
 
 use crate::data::consistency::Consistency;
 use crate::net::tls::Identity;
 
-/// How to reach a cluster and how patient to be with it.
+/// The addresses, credentials, timeouts and limits of a [`Client`](super::Client).
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// QUIC addresses (`host:port`) of some nodes. One that answers is enough: it tells the others. Three are better than one.
+    /// The QUIC addresses (`host:port`) of some nodes. One reachable seed is enough to discover the rest; list several
+    /// so that connecting survives a node failure.
     pub seeds: Vec<String>,
-    /// The client's certificate and key, and the cluster's authority.
+    /// The client's certificate and key, and the cluster's certificate authority.
     pub identity: Identity,
-    /// What each call asks for unless [`Client::with`](super::Client::with) says otherwise.
+    /// The consistency of every call, unless [`Client::with`](super::Client::with) overrides it.
     pub consistency: Consistency,
-    /// The zone that this client is in, as the layout names it: nodes there are asked before others, and `local-quorum` is that of this zone.
-    /// Default: none; then all owners share the work, and `local-quorum` is that of whichever was asked.
+    /// The client's zone, as named in the layout. The client prefers nodes in this zone, so `local-quorum` refers to
+    /// it. With the default, `None`, all owners share the load and `local-quorum` refers to the zone of the node
+    /// contacted.
     pub zone: Option<String>,
-    /// The longest a call may take, all tries together. Default 2 s.
+    /// The time limit of a call, including its retries. Default 2 s.
     pub timeout: Duration,
-    /// How long the first try of a call may take; each further try may take twice as long, and one that sends a large value has more time,
-    /// by its size. Keep it well below `timeout`, so that there is time for another node when one does not answer. Default 400 ms.
+    /// The time limit of a call's first attempt. It doubles with each retry and is extended for large values. Keep it
+    /// well below `timeout`, to leave time for another node. Default 400 ms.
     pub first_try_timeout: Duration,
-    /// How long opening a link may take. Default 2 s.
+    /// The time limit for opening a connection. Default 2 s.
     pub dial_timeout: Duration,
-    /// Requests under way per node before more are refused here, without being sent. Default 4096.
+    /// The maximum number of requests in flight to one node. Further requests are not sent to that node. Default 4,096.
     pub in_flight_max: usize,
-    /// Largest message either way, in bytes; a bit above the cluster's largest value. Default 16 MiB.
+    /// The size limit in bytes of a request or reply. It must exceed the cluster's largest value. Default 16 MiB.
     pub frame_bytes_max: usize,
-    /// Retries that may be made at once after a quiet time; in the long run they are a tenth of the calls, and ten a second are
-    /// always allowed. A call's first try elsewhere does not count when its node is away and others are well. Default 256.
+    /// The number of retries allowed in a burst. The sustained budget is one retry per ten calls plus ten per second. A
+    /// call's first failover from an unreachable node to a healthy one is free. Default 256.
     pub retry_burst: u32,
-    /// How old the client's idea of the layout and of who is up may get while it is used. Default 5 s.
+    /// The age at which a call refreshes the cached layout and liveness in the background. Default 5 s.
     pub layout_age_max: Duration,
 }
 
 impl ClientOptions {
-    /// The defaults, for these seeds and this identity.
+    /// Creates the default options for these seeds and this identity.
     pub fn new(seeds: impl IntoIterator<Item = impl Into<String>>, identity: Identity) -> Self {
         Self {
             seeds: seeds.into_iter().map(Into::into).collect(),

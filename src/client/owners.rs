@@ -1,4 +1,4 @@
-//! Who owns a key, as far as a client must know it: to ask an owner rather than somebody who has to ask one.
+//! The client's copy of the placement, which lets it send a request directly to an owner and save a forwarding hop.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::data::op::Key;
 use crate::ring::layout::Layout;
 use crate::ring::view::View;
 
-/// The owners of each partition under one layout. Built once per layout; clones share it.
+/// The owners of each partition under one layout. It is built once per layout and shared by clones.
 #[derive(Clone, Debug)]
 pub(crate) struct Owners {
     view: Arc<View>,
@@ -15,7 +15,7 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
-    /// Refuses a layout that no node can have meant.
+    /// Computes the owners, or fails if the layout has no members or no partitions.
     pub fn of(layout: &Layout) -> Result<Self, String> {
         if layout.members.is_empty() || layout.partitions == 0 {
             return Err("the layout that the node told has no members or no partitions".into());

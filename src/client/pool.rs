@@ -1,8 +1,8 @@
-//! One link per node, dialled when it is needed, and which nodes to leave alone for a while.
+//! The connection pool: one link per node, dialled on demand, and the health of each node.
 //!
-//! Many callers may want the same node at once: one dial serves them all, and its failure is told to them all. A node that could
-//! not be reached, or did not answer, rests; the pause doubles while it goes on failing. When the pause is over one request goes
-//! there and finds out; the others wait for what it finds.
+//! Concurrent callers share one dial and its result. A node that is unreachable or does not answer is avoided for a
+//! backoff period that doubles with each failure. When the period ends, one request probes the node while the others
+//! keep avoiding it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,11 +19,11 @@ use crate::net::entropy;
 
 const REST_BASE: Duration = Duration::from_millis(250);
 const REST_MAX: Duration = Duration::from_secs(5);
-/// So long a node is left alone that is cut off from owners: others may not be. Then one request finds out whether it still is.
+/// The time for which a node that cannot reach other owners is avoided before one request probes it again.
 const ISOLATED_REST: Duration = Duration::from_millis(500);
-/// A node that meets whatever it is asked, and is asked for nothing that needs others, is left alone no longer than this.
+/// A node's isolated mark is cleared after this long if its requests succeed, even if none of them needed a quorum.
 const ISOLATED_MAX: Duration = Duration::from_secs(5);
-/// Who has answered within this time is up, whatever others say of it.
+/// A node that has replied within this time counts as up, even if other nodes report it down.
 const ANSWER_HOLDS: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
@@ -61,25 +61,26 @@ impl Slot {
     }
 }
 
-/// A node that answers and is cut off from owners or out of service, as far as is known, or takes no mutations because of its clock.
+/// The state of a node that replies but cannot serve requests: it is partitioned from other owners, is out of service,
+/// or rejects writes because of its clock.
 struct Isolated {
     since: Instant,
-    /// Only a mutation finds out whether it still is.
+    /// True if the cause is the node's clock, which only a write can probe.
     by_clock: bool,
-    /// Until then nobody else finds out whether it still is.
+    /// The node is avoided until this time.
     until: Instant,
 }
 
-/// How this client has fared with a node of late.
+/// A node's health, as this client has recently observed it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Standing {
-    /// It is to be left alone for a while.
+    /// The node failed and is in its backoff period.
     pub rests: bool,
-    /// It has answered.
+    /// The node replied recently.
     pub answers: bool,
-    /// It answers and is cut off from owners, or out of service.
+    /// The node replies but is partitioned from other owners or out of service.
     pub isolated: bool,
-    /// It answers, and takes no mutations because of its clock.
+    /// The node replies but rejects writes because of its clock.
     pub clock_is_wrong: bool,
 }
 
@@ -100,8 +101,8 @@ impl Pool {
         self.slots.lock().expect("nothing that can panic happens under the lock")
     }
 
-    /// A new link to whichever node of the cluster is at `address`. It is kept under that node's name, unless there is one already: then it
-    /// closes when the caller lets go of it.
+    /// Opens a link to the node at a seed address. The pool keeps the link unless it already has one to that node, in
+    /// which case the new link closes when the caller drops it.
     pub async fn seed(self: &Arc<Self>, address: &str) -> DialResult {
         let (name, link) = dial(self, address, None).await?;
         let link = Arc::new(link);
@@ -113,7 +114,7 @@ impl Pool {
         Ok(link)
     }
 
-    /// The open link to a node, or a new one.
+    /// Returns the open link to a node, dialling it if necessary.
     pub async fn link(self: &Arc<Self>, node: NodeId, name: &str, address: &str) -> DialResult {
         let mut dialling = {
             let mut slots = self.lock();
@@ -127,7 +128,7 @@ impl Pool {
                     let (tell, result) = watch::channel(None);
                     slot.state = State::Dialling(result.clone());
                     let (pool, name, address) = (self.clone(), name.to_owned(), address.to_owned());
-                    // A task of its own: the caller who came first may give up, the others still want the link.
+                    // Dial in a separate task, so that other callers still get the link if this one is cancelled.
                     tokio::spawn(async move {
                         let dialled = dial(&pool, &address, Some(&name)).await.map(|(_, link)| Arc::new(link));
                         let _ = tell.send(Some(pool.settle(node, dialled)));
@@ -142,7 +143,8 @@ impl Pool {
         }
     }
 
-    /// What those who wait for a dial are told. A link that a seed's address has led to in the meantime is as good.
+    /// Stores the result of a dial and returns it. If a seed dial has meanwhile opened a link to the node, returns that
+    /// link.
     fn settle(&self, node: NodeId, dialled: DialResult) -> DialResult {
         let mut slots = self.lock();
         let slot = slots.entry(node).or_default();
@@ -168,8 +170,8 @@ impl Pool {
         }
     }
 
-    /// A request goes to `node`. If it has failed before, this is the one that finds out: the others leave it alone until then, but not for as
-    /// long as somebody very patient may wait.
+    /// Records the start of an attempt at `node`. If the node has failed before, this attempt is the probe, and other
+    /// requests avoid the node for its time limit, up to [`REST_MAX`].
     pub fn handle_try(&self, node: NodeId, now: Instant, patience: Duration) {
         if let Some(slot) = self.lock().get_mut(&node)
             && slot.failures > 0
@@ -178,7 +180,7 @@ impl Pool {
         }
     }
 
-    /// `node` answered, whatever it said.
+    /// Records that `node` replied, whether with a result or an error.
     pub fn handle_answer(&self, node: NodeId, now: Instant) {
         if let Some(slot) = self.lock().get_mut(&node) {
             slot.answered_at = Some(now);
@@ -189,7 +191,8 @@ impl Pool {
         }
     }
 
-    /// A request about a key goes to `node`. If it was cut off from owners, this is the one that finds out whether it still is.
+    /// Records the start of a key request at `node`. If the node is marked isolated, this request is the probe, and
+    /// other requests avoid the node meanwhile.
     pub fn handle_probe(&self, node: NodeId, mutation: bool, now: Instant, patience: Duration) {
         if let Some(isolated) = self.lock().get_mut(&node).and_then(|slot| slot.isolated.as_mut())
             && (mutation || !isolated.by_clock)
@@ -198,7 +201,8 @@ impl Pool {
         }
     }
 
-    /// `node` did what it was asked about a key. `reached`: with so many owners that it cannot be cut off from them.
+    /// Records that a key request succeeded at `node`. `reached` is true if a majority of the owners took part, which
+    /// shows that the node is no longer isolated.
     pub fn handle_done(&self, node: NodeId, mutation: bool, reached: bool, now: Instant) {
         if let Some(slot) = self.lock().get_mut(&node) {
             slot.isolated.take_if(|isolated| {
@@ -207,7 +211,8 @@ impl Pool {
         }
     }
 
-    /// `node` answered, and is cut off from owners or out of service, or `by_clock`: took no mutation because its clock is wrong.
+    /// Marks `node` as partitioned from other owners or out of service or, if `by_clock` is set, as having a wrong
+    /// clock.
     pub fn handle_isolated(&self, node: NodeId, by_clock: bool, now: Instant) {
         if let Some(slot) = self.lock().get_mut(&node) {
             let until = now + ISOLATED_REST;
@@ -216,11 +221,12 @@ impl Pool {
         }
     }
 
-    /// `node` could not be reached or did not answer a try that began at `began`.
+    /// Records that `node` was unreachable or did not answer an attempt that started at `began`, and starts its
+    /// backoff.
     pub fn handle_failure(&self, node: NodeId, began: Instant, now: Instant) {
         let mut slots = self.lock();
         let slot = slots.entry(node).or_default();
-        // Many requests that fail together are one piece of news.
+        // Concurrent requests that fail together count as one failure.
         if slot.failed_at.is_some_and(|failed| began < failed) {
             return;
         }
@@ -231,12 +237,12 @@ impl Pool {
         slot.rests_until = Some(now + pause);
     }
 
-    /// Nobody gets an answer any more.
+    /// Returns true once the pool has been closed.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Closes all links and lets nobody dial again.
+    /// Closes all links and prevents new dials.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for (_, slot) in std::mem::take(&mut *self.lock()) {

@@ -1,4 +1,4 @@
-//! Links over QUIC, as the client wants them.
+//! The QUIC implementation of the client's transport traits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::net::link::{CloseCode, Link, LinkEnd, SendError, Sink};
 use crate::net::options::NetOptions;
 use crate::wire::frame::{Class, FrameError};
 
-/// How long the other side is given to hear that the client has gone.
+/// The time allowed for notifying nodes that the client is closing.
 const GOODBYE_MS: u64 = 200;
 
 pub(crate) struct Quic {
@@ -20,7 +20,7 @@ pub(crate) struct Quic {
 }
 
 impl Quic {
-    /// Must be called inside a tokio runtime, on which all links will run.
+    /// Opens the client's endpoint. Must be called inside the Tokio runtime that will run its connections.
     pub fn open(options: &ClientOptions) -> Result<Self, NetError> {
         let net = NetOptions {
             dial_timeout_ms: u64::try_from(options.dial_timeout.as_millis()).unwrap_or(u64::MAX),
@@ -50,7 +50,7 @@ impl Transport for Quic {
 
     fn close(&self) {
         let endpoint = self.endpoint.clone();
-        // Without a runtime there is nobody left to say goodbye.
+        // Without a runtime the close notification cannot be sent.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { endpoint.close(CloseCode::Done, "the client is done", GOODBYE_MS).await });
         }

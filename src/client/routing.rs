@@ -1,26 +1,27 @@
-//! Which node next, after how long a pause, and whether another try may be made at all. Pure: what is known comes in, a choice
-//! comes out.
+//! The client's retry policy: which node to try next, for how long, and whether a retry is allowed. All functions are
+//! pure.
 
 use std::time::Duration;
 
 use crate::data::op::RequestError;
 
-/// One member as the client sees it when it chooses.
+/// The state of one member as a candidate for the next attempt of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Hop {
-    /// Position among the key's owners; `None`: no owner, or the question is about no key.
+    /// The member's position among the key's owners, or `None` if it is not an owner or the request has no key.
     pub owner: Option<usize>,
-    /// It is in another zone than the client.
+    /// The member is in a different zone than the client.
     pub far: bool,
-    /// The cluster says that it is up.
+    /// The cluster reports the member as up.
     pub up: bool,
-    /// It has answered this client of late, whatever others say of it: they may be cut off from it themselves.
+    /// The member recently replied to this client. This overrides `up`, whose source may itself be partitioned.
     pub answers: bool,
-    /// This client has had no answer from it lately and leaves it alone for a while.
+    /// The member recently failed to reply to this client and is in its backoff period.
     pub resting: bool,
-    /// It answers this client, and is cut off from owners or out of service, or will not take this mutation because of its clock.
+    /// The member replies, but is partitioned from other owners, is out of service, or rejects writes because of its
+    /// clock.
     pub isolated: bool,
-    /// How often this very request has failed there.
+    /// The number of times that this request has failed at the member.
     pub failures: u32,
 }
 
@@ -29,14 +30,15 @@ impl Hop {
         self.up || self.answers
     }
 
-    /// May it well give no answer at all?
+    /// Returns true if the member is likely not to reply at all.
     pub fn may_be_silent(&self) -> bool {
         !self.answers && (!self.up || self.resting)
     }
 }
 
-/// Does what a node says tell that it is cut off? It reaches no more than half of the owners, or no more of them have answered it, which is
-/// all that it knows of a partition at first; whoever asks for all of them is told so by each node, and none is the worse for it.
+/// Returns true if an error shows that its node is in a minority partition: the node can reach, or got replies from, at
+/// most half of the owners. Timeouts count because they are the first symptom of a partition. A failure to reach all
+/// owners does not count, because every node would report it.
 pub fn is_isolated(error: &RequestError, replicas: u8) -> bool {
     match error {
         RequestError::Unavailable { reachable: reached, .. } => !is_most(usize::from(*reached), replicas),
@@ -45,8 +47,8 @@ pub fn is_isolated(error: &RequestError, replicas: u8) -> bool {
     }
 }
 
-/// Does what the node called `name` says tell that it does nothing for anybody? Its disk has failed, or it stops. It may speak of another
-/// node as well, which it asked.
+/// Returns true if an error shows that the node called `name` itself has failed or is stopping, as opposed to another
+/// node that it contacted.
 pub fn is_out_of_service(error: &RequestError, name: &str) -> bool {
     match error {
         RequestError::StoreFailed { node, .. }
@@ -57,15 +59,17 @@ pub fn is_out_of_service(error: &RequestError, name: &str) -> bool {
     }
 }
 
-/// So many owners are more than half of them.
+/// Returns true if `owners` is a majority of `replicas`.
 pub fn is_most(owners: usize, replicas: u8) -> bool {
     owners * 2 > usize::from(replicas)
 }
 
-/// The member to try: one that has failed this request least, that is up and answers, of the client's zone before others, an owner before
-/// others. Among equals the choice follows `spread`, so that the requests of many keys and clients are shared by all. A member that is down or
-/// resting is worth less than two failures, not nothing: what is known may be old. One that is cut off answers, at least, and may do what needs
-/// no others: before one that has failed. `None` when there are no members.
+/// Returns the index of the member to try next, or `None` if there are no members.
+///
+/// Members are ranked by fewest failures of this request, then not isolated, then in the client's zone, then owning the
+/// key. `spread` breaks ties, to balance load. A member that is down or in backoff is charged two failures instead of
+/// being excluded, because that information may be stale. An isolated member ranks above a failed one, because it can
+/// still serve requests that need no other node.
 pub fn next_hop(hops: &[Hop], spread: u64) -> Option<usize> {
     let owners = hops.iter().filter(|hop| hop.owner.is_some()).count();
     let turned = |position: usize, among: usize| match among as u64 {
@@ -84,40 +88,44 @@ pub fn next_hop(hops: &[Hop], spread: u64) -> Option<usize> {
     })
 }
 
-/// The pause before try number `attempt` (the first retry is 1): uniform between nothing and `base * 2^(attempt - 1)`, at most
-/// `cap` (full jitter). `random` is 64 random bits.
-/// Source: M. Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015.
+/// Returns the delay before retry number `attempt`, counted from 1: uniformly distributed between zero and `base *
+/// 2^(attempt - 1)`, capped at `cap` ("full jitter"). `random` is 64 random bits.
+///
+/// See M. Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015.
 pub fn backoff(attempt: u32, base: Duration, cap: Duration, random: u64) -> Duration {
     let doubled = base.saturating_mul(1_u32.checked_shl(attempt.saturating_sub(1)).unwrap_or(u32::MAX));
     let most_us = u64::try_from(doubled.min(cap).as_micros()).unwrap_or(u64::MAX);
     Duration::from_micros(random % most_us.saturating_add(1))
 }
 
-/// How many members besides the one at `chosen` have not failed this request and look well.
+/// Returns the number of members, other than `chosen`, that appear healthy and have not failed this request.
 pub fn others_to_try(hops: &[Hop], chosen: Option<usize>) -> usize {
     let is_hope = |hop: &Hop| hop.is_up() && !hop.resting && !hop.isolated && hop.failures == 0;
     hops.iter().enumerate().filter(|(at, hop)| Some(*at) != chosen && is_hope(hop)).count()
 }
 
-/// The member at `failed` has failed a call. Is the next try no more than the way round it, which costs the cluster nothing? That member
-/// answers nobody, or is cut off or out of service, and others look well.
+/// Returns true if retrying after a failure at member `failed` is a plain failover, which adds no load to the cluster:
+/// that member is unresponsive or isolated, and another member is healthy.
 ///
-/// It is not when all are too slow: then none looks well. Nor when some answers come in time and others too late: then that member answers,
-/// has worked for this call too, and asking others for the same makes it worse.
+/// It is not a failover if all members are slow, since none then appears healthy. Nor is it if the member still answers
+/// other requests: it has probably worked on this one too, so a retry would add to an overload.
 pub fn is_way_round(hops: &[Hop], failed: usize) -> bool {
     let hop = hops[failed];
     (!hop.answers || hop.isolated) && others_to_try(hops, Some(failed)) > 0
 }
 
-/// Members that keep their share of a call's time while others are tried before them: with three owners, all of them.
+/// The number of untried members for which a call reserves a share of its time. With three owners, this covers all of
+/// them.
 const OTHERS_MAX: usize = 2;
 
-/// How long try number `attempt` (the first is 0) may take: `first`, doubled with each try, and what `payload_bytes` take on a slow way, at
-/// 1 MB/s. What a try has begun to send goes on being sent after it was given up, and the next would have to share the way with it.
+/// Returns the time limit of attempt number `attempt`, counted from 0.
 ///
-/// A try gets all that is left when what remained would be too short for another. But never so much that nothing is left for the `others`
-/// that are yet to be tried: two nodes that are away must not cost the call that the third can meet. While others are left a large payload
-/// gets half of the time, since a third may be too short for any try.
+/// The limit is `first`, doubled for each attempt, plus the time to send `payload_bytes` at 1 MB/s. An abandoned
+/// attempt keeps sending, so a premature retry would compete with it for bandwidth.
+///
+/// An attempt gets all the time `left` if the remainder would be too short for another. But time is always reserved for
+/// the `others` not yet tried, so that two dead nodes cannot fail a call that a third could serve. A large payload
+/// reserves time for only one other node, because a third of the time may be too short for any attempt.
 pub fn allowance(attempt: u32, first: Duration, payload_bytes: usize, left: Duration, others: usize) -> Duration {
     let sending = Duration::from_micros(payload_bytes as u64);
     let wanted = first.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX)).saturating_add(sending);
@@ -126,9 +134,11 @@ pub fn allowance(attempt: u32, first: Duration, payload_bytes: usize, left: Dura
     all.min(left / (1 + others.min(others_max) as u32))
 }
 
-/// A token bucket for retries: each first try brings a tenth of a token, time brings ten a second, each retry takes one, unless it is only
-/// the way round a node that is away ([`is_way_round`]). When a cluster is in trouble its clients then ask a tenth more of it, and not
-/// several times as much.
+/// A token bucket that limits retries, so that clients add about 10% to the load of a struggling cluster instead of
+/// multiplying it.
+///
+/// Each first attempt adds a tenth of a token, and ten tokens accrue per second. Each retry costs one token, unless it
+/// is a plain failover ([`is_way_round`]).
 #[derive(Clone, Copy, Debug)]
 pub struct RetryBudget {
     tenths: u64,
@@ -140,18 +150,19 @@ const TENTHS_PER_RETRY: u64 = 10;
 const MS_PER_TENTH: u64 = 10;
 
 impl RetryBudget {
-    /// A full bucket of `burst` retries. `now_ms` here and below: milliseconds on any clock that does not go back.
+    /// Creates a full bucket of `burst` tokens. Here and in [`take`](Self::take), `now_ms` is any monotonic time in
+    /// milliseconds.
     pub fn new(burst: u32, now_ms: u64) -> Self {
         let tenths = u64::from(burst.max(1)) * TENTHS_PER_RETRY;
         Self { tenths, tenths_max: tenths, refilled_ms: now_ms }
     }
 
-    /// A first try was made.
+    /// Credits the bucket for a call's first attempt.
     pub fn handle_first_try(&mut self) {
         self.tenths = (self.tenths + 1).min(self.tenths_max);
     }
 
-    /// Takes a token. `Err`: how many milliseconds until time alone will have brought one.
+    /// Takes a token for a retry. If none is available, returns the milliseconds until one will have accrued.
     pub fn take(&mut self, now_ms: u64) -> Result<(), u64> {
         let brought = now_ms.saturating_sub(self.refilled_ms) / MS_PER_TENTH;
         self.tenths = self.tenths.saturating_add(brought).min(self.tenths_max);
@@ -258,7 +269,7 @@ mod tests {
         let sending = Duration::from_micros(eight_mib as u64);
         assert_eq!(allowance(0, first, eight_mib, Duration::from_secs(60), 2), first + sending);
         assert_eq!(allowance(1, first, eight_mib, Duration::from_secs(60), 1), first * 2 + sending);
-        // By default there are two seconds. At 100 Mbit/s it takes 0.7 s.
+        // With the default timeout of 2 s. Sending 8 MiB at 100 Mbit/s takes 0.7 s.
         assert_eq!(allowance(0, first, eight_mib, Duration::from_secs(2), 2), Duration::from_secs(1));
         assert_eq!(allowance(1, first, eight_mib, Duration::from_secs(1), 0), Duration::from_secs(1));
         assert_eq!(allowance(0, first, 1_000, Duration::from_secs(2), 2), Duration::from_millis(401));

@@ -1,7 +1,7 @@
-//! The client against a cluster that lies, stalls, refuses and vanishes. No network: frames are handed over in memory.
+//! Tests of the client against an in-memory cluster whose nodes misbehave, stall, reject requests or disappear.
 //!
-//! What it proves: a call is answered as long as some node answers; a mutation that was tried several times counts once; a failure
-//! says whether it may have been applied; no caller waits beyond its timeout; what is under way is bounded.
+//! They check that a call succeeds as long as one node answers, a retried write is applied once, a failure reports
+//! whether it may have been applied, no call outlasts its timeout, and the number of requests in flight is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,23 +23,23 @@ mod patience;
 #[derive(Clone, Debug, PartialEq)]
 enum Mood {
     Answers,
-    /// Cannot be dialled; open links have broken.
+    /// Cannot be dialled, and its open links are broken.
     Down,
-    /// Takes requests, says nothing.
+    /// Accepts requests and sends no packets.
     Silent,
-    /// It is there, and answers nobody.
+    /// Acknowledges packets but answers no request.
     Stuck,
-    /// Does what it is asked, and the link breaks before the answer.
+    /// Applies the request, then breaks the link before replying.
     BreaksAfterDoing,
     Refuses(RequestError),
     RefusesMutations(RequestError),
-    /// Does what it is asked at once; the answer takes so long.
+    /// Applies the request at once and replies after this delay.
     AnswersAfter(Duration),
-    /// As long as it has waited for others in vain.
+    /// Replies with the error after this delay, as if it had waited for its peers.
     RefusesAfter(Duration, RequestError),
-    /// Answers with bytes that are no message.
+    /// Replies with bytes that cannot be decoded.
     Babbles,
-    /// Answers, and closes the link over which a message of more bytes comes.
+    /// Replies normally, but closes the link on a request larger than this many bytes.
     TakesAtMost(usize),
 }
 
@@ -49,17 +49,17 @@ pub(crate) struct World {
     asked: BTreeMap<String, usize>,
     strings: BTreeMap<Bytes, Bytes>,
     counters: BTreeMap<Bytes, i64>,
-    /// Of the keys that hold something, as far as a test says so; `None`: it never ends.
+    /// The expiry of each existing key that a test has set up; `None` means that the key never expires.
     pub(crate) deadlines: BTreeMap<Bytes, Option<u64>>,
     done: BTreeSet<OpId>,
-    /// Operation ids by the times they were sent, with `fresh`.
+    /// The operation ID and `fresh` flag of every attempt, in order of arrival.
     sent: Vec<(OpId, bool)>,
     ears: Vec<(String, Arc<dyn Ear>)>,
     up: Vec<bool>,
     dials: usize,
-    /// Links that the client has not closed, by the number of their dial.
+    /// The links that the client has not closed, by dial number.
     open: BTreeSet<usize>,
-    /// How far the cluster's time is ahead of this machine's.
+    /// The offset of the cluster's time from this machine's clock.
     ahead_ms: i64,
 }
 
@@ -163,7 +163,7 @@ fn ears_of(world: &mut World, name: &str) -> Vec<Arc<dyn Ear>> {
     gone.into_iter().map(|(_, ear)| ear).collect()
 }
 
-/// For so long an operation id is remembered.
+/// The simulated deduplication window.
 const WINDOW_MS: u64 = 600_000;
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
@@ -200,9 +200,9 @@ fn respond(world: &mut World, name: &str, request: Request) -> Response {
             Reply::Integer(*sum)
         }
         Op::Deadline => Reply::Deadline(world.deadlines.get(&key).copied()),
-        // Whatever the condition.
+        // The simulated node ignores the condition.
         Op::SetDeadline { at_ms, .. } => Reply::Bool(world.deadlines.insert(key, at_ms).is_some()),
-        // A wrong answer, for one test.
+        // A deliberately wrong reply, for the test of unexpected replies.
         _ => Reply::Integer(-1),
     };
     Response { result: Ok(reply), receipt: Receipt { duplicate: again, ..receipt } }
@@ -246,7 +246,7 @@ struct FakeWire {
     node: String,
     number: usize,
     ear: Arc<dyn Ear>,
-    /// That came from the node, as the client sees it: one for each look, as long as it is there.
+    /// The packets received from the node: one more at each poll, for as long as the node is reachable.
     packets: AtomicU64,
 }
 
@@ -407,7 +407,7 @@ async fn one_node_down_or_silent_is_no_error() {
         Mood::Silent,
         Mood::Babbles,
         refuses(RequestError::Stopping { node: "n2".into() }),
-        // Its clock is ahead: the id has just been made.
+        // The ID was just generated, so this error means that the node's clock is ahead.
         refuses(RequestError::OpIdExpired { window_ms: 600_000 }),
     ] {
         let cluster = Cluster::new();
@@ -441,13 +441,14 @@ async fn a_node_that_does_nothing_is_left_alone_after_it_was_found_out() {
     }
 }
 
-/// The address of a seed leads to a node that has a link already; one that babbles is dialled again and again.
+/// Covers a seed address that leads to an already connected node, and a node that is redialled after undecodable
+/// replies.
 #[tokio::test]
 async fn no_more_links_stay_open_than_there_are_nodes() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for name in NAMES {
-        // Too slow for who asks a node by its name, not for who asks a seed.
+        // Slow enough to time out a request to a member, but not a request to a seed.
         cluster.mood(name, Mood::RefusesAfter(Duration::from_millis(100), RequestError::WrongType));
     }
     for _ in 0..4 {
@@ -463,7 +464,7 @@ async fn no_more_links_stay_open_than_there_are_nodes() {
     assert!(open <= NAMES.len(), "{open} links are open");
 }
 
-/// It takes the others for down, and says so when it is asked who is up.
+/// A partitioned node reports all other members as down.
 #[tokio::test]
 async fn a_node_that_is_cut_off_draws_nobody_to_itself() {
     let cluster = Cluster::new();
@@ -482,7 +483,7 @@ async fn a_node_that_is_cut_off_draws_nobody_to_itself() {
     assert!(again <= 2, "{again} of 60 went to the isolated node first");
 }
 
-/// It answers reads, which tell nothing of whether it takes mutations again.
+/// The node still answers reads, but they do not show whether it accepts writes again.
 #[tokio::test]
 async fn a_node_whose_clock_is_ahead_is_asked_for_few_mutations() {
     let cluster = Cluster::new();
@@ -544,8 +545,8 @@ async fn who_names_operations_beforehand_can_learn_the_time_first() {
     }
 }
 
-/// Before anybody knows of the partition the node waits for the others with every request. Many callers must learn of it once, not each
-/// again and again; and when it is healed the node gets its share back.
+/// Until the partition is detected, every request at the node waits for its peers. Only one caller at a time should pay
+/// that cost, and the node should get its share of requests back after the partition heals.
 #[tokio::test]
 async fn of_many_callers_one_at_a_time_waits_for_a_node_that_has_just_been_cut_off() {
     let cluster = Cluster::new();
@@ -672,7 +673,7 @@ async fn a_failure_says_whether_it_may_have_been_applied() {
     let cluster = Cluster::new();
     let client = cluster.client().await.within(Duration::from_millis(300));
 
-    // Known before anything was written, everywhere: not applied.
+    // Every node rejects the write before applying it: not applied.
     let unavailable = RequestError::Unavailable { needed: 3, reachable: 2, missing: vec!["n4".into()] };
     for name in NAMES {
         cluster.mood(name, Mood::Refuses(unavailable.clone()));
@@ -681,7 +682,7 @@ async fn a_failure_says_whether_it_may_have_been_applied() {
     assert_eq!(error.outcome(), Outcome::NotApplied);
     assert_eq!(error.refusal(), Some(&unavailable));
 
-    // Nobody says anything: unknown for a mutation, harmless for a read.
+    // No node replies: the outcome is unknown for a write, and not applied for a read.
     for name in NAMES {
         cluster.mood(name, Mood::Silent);
     }
@@ -692,7 +693,7 @@ async fn a_failure_says_whether_it_may_have_been_applied() {
     assert!(error.op_id().is_some(), "there must be a name to repeat it under");
     assert_eq!(client.get("n").await.expect_err("silence").outcome(), Outcome::NotApplied);
 
-    // Nobody could even be asked: not applied.
+    // No node can be dialled: not applied.
     for name in NAMES {
         cluster.mood(name, Mood::Down);
     }
@@ -710,7 +711,7 @@ async fn who_is_said_to_be_away_is_sent_no_mutation_before_it_answers() {
     let client = cluster.client_with(|options| options.seeds = vec![address("n1")]).await;
     let error = client.within(Duration::from_secs(3)).set("a", "1").await.expect_err("n1 is alone");
     assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
-    // Cut off from n1 alone, they answer, and are asked.
+    // The other nodes are partitioned only from n1, so they answer the probe and receive the write.
     cluster.mood("n2", Mood::Answers);
     client.within(Duration::from_secs(10)).set("a", "1").await.expect("n2 answers");
 }
@@ -800,7 +801,7 @@ async fn many_callers_share_one_dial() {
 async fn who_is_down_is_learnt_from_those_who_are_up() {
     let cluster = Cluster::new();
     cluster.world(|world| world.up = vec![true, true, false]);
-    // Which has not heard from the third itself.
+    // Seed only with n1, so that the client has never had a reply from n3.
     let client = cluster.client_with(|options| options.seeds = vec![address("n1")]).await;
     let (_, up) = client.refresh_layout().await.expect("refreshed");
     assert_eq!(up, [true, true, false]);

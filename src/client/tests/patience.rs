@@ -1,4 +1,4 @@
-//! How long a node is waited for, what comes late, and what becomes of others meanwhile.
+//! Tests of timeouts, failover and late replies.
 
 use super::*;
 
@@ -75,7 +75,7 @@ async fn a_call_may_take_as_long_as_it_is_given_and_no_longer() {
     let started = entropy::instant();
     client.within(Duration::from_millis(100)).whereabouts("a").await.expect_err("nobody tells them here");
     assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
-    // All nodes have failed by now: whoever asks one is the one that finds out.
+    // Every node has failed by now, so the next request to any of them is a probe.
     let patient = client.within(Duration::MAX);
     for name in NAMES {
         patient.status(NodeId::from_name(name)).await.expect("a status");
@@ -110,7 +110,7 @@ async fn two_silent_nodes_leave_time_for_the_third() {
     cluster.mood("n1", Mood::Silent);
     cluster.mood("n3", Mood::Silent);
     for at in 0..8 {
-        // Each as if it were the first to find out.
+        // Use a new client each time, so that no call benefits from an earlier call's failures.
         let client = cluster.client_with(|options| {
             options.seeds = vec![address("n2")];
             options.first_try_timeout = Duration::from_millis(400);
@@ -134,14 +134,14 @@ async fn what_cannot_be_met_is_told_before_the_time_is_over() {
     assert!(started.elapsed() < Duration::from_millis(1_900), "{:?}", started.elapsed());
 }
 
-/// The first copy is still on its way when the second is asked for.
+/// The first reply is still in transit when the client retries.
 #[tokio::test]
 async fn an_answer_that_comes_while_another_node_is_asked_is_taken() {
     for mutation in [false, true] {
         let cluster = Cluster::new();
         let client = cluster.client().await.within(Duration::from_millis(800));
         for name in NAMES {
-            // No single try is so patient.
+            // No single attempt waits this long.
             cluster.mood(name, Mood::AnswersAfter(Duration::from_millis(400)));
         }
         let attempts = if mutation {
@@ -153,7 +153,7 @@ async fn an_answer_that_comes_while_another_node_is_asked_is_taken() {
     }
 }
 
-/// All nodes are too slow for a first try, and few calls may make another.
+/// Every node is too slow for a first attempt, and the retry budget is small.
 #[tokio::test]
 async fn an_answer_that_comes_while_the_next_try_has_to_wait_is_taken() {
     let cluster = Cluster::new();
