@@ -1,4 +1,4 @@
-//! What was typed, and what it means. The one place that knows the command line.
+//! Parses and validates the command line of `tidewater-bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,22 +12,24 @@ use crate::load::pace::Rate;
 use crate::load::values::{HEADER_BYTES, VALUE_BYTES_MAX};
 use crate::load::workload::{Kind, Model, Workload};
 
-/// A share of the highest rate needs time to find that rate, and to settle down at its share.
+/// Minimum warm-up for `--rate N%`: the run must first find the peak rate and then settle at the requested share.
 pub const SHARE_WARM_UP_LEAST: Duration = Duration::from_secs(4);
 
 const EXAMPLES: &str = "\
 Examples:
-  tidewater-bench                                        the canonical run: three nodes here, a partition, a kill (3 minutes)
-  tidewater-bench run --workload b --write-level all     YCSB B on three nodes here
-  tidewater-bench run flapping --duration 2m             a scenario that is shipped, for longer
-  tidewater-bench run --fault 'at 10s kill n1 for 20s'   a fault of one's own
+  tidewater-bench                                        the canonical run: three local nodes, a partition, a kill (3 minutes)
+  tidewater-bench run --workload b --write-level all     YCSB B on three local nodes
+  tidewater-bench run flapping --duration 2m             a built-in scenario, run for longer
+  tidewater-bench run --fault 'at 10s kill n1 for 20s'   a custom fault
   tidewater-bench run --target quic://db1:9001 --tls-dir tls
   tidewater-bench run --target resp://db1:7001,db2:7001 --rate 20000
   tidewater-bench compare bench-out/A bench-out/B --out both   two runs in one report
-  tidewater-bench scenarios                              what is shipped
+  tidewater-bench scenarios                              list the built-in scenarios
+
+Developer tools (see docs/benchmarking.md): compare-redis, deletes, floor, growth, micro, outage
 ";
 
-/// Load a cluster, hurt it, check every answer, and tell how fast it was and what went wrong
+/// Generate load on a cluster, inject faults, check every reply and report the results
 #[derive(Debug, Parser)]
 #[command(name = "tidewater-bench", version, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Cli {
@@ -37,37 +39,37 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Measure
+    /// Run a benchmark
     Run(Box<RunArgs>),
-    /// Put earlier runs into one report, over each other; or make that of one again
+    /// Combine earlier runs into one report, or rebuild the report of one run
     Compare(CompareArgs),
-    /// Show the scenarios that are shipped, and how to write one
+    /// List the built-in scenarios and show the scenario syntax
     Scenarios {
-        /// Print the text of this one
+        /// Print this scenario
         name: Option<String>,
     },
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct CompareArgs {
-    /// Folders that runs have left behind, or their results.json; the first is what the others are compared with
+    /// Output directories of runs, or their results.json files; the first is the baseline
     #[arg(required = true, num_args = 1.., value_name = "RUN")]
     pub runs: Vec<PathBuf>,
-    /// The folder for the report
+    /// Output directory for the report
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
 }
 
-/// How requests travel.
+/// The protocol used to send requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
-    /// Tidewater's own client over QUIC
+    /// The native client over QUIC
     Native,
-    /// Redis's protocol
+    /// The Redis protocol (RESP)
     Resp,
 }
 
-/// Whom to ask.
+/// The parsed `--target`: a protocol and the `host:port` of each node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub protocol: Protocol,
@@ -77,126 +79,129 @@ pub struct Address {
 #[derive(Clone, Debug, Args)]
 #[command(args_override_self = true)]
 pub struct RunArgs {
-    /// A scenario: the name of one that is shipped, or a file
+    /// A built-in scenario's name, or a scenario file
     #[arg(value_name = "SCENARIO")]
     pub scenario_name: Option<String>,
-    /// The same
+    /// Same as the positional SCENARIO
     #[arg(long = "scenario", value_name = "SCENARIO", conflicts_with = "scenario_name")]
     pub scenario: Option<String>,
-    /// One more fault, as a line of a scenario; may be repeated
+    /// An additional fault, written as a scenario line; may be repeated
     #[arg(long = "fault", value_name = "LINE")]
     pub faults: Vec<String>,
-    /// A short name of the run, for headings
+    /// Title of the run in the report
     #[arg(long)]
     pub title: Option<String>,
 
-    /// Nodes to load: quic://HOST:PORT,... or resp://HOST:PORT,...; without it a cluster is started here. With Redis's protocol the password is
-    /// taken from REDISCLI_AUTH, and TLS is not spoken
+    /// Nodes to test: quic://HOST:PORT,... or resp://HOST:PORT,... [default: start a local cluster]. RESP targets take
+    /// their password from REDISCLI_AUTH and do not support TLS
     #[arg(long, value_parser = address, help_heading = "Target")]
     pub target: Option<Address>,
-    /// The folder with ca.crt, client.crt and client.key, for quic:// (with resp:// for --quic: to ask nodes how they are)
+    /// Directory with ca.crt, client.crt and client.key, for a quic:// target or for --quic
     #[arg(long, value_name = "DIR", help_heading = "Target")]
     pub tls_dir: Option<PathBuf>,
-    /// QUIC addresses of the nodes behind resp://, so that they can be asked how they are and be hurt
+    /// QUIC addresses of the resp:// nodes, used to poll their status and inject faults
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', requires = "tls_dir", help_heading = "Target")]
     pub quic: Vec<String>,
-    /// Nodes of the cluster that is started here
+    /// Number of nodes in the local cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32), conflicts_with = "target", help_heading = "Target")]
     pub nodes: u16,
-    /// Owners of each key in the cluster that is started here
+    /// Replicas of each key in the local cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=32), conflicts_with = "target", help_heading = "Target")]
     pub replicas: u8,
-    /// First port of the cluster that is started here; three are used for each node
+    /// First port of the local cluster; each node uses three ports
     #[arg(long, default_value_t = 17_000, value_parser = clap::value_parser!(u16).range(1_024..=65_000), conflicts_with = "target", help_heading = "Target")]
     pub port: u16,
-    /// How to talk to the cluster that is started here
+    /// Protocol for the local cluster
     #[arg(long, value_enum, default_value_t = Protocol::Native, conflicts_with = "target", help_heading = "Target")]
     pub protocol: Protocol,
-    /// Processes of the servers on this machine, so that their CPU and memory are told
+    /// IDs of server processes on this machine whose CPU and memory should be reported
     #[arg(long, value_name = "PID,...", value_delimiter = ',', requires = "target", help_heading = "Target")]
     pub server_pids: Vec<u32>,
-    /// What an acknowledgement means there, for the report
+    /// Description of the target's durability guarantee, shown in the report
     #[arg(long, value_name = "TEXT", help_heading = "Target")]
     pub durability: Option<String>,
 
     /// a to f (YCSB), mix, counter, set, map or siblings
     #[arg(long, default_value = "mix", help_heading = "Load")]
     pub workload: String,
-    /// Share of the reads: 0 to 1
+    /// Fraction of requests that are reads, from 0 to 1
     #[arg(long, value_parser = share, help_heading = "Load")]
     pub read_share: Option<f64>,
-    /// Share of the writes that delete
+    /// Fraction of writes that are deletes, from 0 to 1
     #[arg(long, value_parser = share, default_value = "0", help_heading = "Load")]
     pub delete_share: f64,
+    /// Number of keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=20_000_000), help_heading = "Load")]
     pub keys: u32,
-    /// uniform, zipfian, zipfian:EXPONENT or latest; without it what fits the workload. Not for e, whose scans draw no keys
+    /// Key distribution: uniform, zipfian, zipfian:EXPONENT or latest [default: the workload's own]. Not for workload
+    /// e, whose scans choose no keys
     #[arg(long, help_heading = "Load")]
     pub distribution: Option<Distribution>,
-    /// Bytes of a value: 100, or drawn from 100..1000; 16 at least
+    /// Value size in bytes, as 100 or as a range 100..1000; at least 16
     #[arg(long, default_value = "100", value_parser = sizes, help_heading = "Load")]
     pub value_bytes: (u32, u32),
-    /// Callers, each with one request (or pipeline) under way. With Redis's protocol each has connections of its own, with the native client
-    /// they share those of --clients
+    /// Concurrent workers, each with one request or pipeline in flight. RESP workers have their own connections; native
+    /// workers share the --clients
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=20_000), help_heading = "Load")]
     pub connections: u32,
-    /// Native clients, each with QUIC links of its own, over which the callers are spread; without it one for each of --threads
+    /// Number of native clients, each with its own QUIC connections [default: one per thread]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=20_000), help_heading = "Load")]
     pub clients: Option<u32>,
-    /// Requests that each caller sends at once
+    /// Requests that each worker sends at once
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000), help_heading = "Load")]
     pub pipeline: u32,
-    /// Requests per second, sent by the clock whatever happens; or a share of what the cluster does at most, as 50%: that is measured in the
-    /// first half of the warm-up. Without it each caller sends when it has been answered
+    /// Open-loop rate in requests per second, or as a share of the peak rate (50%), which is measured in the first half
+    /// of the warm-up [default: closed loop]
     #[arg(long, value_name = "RATE|SHARE%", value_parser = rate, conflicts_with = "pipeline", help_heading = "Load")]
     pub rate: Option<Rate>,
-    /// How long is measured; without it 30s, or until 15s after the last fault
+    /// Length of the measured period [default: 30s, or until 15s after the last fault]
     #[arg(long, value_parser = time, help_heading = "Load")]
     pub duration: Option<Duration>,
+    /// Length of the unmeasured load before the measured period
     #[arg(long, value_parser = time, default_value = "5s", help_heading = "Load")]
     pub warm_up: Duration,
-    /// The longest that a request may take
+    /// Request timeout
     #[arg(long, value_parser = time, default_value = "2s", help_heading = "Load")]
     pub timeout: Duration,
-    /// Threads that make the load; without it one, or half of the cores
+    /// Load generator threads [default: half of the cores, at least one]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64), help_heading = "Load")]
     pub threads: Option<u32>,
 
-    /// Answers that a read waits for: one, two, three, quorum, all, local-quorum, each-quorum or a number
+    /// Read consistency level: one, two, three, quorum, all, local-quorum, each-quorum or a number
     #[arg(long, value_name = "LEVEL", help_heading = "Consistency")]
     pub read_level: Option<Level>,
-    /// Acknowledgements that a write waits for: the same, or any
+    /// Write consistency level: any, or one of the read levels
     #[arg(long, value_name = "LEVEL", help_heading = "Consistency")]
     pub write_level: Option<Level>,
-    /// Of these, how many must have fsynced
+    /// How many replicas must fsync a write before it is acknowledged
     #[arg(long, value_name = "LEVEL", help_heading = "Consistency")]
     pub durable: Option<Level>,
-    /// The least number of distinct zones among the acknowledgements; a cluster that is started here has as many
+    /// Minimum number of zones among the acknowledgements; a local cluster gets this many zones
     #[arg(long, value_name = "N", help_heading = "Consistency")]
     pub zones: Option<u8>,
-    /// Stand-ins do not count
+    /// Count only owners, not fallback nodes
     #[arg(long, help_heading = "Consistency")]
     pub owners_only: bool,
-    /// Redis: after each write WAIT for so many replicas
+    /// Redis only: follow each write with WAIT for this many replicas
     #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Consistency")]
     pub wait: u32,
 
-    /// Keys that are read once more at the end, at most
+    /// Maximum number of keys to read back at the end
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Result")]
     pub verify_keys: u32,
-    /// How long to wait at the end until all owners hold the same: if they do not by then, the run has failed. Servers that cannot be asked
-    /// are given 10s
+    /// How long the replicas may take to converge at the end before the run fails. Servers without a status API get a
+    /// fixed pause of up to 10s
     #[arg(long, value_parser = time, default_value = "120s", help_heading = "Result")]
     pub settle: Duration,
-    /// The folder for what was measured; without it bench-out/TIME
+    /// Output directory [default: bench-out/TIME]
     #[arg(long, value_name = "DIR", help_heading = "Result")]
     pub out: Option<PathBuf>,
 }
 
-/// What was typed, with what the scenario says put before it.
+/// Parses the command line. The scenario's options are inserted first, so that typed options override them.
 pub fn parse(typed: Vec<String>) -> Result<Cli, String> {
-    let complain = |error: clap::Error| -> String { error.exit() };
-    let cli = Cli::try_parse_from(&typed).map_err(complain)?;
+    let exit_with = |error: clap::Error| -> String { error.exit() };
+    let cli = Cli::try_parse_from(&typed).map_err(exit_with)?;
     let run = match &cli.verb {
         Some(Verb::Run(run)) => run.clone(),
         Some(Verb::Scenarios { .. } | Verb::Compare(_)) => return Ok(cli),
@@ -209,22 +214,22 @@ pub fn parse(typed: Vec<String>) -> Result<Cli, String> {
     let text = scenarios::find(name)?;
     let schedule = schedule::parse(&text).map_err(|error| format!("{name}: {error}"))?;
     let (program, rest) = typed.split_at(2.min(typed.len()));
-    let options = fitting(&schedule.options, rest);
+    let options = compatible_options(&schedule.options, rest);
     let words = program.iter().chain(options).chain(rest);
-    Cli::try_parse_from(words).map_err(|error| match wrong_options(&text) {
+    Cli::try_parse_from(words).map_err(|error| match first_invalid_line(&text) {
         Some(wrong) => format!("{name}: {wrong}"),
-        None => complain(error),
+        None => exit_with(error),
     })
 }
 
-/// What a scenario may say that does not go with what was typed, and cannot be typed away.
-fn unfitting(typed: &[String]) -> Vec<&'static str> {
+/// Returns the scenario options that conflict with the typed options and cannot simply be overridden.
+fn conflicting_options(typed: &[String]) -> Vec<&'static str> {
     let workload =
         |read_share, delete_share| Some(Workload::named(value_of(typed, "--workload")?, read_share, delete_share));
     let options = [
         ("--read-share", matches!(workload(Some(0.5), 0.0), Some(Err(_)))),
         ("--delete-share", matches!(workload(None, 0.5), Some(Err(_)))),
-        // Reading the latest keys is what makes YCSB D.
+        // YCSB D is defined by reading the latest keys.
         (
             "--distribution",
             matches!(workload(None, 0.0), Some(Ok(load)) if load.scans() || matches!(load.distribution, Distribution::Latest)),
@@ -235,22 +240,22 @@ fn unfitting(typed: &[String]) -> Vec<&'static str> {
     options.into_iter().filter_map(|(option, is_unfit)| is_unfit.then_some(option)).collect()
 }
 
-/// A scenario's options without those that go with something else than what was typed.
-fn fitting<'a>(options: &'a [String], typed: &[String]) -> Vec<&'a String> {
+/// Returns a scenario's options without those that conflict with the typed options.
+fn compatible_options<'a>(options: &'a [String], typed: &[String]) -> Vec<&'a String> {
     let name = |word: &'a String| word.split_once('=').map_or(word.as_str(), |(name, _)| name);
-    let replaced = unfitting(typed);
-    let (mut fitting, mut words) = (Vec::new(), options.iter());
+    let replaced = conflicting_options(typed);
+    let (mut compatible_options, mut words) = (Vec::new(), options.iter());
     while let Some(word) = words.next() {
         if !replaced.contains(&name(word)) {
-            fitting.push(word);
+            compatible_options.push(word);
         } else if !word.contains('=') {
             words.next();
         }
     }
-    fitting
+    compatible_options
 }
 
-/// What follows the option, or its sign; where it stands twice the last counts.
+/// Returns the value of the last `--option VALUE` or `--option=VALUE` in `words`.
 fn value_of<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
     words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix(option)? {
         "" => words.get(at + 1).map(String::as_str),
@@ -258,14 +263,14 @@ fn value_of<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
     })
 }
 
-/// The first line of a scenario whose options are wrong by themselves, and how.
-fn wrong_options(text: &str) -> Option<String> {
+/// Describes the first scenario line whose options are invalid on their own.
+fn first_invalid_line(text: &str) -> Option<String> {
     text.lines().enumerate().find_map(|(at, line)| {
         let options = schedule::parse(line).ok()?.options;
         let words = ["tidewater-bench", "run"].map(String::from).into_iter().chain(options);
         let error = Cli::try_parse_from(words).err()?.to_string();
-        let told = error.lines().next().unwrap_or_default();
-        Some(format!("line {}: {}", at + 1, told.trim_start_matches("error: ")))
+        let message = error.lines().next().unwrap_or_default();
+        Some(format!("line {}: {}", at + 1, message.trim_start_matches("error: ")))
     })
 }
 
@@ -274,7 +279,7 @@ impl RunArgs {
         self.scenario_name.as_deref().or(self.scenario.as_deref())
     }
 
-    /// The scenario's faults and those of `--fault`.
+    /// Returns the scenario's faults together with those from `--fault`.
     pub fn schedule(&self) -> Result<schedule::Schedule, String> {
         let mut text = match self.scenario_name() {
             Some(name) => scenarios::find(name)?,
@@ -282,7 +287,7 @@ impl RunArgs {
         };
         for line in &self.faults {
             let line = line.trim();
-            // By itself first, so that the place of a mistake is that in the option.
+            // Parse the line alone first, so that an error's column refers to the option's text.
             schedule::parse(line)
                 .map_err(|error| format!("--fault '{line}': column {}: {}", error.column, error.message))?;
             text.push('\n');
@@ -292,17 +297,17 @@ impl RunArgs {
     }
 
     pub fn consistency(&self) -> Consistency {
-        let fine = Consistency::default();
+        let default = Consistency::default();
         Consistency {
-            read: self.read_level.unwrap_or(fine.read),
-            write: self.write_level.unwrap_or(fine.write),
+            read: self.read_level.unwrap_or(default.read),
+            write: self.write_level.unwrap_or(default.write),
             durable: self.durable,
-            zones: self.zones.unwrap_or(fine.zones),
+            zones: self.zones.unwrap_or(default.zones),
             owners_only: self.owners_only,
         }
     }
 
-    /// Was any of it asked for by name?
+    /// Returns true if any consistency option was given explicitly.
     pub fn names_consistency(&self) -> bool {
         self.read_level.is_some()
             || self.write_level.is_some()
@@ -315,40 +320,47 @@ impl RunArgs {
         self.target.as_ref().map_or(self.protocol, |target| target.protocol)
     }
 
-    /// The workload, if everything fits together.
+    /// Returns the workload, or an error if the options conflict.
     pub fn checked_workload(&self) -> Result<Workload, String> {
         let workload = Workload::named(&self.workload, self.read_share, self.delete_share)?;
         if self.pipeline > 1
             && let Some(kind) = workload.kinds().find(|kind| !kind.is_single())
         {
-            return Err(format!("--pipeline {}: {} needs an answer before it can go on", self.pipeline, kind.name()));
+            return Err(format!(
+                "--pipeline {}: {} cannot be pipelined because its write depends on a read",
+                self.pipeline,
+                kind.name()
+            ));
         }
         if matches!(self.rate, Some(Rate::Share(_))) && self.warm_up < SHARE_WARM_UP_LEAST {
             return Err(format!(
-                "--warm-up {}: to find the highest rate, of which --rate wants a share, takes {} at least: make it longer",
+                "--warm-up {}: finding the peak rate for --rate N% needs a warm-up of at least {}",
                 humantime::format_duration(self.warm_up),
                 humantime::format_duration(SHARE_WARM_UP_LEAST)
             ));
         }
         if workload.scans() && self.distribution.is_some() {
-            return Err(format!("--distribution: the scans of workload {} draw no keys: leave it out", self.workload));
+            return Err(format!(
+                "--distribution: the scans of workload {} choose no keys; remove the option",
+                self.workload
+            ));
         }
         if self.protocol() == Protocol::Resp && workload.model == Model::Siblings {
-            return Err("--workload siblings: Redis's protocol has no siblings; use --target quic://".into());
+            return Err("--workload siblings: the RESP target does not support siblings; use --target quic://".into());
         }
         if self.protocol() == Protocol::Native && self.wait > 0 {
-            return Err("--wait is Redis's: use --write-level".into());
+            return Err("--wait applies only to Redis; use --write-level".into());
         }
         self.check_clients()?;
         match &self.target {
             Some(Address { protocol: Protocol::Native, .. }) if self.tls_dir.is_none() => {
-                Err("--target quic:// needs --tls-dir: the folder with ca.crt, client.crt and client.key".into())
+                Err("--target quic:// needs --tls-dir, the directory with ca.crt, client.crt and client.key".into())
             }
             Some(Address { protocol: Protocol::Resp, .. }) if self.tls_dir.is_some() && self.quic.is_empty() => {
-                Err("--tls-dir is for --quic here: name the nodes' QUIC addresses too, or leave it out".into())
+                Err("with a resp:// target, --tls-dir needs --quic with the nodes' QUIC addresses".into())
             }
             None if self.tls_dir.is_some() => {
-                Err("--tls-dir is for --target: a cluster that is started here has its own".into())
+                Err("--tls-dir needs --target; a local cluster creates its own certificates".into())
             }
             _ => Ok(workload),
         }
@@ -358,43 +370,42 @@ impl RunArgs {
         let Some(clients) = self.clients else { return Ok(()) };
         let threads = self.thread_count();
         if self.protocol() == Protocol::Resp {
-            Err("--clients is for the native client: with Redis's protocol each caller has connections of its own"
-                .into())
+            Err("--clients applies only to the native client; each RESP worker has connections of its own".into())
         } else if clients > self.connections {
             Err(format!(
-                "--clients {clients}: there are only {} callers to use them: raise --connections",
+                "--clients {clients}: there are only {} workers to use them; raise --connections",
                 self.connections
             ))
         } else if (clients as usize) < threads {
             Err(format!(
-                "--clients {clients}: {threads} threads make the load, and each has a client of its own: lower --threads, or ask for {threads}"
+                "--clients {clients}: each of the {threads} load threads needs its own client; lower --threads, or ask for {threads}"
             ))
         } else {
             Ok(())
         }
     }
 
-    /// Threads that make the load.
+    /// Number of load generator threads.
     pub fn thread_count(&self) -> usize {
         let half = std::thread::available_parallelism().map_or(1, |cores| cores.get() / 2).max(1);
         self.threads.map_or(half, |threads| threads as usize).min(self.connections as usize)
     }
 
-    /// How many native clients the callers are spread over; `None`: they speak Redis's protocol.
+    /// Number of native clients that the workers share, or `None` for RESP.
     pub fn client_count(&self) -> Option<usize> {
         let count = self.clients.map_or_else(|| self.thread_count(), |clients| clients as usize);
         (self.protocol() == Protocol::Native).then_some(count)
     }
 
-    /// How long is measured, and why that is not possible.
+    /// Returns the length of the measured period, or an error if the faults do not fit into it.
     pub fn checked_duration(&self, schedule: &schedule::Schedule) -> Result<Duration, String> {
         let ends = schedule.ends();
         let default = if schedule.faults.is_empty() { Duration::from_secs(30) } else { ends + Duration::from_secs(15) };
         let duration = self.duration.unwrap_or(default);
-        // What is told is told by the second.
+        // Round up, because results are reported per whole second.
         let duration = Duration::from_secs(duration.as_millis().div_ceil(1_000) as u64);
         if duration < Duration::from_secs(1) {
-            return Err("--duration is a second at least".into());
+            return Err("--duration must be at least one second".into());
         }
         if ends > duration {
             return Err(format!(
@@ -431,7 +442,7 @@ fn address(text: &str) -> Result<Address, String> {
 fn share(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
-        _ => Err("a share is a number from 0 to 1".into()),
+        _ => Err("expected a number from 0 to 1".into()),
     }
 }
 
@@ -439,22 +450,19 @@ fn rate(text: &str) -> Result<Rate, String> {
     if let Some(percent) = text.strip_suffix('%') {
         return match percent.trim().parse::<f64>() {
             Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok(Rate::Share(percent / 100.0)),
-            _ => Err("a share of the highest rate is above 0% and up to 100%, as 50%".into()),
+            _ => Err("a share of the peak rate must be above 0% and up to 100%, as 50%".into()),
         };
     }
     match text.parse::<f64>() {
         Ok(rate) if (1.0..=10_000_000.0).contains(&rate) => Ok(Rate::Fixed(rate)),
-        _ => {
-            Err("a rate is a number of requests per second from 1 to 10000000, or a share of the highest, as 50%"
-                .into())
-        }
+        _ => Err("expected 1 to 10000000 requests per second, or a share of the peak rate such as 50%".into()),
     }
 }
 
 fn time(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
         Ok(time) if time <= Duration::from_secs(7 * 24 * 3_600) => Ok(time),
-        Ok(_) => Err("a week is the longest".into()),
+        Ok(_) => Err("the maximum is one week".into()),
         Err(error) => Err(format!("{error}: use 500ms, 30s, 5m ...")),
     }
 }
@@ -462,7 +470,7 @@ fn time(text: &str) -> Result<Duration, String> {
 fn sizes(text: &str) -> Result<(u32, u32), String> {
     let wrong = || {
         format!(
-            "'{text}' is not a size: use 100 or 100..1000, from {HEADER_BYTES} (a value says what it is) to {VALUE_BYTES_MAX}"
+            "'{text}' is not a size: use 100 or 100..1000, from {HEADER_BYTES} (the checker's header) to {VALUE_BYTES_MAX}"
         )
     };
     let (least, most) = text.split_once("..").unwrap_or((text, text));
@@ -485,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         use clap::CommandFactory;
         Cli::command().debug_assert();
     }
@@ -496,22 +504,22 @@ mod tests {
         assert_eq!(run.scenario_name(), Some("canonical"));
         assert_eq!((run.connections, run.keys, run.nodes), (64, 100_000, 3));
         assert_eq!(run.title.as_deref(), Some("quorum, partition and kill"));
-        assert_eq!(run.rate, Some(Rate::Share(0.5)), "callers who wait would hide what a fault costs");
+        assert_eq!(run.rate, Some(Rate::Share(0.5)), "a closed loop would hide the cost of a fault");
         let schedule = run.schedule().expect("a scenario");
         assert_eq!(schedule.faults.len(), 2);
         assert!(run.checked_duration(&schedule).is_ok() && run.checked_workload().is_ok());
     }
 
     #[test]
-    fn what_is_typed_wins_over_the_scenario() {
+    fn typed_options_override_the_scenario() {
         let run = run("run counters --keys 7 --duration 5m --workload mix");
         assert_eq!((run.keys, run.workload.as_str()), (7, "mix"));
         assert_eq!(run.duration, Some(Duration::from_secs(300)));
     }
 
-    /// Found by trying: the canonical scenario could not be run with a workload of YCSB, nor with pipelines.
+    /// Regression test: the canonical scenario must accept a YCSB workload and pipelining.
     #[test]
-    fn what_a_scenario_says_of_its_own_load_is_left_out_with_another() {
+    fn conflicting_scenario_options_are_dropped() {
         for (name, _) in scenarios::SHIPPED {
             for load in ["a", "c", "counter", "siblings", "e"] {
                 let run = run(&format!("run {name} --workload {load}"));
@@ -522,14 +530,14 @@ mod tests {
         }
         assert!(run("run canonical --pipeline 1").rate.is_none());
         assert!(run("run canonical --workload mix --workload a").checked_workload().is_ok());
-        assert!(run("run flapping --workload a").delete_share > 0.0, "without deletes nothing could be seen to return");
+        assert!(run("run flapping --workload a").delete_share > 0.0, "detecting resurrected values needs deletes");
         assert_eq!(run("run counters --keys 7").read_share, Some(0.3));
-        assert_eq!(run("run counters --workload counter").read_share, Some(0.3), "it is that of the scenario");
+        assert_eq!(run("run counters --workload counter").read_share, Some(0.3), "the scenario's share applies");
         assert_eq!(run("run counters --workload mix --read-share 0.7").read_share, Some(0.7));
     }
 
     #[test]
-    fn a_wrong_option_of_a_scenario_is_told_with_its_place() {
+    fn invalid_scenario_option_reports_its_line() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("mine.txt").to_string_lossy().into_owned();
         std::fs::write(&path, "# mine\nwith --keys 7\nwith --duration soon\n").expect("written");
@@ -539,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_refused() {
+    fn conflicting_options_are_rejected() {
         let refused = |words: &str| run(words).checked_workload().expect_err(words);
         assert!(refused("run --workload f --pipeline 8").contains("read-modify-write"));
         assert!(refused("run --workload siblings --protocol resp").contains("quic://"));
@@ -547,22 +555,22 @@ mod tests {
         assert!(refused("run --target resp://a:1 --tls-dir tls").contains("--quic"));
         assert!(refused("run --wait 1").contains("--write-level"));
         assert!(refused("run --protocol resp --clients 2").contains("connections of its own"));
-        assert!(refused("run --connections 4 --clients 5").contains("only 4 callers"));
+        assert!(refused("run --connections 4 --clients 5").contains("only 4 workers"));
         assert!(refused("run --threads 4 --clients 3").contains("ask for 4"));
         assert!(run("run --threads 4 --clients 4").checked_workload().is_ok());
-        assert!(refused("run --rate 50% --warm-up 3s").contains("--warm-up 3s: to find the highest rate"));
+        assert!(refused("run --rate 50% --warm-up 3s").contains("--warm-up 3s: finding the peak rate"));
         assert!(run("run --rate 5000 --warm-up 0s").checked_workload().is_ok());
-        assert!(refused("run --workload e --distribution uniform").contains("draw no keys"));
+        assert!(refused("run --workload e --distribution uniform").contains("choose no keys"));
         let short = run("run wipe --duration 5s");
         let error = short.checked_duration(&short.schedule().expect("a scenario")).expect_err("too short");
         assert!(error.contains("ends at 20s") && error.contains("5s"), "{error}");
         let mut wrong = run("run");
         wrong.faults = vec!["at 1s explode n1".into()];
-        assert!(wrong.schedule().expect_err("no fault").contains("column 7: 'explode'"));
+        assert!(wrong.schedule().expect_err("no fault").contains("column 7: 'explode' is not a fault"));
     }
 
     #[test]
-    fn words_are_read_or_refused() {
+    fn option_values_are_parsed_or_rejected() {
         assert_eq!(sizes("100"), Ok((100, 100)));
         assert_eq!(sizes("16..1000"), Ok((16, 1_000)));
         for wrong in ["15", "1000..100", "", "..", "9999999999", "x"] {

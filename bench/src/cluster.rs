@@ -1,4 +1,4 @@
-//! A cluster of real nodes, each a process of its own, to be hurt and healed.
+//! A local cluster of real node processes that the benchmark can kill, pause and restart.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -19,37 +19,37 @@ use tokio::time::{sleep, timeout};
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 pub const NODES: u16 = 3;
-const LEVEL_WITHIN: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a cluster is made with.
+/// Parameters of a local cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
     pub nodes: u16,
     pub replicas: u8,
     /// The first of three ports per node.
     pub first_port: u16,
-    /// Each node in a network namespace of its own.
+    /// Run each node in its own network namespace.
     pub apart: bool,
-    /// Nodes take orders to hurt themselves.
+    /// Start the nodes with `allow_faults`, so that they accept fault injection commands.
     pub allow_faults: bool,
-    /// Nodes are spread over so many.
+    /// Number of zones over which the nodes are spread.
     pub zones: u16,
 }
 
-/// A node's process and its files. The process is gone when this is dropped, also where no cluster came to be.
+/// A node's process and files. Dropping it kills the process, even if the cluster failed to start.
 pub struct Node {
     pub name: String,
-    /// `host:port` of its RESP door.
+    /// `host:port` of the node's RESP listener.
     pub resp: String,
     config: PathBuf,
     pub store: PathBuf,
     log: PathBuf,
-    /// Its network namespace.
+    /// Name of the node's network namespace, if it has one.
     namespace: Option<String>,
     child: Option<Child>,
 }
 
-/// Running nodes, each a process, and a client of theirs. Gone when this is dropped.
+/// Running node processes and a client connected to them. Dropping it kills the nodes and deletes their data.
 pub struct Cluster {
     pub nodes: Vec<Node>,
     pub client: Client,
@@ -60,7 +60,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three running nodes; each in a network namespace of its own if `apart`.
+    /// Starts three nodes, each in its own network namespace if `apart` is set.
     pub async fn start(apart: bool) -> Outcome<Self> {
         Self::start_as(Wanted { nodes: NODES, replicas: 3, first_port: 17_000, apart, allow_faults: false, zones: 1 })
             .await
@@ -70,7 +70,7 @@ impl Cluster {
         let Wanted { nodes: count, first_port: first, apart, .. } = wanted;
         let program = std::env::current_exe()?.with_file_name("tidewater");
         if !program.exists() {
-            return Err(format!("{} is missing: `cargo build` makes it", program.display()).into());
+            return Err(format!("{} is missing: install or build it beside tidewater-bench", program.display()).into());
         }
         let folder = tempfile::tempdir()?;
         let data = folder.path().join("data");
@@ -91,7 +91,7 @@ impl Cluster {
         for (at, node) in local.nodes().iter().enumerate() {
             if apart {
                 let moved = Namespaces::move_addresses(&fs::read_to_string(&node.config)?, first);
-                // Nobody else is in this network.
+                // The namespaces' network is private, so RESP needs no password.
                 let moved = moved.replace("[resp]\n", "[resp]\nopen = true\n");
                 fs::write(&node.config, moved)?;
                 seeds[at] = Namespaces::move_addresses(&seeds[at], first);
@@ -105,7 +105,7 @@ impl Cluster {
             let (name, resp) = (node.name.clone(), node.resp.clone());
             nodes.push(Node { name, resp, config, store, log, namespace, child: None });
         }
-        // It would stop the nodes that it knows, and knows none.
+        // Dropping is harmless: `LocalCluster` stops only the nodes it started itself.
         drop(local);
         for node in &mut nodes {
             node.spawn(&program)?;
@@ -126,7 +126,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Leaves logs and stores where they are when this is dropped, and says where.
+    /// Disables deletion of the logs and stores on drop, and returns their directory.
     pub fn keep(&mut self) -> PathBuf {
         self.folder.disable_cleanup(true);
         self.folder.path().to_owned()
@@ -140,7 +140,7 @@ impl Cluster {
         self.nodes[at].kill()
     }
 
-    /// Asks a node to stop in order, and waits for it without holding up anybody else; by force after half a minute, and then it is false.
+    /// Sends SIGTERM to a node and waits for it to exit. Returns false if the node had to be killed after 30 seconds.
     pub async fn stop_gently(&mut self, at: usize) -> Outcome<bool> {
         self.signal(at, libc::SIGTERM)?;
         let began = Instant::now();
@@ -156,14 +156,14 @@ impl Cluster {
         Ok(true)
     }
 
-    /// The processes that run.
+    /// Process IDs of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| node.child.as_ref().map(Child::id)).collect()
     }
 
     pub fn signal(&self, at: usize, signal: libc::c_int) -> Outcome<()> {
-        let child = self.nodes[at].child.as_ref().ok_or("it does not run")?;
-        // SAFETY: kill takes two integers; the process is a child of ours that has not been waited for.
+        let child = self.nodes[at].child.as_ref().ok_or("the node is not running")?;
+        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID is still ours.
         match unsafe { libc::kill(child.id() as libc::pid_t, signal) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error().into()),
@@ -177,14 +177,14 @@ impl Cluster {
     pub async fn until_open(&self, at: usize) -> Outcome<()> {
         let began = Instant::now();
         let node = &self.nodes[at];
-        // By its name: the layout has another order, in which n10 comes before n2.
+        // Look up by name: the layout sorts differently (n10 before n2).
         let id = self.client.member(&node.name)?.id;
         let asker = self.client.within(Duration::from_millis(300));
         loop {
             if asker.status(id).await.is_ok() {
                 return Ok(());
             }
-            if began.elapsed() > LEVEL_WITHIN {
+            if began.elapsed() > CONVERGE_TIMEOUT {
                 return Err(format!("{} does not answer:\n{}", node.name, node.last_words()).into());
             }
             sleep(Duration::from_millis(20)).await;
@@ -198,14 +198,16 @@ impl Cluster {
             if census.is_level() {
                 return Ok(());
             }
-            if began.elapsed() > LEVEL_WITHIN {
-                return Err(format!("not level after {LEVEL_WITHIN:?}:\n{}", census.text()).into());
+            if began.elapsed() > CONVERGE_TIMEOUT {
+                return Err(
+                    format!("the replicas did not converge within {CONVERGE_TIMEOUT:?}:\n{}", census.text()).into()
+                );
             }
             sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Of each node, in the layout's order; 0 of one that does not answer.
+    /// Returns the named counter of each node in layout order, with 0 for a node that does not reply.
     pub async fn counters(&self, name: &str) -> Vec<u64> {
         let census = Census::take(&self.client, Duration::from_secs(1)).await;
         let of = |status: &Result<tidewater::wire::status::NodeStatus, String>| {
@@ -218,7 +220,7 @@ impl Cluster {
         self.counters(name).await.iter().sum()
     }
 
-    /// Makes every node compare all it has with the others. What came of it, over all nodes.
+    /// Runs a scrub on every node, waits for all to finish and returns the summed result.
     pub async fn scrub(&self) -> Outcome<ScrubStatus> {
         let (layout, _) = self.client.layout();
         for member in &layout.members {
@@ -227,9 +229,9 @@ impl Cluster {
         let done = async {
             loop {
                 let census = Census::take(&self.client, Duration::from_secs(1)).await;
-                let told: Vec<_> = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
-                if told.len() == self.nodes.len() && told.iter().all(|status| !status.scrub.running) {
-                    return told.iter().fold(ScrubStatus::default(), |sum, status| ScrubStatus {
+                let statuses: Vec<_> = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
+                if statuses.len() == self.nodes.len() && statuses.iter().all(|status| !status.scrub.running) {
+                    return statuses.iter().fold(ScrubStatus::default(), |sum, status| ScrubStatus {
                         partitions_done: sum.partitions_done + status.scrub.partitions_done,
                         skipped: sum.skipped + status.scrub.skipped,
                         rows: sum.rows + status.scrub.rows,
@@ -240,12 +242,12 @@ impl Cluster {
                 sleep(Duration::from_millis(200)).await;
             }
         };
-        Ok(timeout(LEVEL_WITHIN, done).await.map_err(|_| "the scrub did not end")?)
+        Ok(timeout(CONVERGE_TIMEOUT, done).await.map_err(|_| "the scrub did not finish in time")?)
     }
 }
 
 impl Node {
-    /// Does nothing while it runs.
+    /// Starts the process, unless it is already running.
     fn spawn(&mut self, program: &Path) -> Outcome<()> {
         if let Some(child) = &mut self.child
             && child.try_wait()?.is_none()
@@ -255,7 +257,7 @@ impl Node {
         let mut command = match &self.namespace {
             None => Command::new(program),
             Some(namespace) => {
-                // `ip netns exec` becomes the program: its process is the node.
+                // `ip netns exec` execs the program, so the child's ID is the node's.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", namespace]).arg(program);
                 command
@@ -263,9 +265,9 @@ impl Node {
         };
         let log = File::options().create(true).append(true).open(&self.log)?;
         command.arg("node").arg("--config").arg(&self.config);
-        // In a group of its own it does not hear the Ctrl-C that is for us: it is still asked for its keys then.
+        // A separate process group shields the node from Ctrl-C, so the final check can still read from it.
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        dies_with_us(&mut command);
+        kill_on_parent_exit(&mut command);
         self.child = Some(command.spawn()?);
         Ok(())
     }
@@ -291,11 +293,11 @@ impl Drop for Node {
     }
 }
 
-/// The process is killed when the thread that starts it ends, also by a signal that nobody can hear.
-fn dies_with_us(command: &mut Command) {
+/// Makes the kernel kill the child when the spawning thread exits, even if this process gets SIGKILL.
+fn kill_on_parent_exit(command: &mut Command) {
     let us = std::process::id();
     let die = move || {
-        // SAFETY: both take and give integers.
+        // SAFETY: both calls take and return only integers.
         let (set, parent) =
             unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong), libc::getppid()) };
         match set {
@@ -304,11 +306,11 @@ fn dies_with_us(command: &mut Command) {
             _ => Err(io::Error::last_os_error()),
         }
     };
-    // SAFETY: between fork and exec it only makes system calls, and allocates nothing.
+    // SAFETY: between fork and exec, the closure only makes system calls and does not allocate.
     unsafe { command.pre_exec(die) };
 }
 
-/// One for each node, all on one bridge. Needs root and iproute2. Gone when this is dropped.
+/// One network namespace per node, joined by a bridge and removed on drop. Needs root and iproute2.
 struct Namespaces;
 
 impl Namespaces {
@@ -319,12 +321,12 @@ impl Namespaces {
         format!("tidewater-outage-{}", at + 1)
     }
 
-    /// The end of a node's wire that is in the bridge.
+    /// Name of the bridge-side end of a node's veth pair.
     fn link(at: usize) -> String {
         format!("twoutage{}", at + 1)
     }
 
-    /// The address of the node whose port it is, instead of this machine's.
+    /// Replaces each loopback address in `text` with the namespace address of the node that owns the port.
     fn move_addresses(text: &str, first: u16) -> String {
         let mut text = text.to_owned();
         for at in 0..NODES {
@@ -336,8 +338,8 @@ impl Namespaces {
     }
 
     fn make() -> Outcome<Self> {
-        // What an earlier run left that was killed.
-        Self::unmake();
+        // Remove the leftovers of an earlier run that was killed.
+        Self::remove();
         let made = Self;
         let (bridge, net) = (Self::BRIDGE, Self::NET);
         ip(&format!("link add {bridge} type bridge"))?;
@@ -355,7 +357,7 @@ impl Namespaces {
         Ok(made)
     }
 
-    fn unmake() {
+    fn remove() {
         for at in 0..usize::from(NODES) {
             let _ = ip(&format!("netns del {}", Self::name(at)));
             let _ = ip(&format!("link del {}", Self::link(at)));
@@ -366,7 +368,7 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        Self::unmake();
+        Self::remove();
     }
 }
 
@@ -383,16 +385,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_gone_with_who_started_it() {
+    fn child_dies_with_the_spawning_thread() {
         let starter = std::thread::spawn(|| {
             let mut command = Command::new("sleep");
-            dies_with_us(command.arg("60"));
+            kill_on_parent_exit(command.arg("60"));
             command.spawn().expect("a process")
         });
         let mut child = starter.join().expect("a thread");
         let began = Instant::now();
         while child.try_wait().expect("a child of ours").is_none() {
-            assert!(began.elapsed() < Duration::from_secs(20), "it goes on without its starter");
+            assert!(began.elapsed() < Duration::from_secs(20), "the child outlived its parent thread");
             std::thread::sleep(Duration::from_millis(5));
         }
     }

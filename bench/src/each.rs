@@ -1,4 +1,4 @@
-//! One call for each of many keys: the plain load of the programs that answer one question.
+//! A simple load for the developer tools: one call per key, run concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,12 +11,12 @@ use crate::cluster::Outcome;
 
 const CALLERS: usize = 64;
 
-/// The name of a key, by its number.
+/// Returns the name of the key with this number.
 pub fn key(number: usize) -> String {
     format!("key:{number:08}")
 }
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes derived from `key`.
 pub fn noise(key: &str, bytes: usize) -> Vec<u8> {
     let mut state = hash64(key.as_bytes());
     (0..bytes)
@@ -27,14 +27,14 @@ pub fn noise(key: &str, bytes: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Calls for every key, many at a time.
+/// Runs a call for each of `keys` keys, 64 at a time.
 pub struct Each {
     pub keys: usize,
     pub client: Client,
 }
 
 impl Each {
-    /// The sum of what came of it.
+    /// Runs `call` once per key and returns the sum of the results, or the first error.
     pub async fn call<F, A>(&self, call: F) -> Outcome<u64>
     where
         F: Fn(Client, String) -> A + Clone + Send + Sync + 'static,

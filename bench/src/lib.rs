@@ -1,25 +1,19 @@
-//! HOW FAST, and how true: the benchmark of a cluster, and what the smaller binaries beside it share.
+//! The Tidewater benchmark: a load generator, a consistency checker, a fault injector and a report.
 //!
 //! ```text
-//!  tidewater-bench: args -> run -> cluster (its own, or somebody else's)
-//!                            |-- load     what is asked, when, how long it took        target   whom: the native client, Redis's protocol
-//!                            |-- check    every answer against what was acknowledged
-//!                            |-- faults   what goes wrong and when, and how long healing takes
-//!                            '-> results  the one shape that a run leaves behind -> report   page, tables, terminal
+//!  args -> run -> system_under_test (a local cluster, or a remote one)
+//!           |-- load     generates requests and records latency; `target` sends them over QUIC or RESP
+//!           |-- check    compares every reply with the writes acknowledged before it
+//!           |-- faults   injects faults on a schedule and measures recovery
+//!           '-> results  the serialized outcome of a run -> report (HTML, CSV, terminal)
 //! ```
 //!
-//! The others, each for one question:
+//! This module also holds the measuring helpers that the developer tools share. `docs/benchmarking.md` describes the
+//! method and the tools.
 //!
-//! - `micro`: what one call costs (nanoseconds)
-//! - `floor`: what a request cannot cost less than, from the parts that any implementation needs (microseconds of CPU)
-//! - `outage`: what an outage of real nodes costs (seconds, bytes)
-//! - `compare`: Tidewater beside Redis Cluster, the same load in turn (ratios of throughput and of CPU)
-//! - `deletes`: what becomes of many deletes while an owner is away (seconds, rows, bytes on disk)
-//! - `growth`: what many keys and large sets cost beside few and small ones (ratios of CPU, memory, seconds to start)
-//!
-//! Nothing here asserts a time: machines differ, and a busy one more so. Figures are given as the least and the median of many
-//! short rounds. What other processes took of the machine meanwhile is printed below them: they make caches colder, but also
-//! batches larger, so that on a busy machine some figures are too high and some too low.
+//! No code here asserts a timing, because machines differ. The tools report the minimum and the median of many short
+//! rounds, and the CPU that other processes used meanwhile. Background load makes caches colder but batches larger, so
+//! it can move a figure in either direction.
 
 use std::future::poll_fn;
 use std::hint::black_box;
@@ -43,19 +37,20 @@ pub mod run;
 pub mod subject;
 pub mod target;
 
-/// What the command line may say: `--json`, `--rounds N`, `--only TEXT`.
+/// Options shared by several developer tools: `--json`, `--rounds N` and `--only TEXT`.
 #[derive(Clone, Debug)]
 pub struct Arguments {
     /// Print one JSON document instead of a table.
     pub json: bool,
-    /// How many rounds each figure is measured in.
+    /// Number of rounds to measure for each figure.
     pub rounds: usize,
-    /// Measure only what has this in its name.
+    /// Measure only the figures whose name contains this text.
     pub only: Option<String>,
 }
 
 impl Arguments {
-    /// Reads the command line; on anything else says what is allowed and exits with 2.
+    /// Parses the process's arguments, with `rounds` as the default. On an unknown argument, prints `what` and the
+    /// usage and exits with code 2.
     pub fn read(what: &str, rounds: usize) -> Self {
         let mut read = Self { json: false, rounds, only: None };
         let mut words = std::env::args().skip(1);
@@ -86,26 +81,26 @@ impl Arguments {
         read
     }
 
-    /// Whether a figure of this name is wanted.
+    /// Returns true if `--only` selects the figure with this name.
     pub fn wants(&self, name: &str) -> bool {
         self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
     }
 }
 
-/// One line of a report.
+/// One measured quantity: a row in a developer tool's table.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figure {
     pub name: String,
     pub unit: &'static str,
     pub least: f64,
     pub median: f64,
-    /// What else is worth knowing.
+    /// A remark printed after the numbers.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
 }
 
 impl Figure {
-    /// The least and the median of `rounds`, which must not be empty.
+    /// Builds a figure from the minimum and the median of `rounds`, which must not be empty.
     pub fn of(name: &str, unit: &'static str, rounds: Vec<f64>) -> Self {
         assert!(!rounds.is_empty(), "a figure needs a round");
         let least = rounds.iter().copied().fold(f64::INFINITY, f64::min);
@@ -118,7 +113,7 @@ impl Figure {
     }
 }
 
-/// The middle one; of an even number the mean of the middle two; of none no number.
+/// Returns the median, which is the mean of the middle two for an even count and NaN for no values.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -148,7 +143,7 @@ pub fn print(title: &str, figures: &[Figure], machine: &Machine, json: bool) {
     }
 }
 
-/// What the whole machine did since this was made.
+/// A snapshot of machine-wide CPU use, taken to report how busy other processes were during a measurement.
 pub struct Machine {
     start: Instant,
     busy_start_us: Option<f64>,
@@ -160,7 +155,7 @@ impl Machine {
         Self { start: Instant::now(), busy_start_us: Self::busy_us(), mine_start: Cpu::of_this_process() }
     }
 
-    /// CPU used by other processes, in percent of all there was. `None` where the system does not tell.
+    /// CPU used by other processes, in percent of all cores. `None` if `/proc/stat` is unavailable.
     fn others_percent(&self) -> Option<f64> {
         let busy_us = Self::busy_us()? - self.busy_start_us?;
         let mine_us = Cpu::of_this_process().since(self.mine_start).total_us();
@@ -169,14 +164,14 @@ impl Machine {
         Some((100.0 * (busy_us - mine_us) / all_us).clamp(0.0, 100.0))
     }
 
-    /// Microseconds that all cores together were not idle since the machine started, from the first line of `/proc/stat`.
+    /// Non-idle microseconds of all cores since boot, from the first line of `/proc/stat`.
     fn busy_us() -> Option<f64> {
         let text = std::fs::read_to_string("/proc/stat").ok()?;
         let ticks: Vec<f64> =
             text.lines().next()?.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
-        // user, nice, system, (idle, waiting for disks,) interrupts, soft interrupts, stolen; what follows is counted in user.
+        // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
         let busy: f64 = [0, 1, 2, 5, 6, 7].iter().filter_map(|at| ticks.get(*at)).sum();
-        // SAFETY: asks for a constant; no pointers.
+        // SAFETY: `sysconf` takes no pointers.
         let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
         (per_second > 0).then(|| busy * 1e6 / per_second as f64)
     }
@@ -201,11 +196,11 @@ pub fn time<T>(name: &str, rounds: usize, mut work: impl FnMut() -> T) -> Figure
     Figure::of(name, "ns", rounds)
 }
 
-/// Ends when the process is told to stop: by Ctrl-C, by a signal, or because its terminal has gone. Where signals cannot be heard, never.
+/// Completes when the process receives SIGINT, SIGTERM or SIGHUP. Never completes if no handler can be installed.
 pub async fn told_to_stop() {
     use tokio::signal::unix::{Signal, SignalKind, signal};
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-    // Below `nohup` it goes on without its terminal.
+    // Under `nohup`, SIGHUP is ignored and the run must outlive its terminal.
     if !is_ignored(libc::SIGHUP) {
         kinds.push(SignalKind::hangup());
     }
@@ -219,7 +214,8 @@ pub async fn told_to_stop() {
 
 fn is_ignored(signal: libc::c_int) -> bool {
     let mut action = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: nothing is changed; the pointer is to a whole action, and all zeroes is a valid one should the call fail.
+    // SAFETY: the null action changes nothing. The out-pointer is valid, and all zeroes is a valid `sigaction` if the
+    // call fails.
     let action = unsafe {
         libc::sigaction(signal, std::ptr::null(), action.as_mut_ptr());
         action.assume_init()
@@ -227,12 +223,12 @@ fn is_ignored(signal: libc::c_int) -> bool {
     action.sa_sigaction == libc::SIG_IGN
 }
 
-/// Does this work, unless it is stopped before its end: then what it has begun is dropped, and with it the processes that it started.
+/// Runs `work` unless `stop` completes first. In that case `work` is dropped, which kills the processes it started.
 pub async fn unless<T>(stop: impl Future<Output = ()>, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     tokio::select! {
-        // First, so that signals are heard before anything is started.
+        // Poll `stop` first, so that signal handlers are installed before any process starts.
         biased;
-        () = stop => Err("stopped before the end".into()),
+        () = stop => Err("interrupted".into()),
         done = work => done,
     }
 }
@@ -245,12 +241,12 @@ pub struct Cpu {
 }
 
 impl Cpu {
-    /// Of the calling thread.
+    /// CPU time of the calling thread.
     pub fn of_this_thread() -> Self {
         Self::usage(libc::RUSAGE_THREAD)
     }
 
-    /// Of all threads of this process, ended ones too.
+    /// CPU time of all threads of this process, including threads that have exited.
     pub fn of_this_process() -> Self {
         Self::usage(libc::RUSAGE_SELF)
     }
@@ -265,7 +261,7 @@ impl Cpu {
 
     fn usage(who: libc::c_int) -> Self {
         let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-        // SAFETY: the pointer is to a whole rusage, and all zeroes is a valid one should the call fail.
+        // SAFETY: the out-pointer is valid, and all zeroes is a valid `rusage` if the call fails.
         let usage = unsafe {
             libc::getrusage(who, usage.as_mut_ptr());
             usage.assume_init()

@@ -1,4 +1,4 @@
-//! Where it was measured, and what the servers cost there.
+//! Describes the benchmark machine and measures the CPU and memory of server processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use crate::results::{Machine, Made};
 
-/// What this machine is.
+/// Reads this machine's processor, core count, memory and operating system.
 pub fn machine() -> Machine {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");
@@ -26,7 +26,8 @@ pub fn machine() -> Machine {
     }
 }
 
-/// By whom, with what, where; what the servers are they have to be asked. The program is named without its folder, which is nobody else's business.
+/// Records the command line `words`, the version, the start time and the machine. The caller fills in `servers`. The
+/// program's directory is omitted so that results contain no local paths.
 pub fn made(words: &[String]) -> Made {
     let program =
         words.first().and_then(|path| Path::new(path).file_name()).map(|name| name.to_string_lossy().into_owned());
@@ -46,28 +47,28 @@ pub fn made(words: &[String]) -> Made {
     }
 }
 
-/// RFC 3339, UTC.
+/// Returns the current time as RFC 3339 in UTC.
 pub fn now() -> String {
     humantime::format_rfc3339_seconds(SystemTime::now()).to_string()
 }
 
-/// CPU and memory of server processes that come and go.
+/// Accumulates the CPU time and peak memory of server processes, which may be restarted during a run.
 #[derive(Debug, Default)]
 pub struct Meter {
-    /// By process: its microseconds when it was first and last seen.
+    /// CPU microseconds of each process ID at its first and latest sample.
     seen: BTreeMap<u32, (u64, u64)>,
     pub memory_bytes: u64,
 }
 
 impl Meter {
-    /// Looks at these processes; `started`: they began after the meter did, so that all they used counts.
+    /// Samples the CPU time and resident memory of these processes.
     pub fn look(&mut self, pids: &[u32]) {
         let known_before = !self.seen.is_empty();
         let mut memory_bytes = 0;
         for pid in pids {
             let Some((cpu_us, bytes)) = Self::of(*pid) else { continue };
             memory_bytes += bytes;
-            // Who is seen for the first time among others that were known has begun since.
+            // A process that appears after the first sample started since then, so all its CPU time counts.
             let first = if known_before { 0 } else { cpu_us };
             self.seen.entry(*pid).or_insert((first, cpu_us)).1 = cpu_us;
         }
@@ -82,13 +83,13 @@ impl Meter {
         self.seen.is_empty()
     }
 
-    /// Microseconds of CPU and bytes of memory of a process.
+    /// Returns a process's CPU microseconds and resident bytes.
     fn of(pid: u32) -> Option<(u64, u64)> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The second field is the program's name in parentheses and may hold anything; the last ')' ends it.
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
-        // SAFETY: they ask for constants; no pointers.
+        // SAFETY: `sysconf` takes no pointers.
         let (tick, page) = unsafe { (libc::sysconf(libc::_SC_CLK_TCK), libc::sysconf(libc::_SC_PAGESIZE)) };
         let (tick, page) = (u64::try_from(tick).ok().filter(|tick| *tick > 0)?, u64::try_from(page).ok()?);
         Some(((number(11)? + number(12)?) * 1_000_000 / tick, number(21)? * page))
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commit_is_told_or_nothing_is() {
+    fn commit_is_a_hash_or_empty() {
         let commit = made(&[]).commit;
         let known = commit.strip_suffix("-dirty").unwrap_or(&commit);
         assert!(known.chars().all(|digit| digit.is_ascii_hexdigit()) && matches!(known.len(), 0 | 12..), "{commit}");

@@ -1,26 +1,28 @@
-//! WHAT WAS MEASURED: the one shape that a run leaves behind. The load fills it, the report draws it, JSON and CSV carry it.
+//! The results of a run, as stored in `results.json` and read by the report.
 //!
-//! Times are seconds since the measured part began (warm-up is before 0) unless the name has another unit.
+//! Times are seconds since the start of the measured period (the warm-up is negative), unless a name gives another
+//! unit.
 
 use serde::{Deserialize, Serialize};
 
-/// The version of this shape. A report refuses another one rather than drawing nonsense.
+/// Version of the results format. The report rejects any other version.
 pub const FORMAT: u32 = 1;
 
-/// Everything about one run.
+/// The complete results of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Results {
     pub format: u32,
     pub made: Made,
     pub setting: Setting,
-    /// Why the run ended before its time; empty: it did not.
+    /// The reason the run ended early, or empty if it completed.
     #[serde(default)]
     pub cut_short: String,
-    /// One per second of the measured part, in order.
+    /// One entry per second of the measured period, in order.
     pub slices: Vec<Slice>,
-    /// One per kind of operation and level, in a fixed order.
+    /// One entry per operation kind and consistency level, in a fixed order.
     pub operations: Vec<Operation>,
-    /// All kinds together, by how the cluster was when a request was due; only states in which any was. Earlier runs have none.
+    /// All operations, grouped by the cluster's health when each request was due. States without requests are omitted.
+    /// Empty in older results.
     #[serde(default)]
     pub by_health: Vec<HealthFigures>,
     pub faults: Vec<FaultSpan>,
@@ -31,19 +33,19 @@ pub struct Results {
     pub cost: Cost,
 }
 
-/// By whom, with what, where.
+/// Provenance of a run: command, versions, start time and machine.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Made {
-    /// As typed, so that it can be typed again.
+    /// The command line, quoted so that it can be run again.
     pub command: String,
-    /// Of the program that made the load.
+    /// Version of the benchmark program.
     pub version: String,
-    /// The one that it was built from, with `-dirty` where files had been changed since; empty if it is not known.
+    /// The commit that the benchmark was built from, with `-dirty` for uncommitted changes. Empty if unknown.
     pub commit: String,
-    /// What the servers said they were: "tidewater 0.1.0", "redis 7.0.15"; empty if it is not known, as of earlier runs.
+    /// Name and version reported by the servers, such as "tidewater 0.1.0" or "redis 7.0.15". Empty if unknown.
     #[serde(default)]
     pub servers: String,
-    /// RFC 3339, UTC.
+    /// Start time, as RFC 3339 in UTC.
     pub started: String,
     pub machine: Machine,
 }
@@ -56,14 +58,14 @@ pub struct Machine {
     pub system: String,
 }
 
-/// What was asked for.
+/// The parameters of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Setting {
     /// A short name of the run, for legends and headings: "quorum, partition and kill".
     pub title: String,
-    /// What was driven: "tidewater, 3 nodes, native" or "redis cluster, RESP".
+    /// The system under test: "tidewater, 3 nodes, native" or "redis, RESP".
     pub target: String,
-    /// What an acknowledgement means on that target: "2 of 3 in the page cache, fsynced within 5 ms".
+    /// Describes how durable an acknowledged write is on that system.
     pub durability: String,
     pub workload: String,
     pub write_level: String,
@@ -73,53 +75,54 @@ pub struct Setting {
     pub distribution: String,
     /// "100" or "10 to 1000".
     pub value_bytes: String,
-    /// Callers, each with one request or pipeline under way.
+    /// Number of workers, each with one request or pipeline in flight.
     pub connections: u32,
-    /// Requests that each sends at once; `None`: one, or it is not known, as of earlier runs.
+    /// Pipeline depth of each worker. `None` if it was 1 or was not recorded.
     #[serde(default)]
     pub pipeline: Option<u32>,
-    /// Native clients whose connections they share; `None`: each has its own, or it is not known, as of earlier runs.
+    /// Number of native clients shared by the workers. `None` for RESP, or if it was not recorded.
     #[serde(default)]
     pub clients: Option<u32>,
-    /// Operations per second that were offered; `None`: each caller sends when it has been answered.
+    /// Offered operations per second in an open loop. `None` for a closed loop.
     pub offered_rate: Option<f64>,
-    /// Answers per second while each caller did so in the warm-up, if the rate that was offered is a share of it.
+    /// Peak closed-loop rate found during the warm-up, if the offered rate is a share of it.
     #[serde(default)]
     pub highest_rate: Option<f64>,
-    /// Both as long as they lasted, also in a run that was cut short.
+    /// Actual length of the warm-up. Like `measured_s`, it is shorter than planned if the run ended early.
     pub warm_up_s: f64,
     pub measured_s: f64,
 }
 
-/// One second.
+/// Statistics for one second of the measured period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Slice {
     pub at_s: f64,
     pub done: u64,
     pub errors: u64,
-    /// Reads that were older than an acknowledged write; only those that could be judged.
+    /// Reads that missed an acknowledged write, out of the `judged` reads that the checker could decide.
     pub stale: u64,
     pub judged: u64,
     pub p50_us: u64,
     pub p99_us: u64,
     pub p999_us: u64,
     pub max_us: u64,
-    /// Mutations and hints that were still to be brought to some owner, if all could be asked. Under load some always are.
+    /// Replication backlog: mutations and hints that some owner still lacks. `None` unless all nodes replied. Rarely
+    /// zero under load.
     pub behind: Option<u64>,
 }
 
-/// All of one kind of operation at one level.
+/// Statistics for one operation kind at one consistency level.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
     /// "read", "update", "insert", "scan", "read-modify-write", "increment", "add member" ...
     pub name: String,
     pub level: String,
     pub latency: Latency,
-    /// By what was said: "not enough owners", "timeout" ... with how often.
+    /// Error counts by cause, such as "not enough owners" or "timeout".
     pub errors: Vec<(String, u64)>,
 }
 
-/// What was due while the cluster was so.
+/// Statistics for the requests that were due while the cluster was in one health state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HealthFigures {
     pub health: Health,
@@ -127,7 +130,7 @@ pub struct HealthFigures {
     pub errors: u64,
 }
 
-/// From when a request was due to the answer, errors left out. In a closed loop it is due when it is sent.
+/// Latency from a request's due time to its reply, excluding errors. In a closed loop a request is due when it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
     pub count: u64,
@@ -139,17 +142,18 @@ pub struct Latency {
     pub p999_us: u64,
     pub p9999_us: u64,
     pub max_us: u64,
-    /// (microseconds, share of answers that took no longer), both rising, the last share is 1.
+    /// Cumulative distribution as (microseconds, fraction of replies at most that slow). Both rise, and the last
+    /// fraction is 1.
     pub cdf: Vec<(u64, f64)>,
 }
 
-/// How the cluster was. The worse of two is the greater.
+/// The state of the cluster, ordered from best to worst: healthy, recovering, or with a fault active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
     #[default]
     Calm,
-    /// No fault was on any more, and what the last one had left was still being brought to the owners.
+    /// No fault is active, but the replicas are still catching up after the last one.
     Healing,
     Hurt,
 }
@@ -159,43 +163,43 @@ impl Health {
 
     pub fn name(self) -> &'static str {
         match self {
-            Health::Calm => "no fault on",
-            Health::Healing => "coming level again",
-            Health::Hurt => "a fault on",
+            Health::Calm => "healthy",
+            Health::Healing => "recovering",
+            Health::Hurt => "fault active",
         }
     }
 }
 
-/// A fault and when it was on.
+/// A fault and the interval in which it was active.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultSpan {
     pub from_s: f64,
-    /// `None`: until the end.
+    /// `None` if the fault lasted until the end of the run.
     pub to_s: Option<f64>,
-    /// As in a scenario: "partition n1 | n2,n3".
+    /// The fault in scenario syntax, such as "partition n1 | n2,n3".
     pub text: String,
 }
 
-/// How likely a read was stale, by the time since the newest acknowledged write of the key.
+/// Stale reads, grouped by the age of the key's newest acknowledged write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Staleness {
     pub write_level: String,
     pub read_level: String,
-    /// In order of `from_us`, without gaps.
+    /// Contiguous age ranges, ordered by `from_us`.
     pub buckets: Vec<StalenessBucket>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StalenessBucket {
     pub from_us: u64,
-    /// `None`: no end.
+    /// `None` for the last, unbounded bucket.
     pub to_us: Option<u64>,
     pub reads: u64,
     pub stale: u64,
-    /// While no fault was on and all was level.
+    /// Reads made while no fault was active and the replicas were in sync.
     pub reads_healthy: u64,
     pub stale_healthy: u64,
-    /// After a fault, until it was seen that all was level again.
+    /// Reads made after a fault ended and before the replicas were seen to converge.
     #[serde(default)]
     pub reads_healing: u64,
     #[serde(default)]
@@ -203,7 +207,7 @@ pub struct StalenessBucket {
 }
 
 impl StalenessBucket {
-    /// Reads while it was so, and the stale ones among them.
+    /// Returns (reads, stale reads) made while the cluster was in this state.
     pub fn of(&self, health: Health) -> (u64, u64) {
         match health {
             Health::Calm => (self.reads_healthy, self.stale_healthy),
@@ -216,72 +220,74 @@ impl StalenessBucket {
     }
 }
 
-/// What the checker says.
+/// The checker's counts for a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Check {
-    /// Answers that were compared with what had been acknowledged.
+    /// Replies that were compared with the acknowledged writes.
     pub verified: u64,
-    /// Keys that there were at the end; 0: it is not known.
+    /// Number of keys at the end of the run, or 0 if unknown.
     #[serde(default)]
     pub keys: u64,
-    /// Keys read once more at the end, at the level all owners, after the cluster was level.
+    /// Keys read back from all owners in the final check, after the replicas converged.
     pub keys_read_at_end: u64,
-    /// These were read from their primaries instead: Redis has no level all.
+    /// The final check read from primaries only, because Redis has no level `all`.
     #[serde(default)]
     pub primaries_only: bool,
-    /// Of their values, those that prove nothing: a write of unknown outcome may have left them, or one whose order among others is known
-    /// to no owner.
+    /// Final values that prove nothing, because they may come from a write with an unknown outcome or from a write that
+    /// shares no owner with the later writes.
     #[serde(default)]
     pub unproven: u64,
-    /// Answers then for which the owners did not hold the same. It may be harmless: what has been removed each owner forgets in its own time.
+    /// Final reads for which the owners' rows differed. This can be harmless, because each owner garbage-collects
+    /// tombstones independently.
     #[serde(default)]
     pub disagreed_at_end: u64,
-    /// Those of them for which an owner lacked something and was sent it. What the owner that was asked lacks itself is not told.
+    /// The subset of `disagreed_at_end` that triggered read repair. Repairs of the coordinator's own replica are not
+    /// reported.
     #[serde(default)]
     pub repaired_at_end: u64,
-    /// Keys that should have been, and could not be read.
+    /// Keys that the final check should have read but could not.
     #[serde(default)]
     pub unread: u64,
-    /// The cluster did not come level in the time that it was given after the load.
+    /// The replicas did not converge within `--settle` after the load ended.
     #[serde(default)]
     pub not_level: bool,
-    /// Acknowledged and not there.
+    /// Acknowledged writes that are missing.
     pub lost: u64,
-    /// Counted more often than asked for.
+    /// Counter reads that exceed the number of increments sent.
     pub duplicated: u64,
-    /// Removed, acknowledged, and back.
+    /// Values that reappeared after an acknowledged delete.
     pub resurrected: u64,
-    /// Values that nobody wrote.
+    /// Values that were never written, or whose write was rejected.
     pub invented: u64,
-    /// Reads that missed an acknowledged write; no fault at levels that do not promise otherwise.
+    /// Reads that missed an acknowledged write. Weak consistency levels allow this.
     pub stale: u64,
-    /// Of these, at levels that intersect (read + write owners > N) and with no stand-in involved.
+    /// Stale reads that violate a guarantee: R + W > N, and no fallback node took part.
     pub stale_against_promise: u64,
-    /// Whether stale reads were against the promise could not be judged: stand-ins may have counted, as it is not known how many nodes
-    /// there are.
+    /// The checker could not decide whether stale reads violate a guarantee, because the number of nodes is unknown and
+    /// fallback nodes may have counted.
     #[serde(default)]
     pub promise_unknown: bool,
-    /// Writes whose outcome is unknown: they may or may not be there.
+    /// Writes with an unknown outcome, which may or may not have been applied.
     pub unknown: u64,
-    /// Reads of counters that were too high by no more than their receipts said they might be.
+    /// Counter reads that were too high, but within the `doubted` margin in their receipts.
     #[serde(default)]
     pub doubted: u64,
-    /// The first few of what is wrong, told in full.
+    /// Full descriptions of the first few violations.
     pub examples: Vec<String>,
 }
 
-/// What came after the faults ended.
+/// The recovery that followed the end of all active faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Healing {
     pub healed_at_s: f64,
-    /// Until all owners held the same, or, under load, no more was under way than before the first fault; `None` if that was not seen
-    /// before the end, or before the next fault.
+    /// Seconds until the replicas converged or, under load, the backlog fell to its level before the first fault.
+    /// `None` if that was not seen before the next fault or the end of the run.
     pub level_after_s: Option<f64>,
-    /// (seconds since healed, mutations and hints still to be brought to some owner).
+    /// Samples of (seconds since the faults ended, replication backlog).
     pub behind: Vec<(f64, u64)>,
 }
 
-/// What answers had behind them.
+/// The number of replies that were backed by a given combination of owners and fallback nodes (`stand_ins`).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Receipts {
     pub operation: String,
@@ -291,16 +297,16 @@ pub struct Receipts {
     pub count: u64,
 }
 
-/// CPU and memory. An operation is here one that was answered within the measured part.
+/// CPU and memory use. Per-operation figures count the successful replies within the measured period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cost {
-    /// Of the process that made the load, as a share of all cores.
+    /// The load generator's CPU time as a fraction of all cores.
     pub own_cpu_share: f64,
-    /// The same as a share of what its threads could have used; 0: it is not known.
+    /// The load generator's CPU time as a fraction of the time available to its threads, or 0 if unknown.
     #[serde(default)]
     pub own_thread_share: f64,
     pub own_cpu_us_per_operation: f64,
-    /// Over all server processes, user and system; `None` if they are not on this machine.
+    /// User and system CPU of all server processes. `None` if the servers run on another machine.
     pub server_cpu_us_per_operation: Option<f64>,
     pub server_memory_bytes: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! One run from beginning to end: a cluster, keys, warm-up, measuring with faults, healing, the last look.
+//! Drives one run: start or connect to a cluster, preload keys, warm up, measure with faults, heal, and verify.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,37 +31,37 @@ use crate::results::{Cost, FORMAT, Health, Made, Results, Setting, Slice, Stalen
 use crate::subject::{Subject, subject};
 use crate::{Cpu, unless};
 
-/// How long servers that cannot be asked are given to come level.
-const BLIND_SETTLE: Duration = Duration::from_secs(10);
-/// How long the cluster is given to come level after it was filled, before the load begins.
-const FILLED_LEVEL: Duration = Duration::from_secs(60);
-/// How long it may take to end the faults that are on when a run ends before its time.
-const HEALED_WITHIN: Duration = Duration::from_secs(30);
-/// What is answered in the first second of a load is not counted when the highest rate is looked for: callers are connecting.
+/// Fixed pause for convergence when the servers have no status API.
+const FIXED_SETTLE: Duration = Duration::from_secs(10);
+/// Time allowed for convergence after the preload.
+const PRELOAD_CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed for ending the active faults when a run stops early.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replies in this first part of the warm-up do not count toward the peak rate, because workers are still connecting.
 const CONNECTING_S: f64 = 1.0;
-/// How often it is told how far the last look is.
-const TOLD_EVERY: Duration = Duration::from_secs(5);
+/// Interval between progress messages during the final check.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a run tells while it goes on.
+/// A progress update sent during a run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
-    /// What it is at: "filling 100000 keys", "warming up", "measuring", "waiting until all is level" ...
+    /// The current phase, such as "warming up" or "measuring".
     pub phase: String,
-    /// The second that has just ended; `None` in the other phases.
+    /// Statistics for the second that just ended. `None` outside the measured period.
     pub slice: Option<Slice>,
-    /// Faults that are on.
+    /// The active faults, in scenario syntax.
     pub faults: String,
-    /// Of the measured part, in seconds.
+    /// Planned length of the measured period, in seconds.
     pub measured_s: f64,
 }
 
-/// Nobody to hurt anything: servers that are not Tidewater's, or that cannot be asked.
-enum Surgery {
+/// The fault injector, or `None` if the servers are not Tidewater nodes reachable over QUIC.
+enum Injection {
     Hands(Box<Hands>),
     None,
 }
 
-impl Surgeon for Surgery {
+impl Surgeon for Injection {
     fn check(&self, fault: &Fault) -> Result<(), String> {
         match self {
             Self::Hands(hands) => hands.check(fault),
@@ -75,7 +75,7 @@ impl Surgeon for Surgery {
     async fn begin(&mut self, fault: &Fault) -> Outcome<bool> {
         match self {
             Self::Hands(hands) => hands.begin(fault).await,
-            Self::None => Err("there is nobody to do it".into()),
+            Self::None => Err("this target does not support fault injection".into()),
         }
     }
 
@@ -94,7 +94,7 @@ impl Surgeon for Surgery {
     }
 }
 
-impl Surgery {
+impl Injection {
     fn pids(&self) -> Vec<u32> {
         match self {
             Self::Hands(hands) => hands.local().map(Cluster::pids).unwrap_or_default(),
@@ -102,7 +102,7 @@ impl Surgery {
         }
     }
 
-    /// Leaves the files of our own nodes where they are, and says where.
+    /// Keeps the local cluster's files after the run and returns their directory.
     fn keep(&mut self) -> Option<PathBuf> {
         match self {
             Self::Hands(hands) => hands.keep(),
@@ -111,7 +111,7 @@ impl Surgery {
     }
 }
 
-/// Everything that was typed, checked.
+/// The validated command line.
 struct Plan {
     args: RunArgs,
     schedule: Schedule,
@@ -119,92 +119,94 @@ struct Plan {
     duration: Duration,
 }
 
-/// A cluster with its keys, and whoever loads and hurts it.
+/// A preloaded cluster with its load generator and fault player.
 struct Ready {
     plan: Plan,
     made: Made,
     subject: Subject,
-    /// Are reads owed what was acknowledged before them? `None`: it is not known.
+    /// Whether a read must see all writes acknowledged before it. `None` if that cannot be determined.
     promised: Option<bool>,
     world: Arc<World>,
-    /// Gone before the player, whose nodes it asks.
+    /// Declared before `player` so that the workers stop before the player's nodes are killed.
     crew: Crew,
-    player: Player<Surgery>,
-    /// Asks the nodes how they are, if they can be asked.
-    looker: Option<JoinHandle<()>>,
+    player: Player<Injection>,
+    /// The task that polls node status, if the servers support that.
+    poller: Option<JoinHandle<()>>,
 }
 
-/// Runs and gives what was measured. `words`: the command line as typed. `stop` ends with each signal: one before the load begins ends the
-/// run; a later one ends what it finds, the load or the last look, and the results say so; one more gives them up.
+/// Runs a benchmark and returns its results. `words` is the command line, and `progress` receives progress updates.
+///
+/// `stop` completes once per signal. A signal before the load starts aborts the run. A later one ends the load or the
+/// final check early, which the results record. A second signal discards the results.
 pub async fn run(
     args: &RunArgs,
     words: &[String],
-    tell: &mpsc::Sender<Progress>,
+    progress: &mpsc::Sender<Progress>,
     stop: impl AsyncFn(),
 ) -> Outcome<Results> {
-    let mut ready = unless(stop(), prepare(args, words, tell)).await?;
+    let mut ready = unless(stop(), prepare(args, words, progress)).await?;
     let world = ready.world.clone();
     let (interrupt, interrupted) = watch::channel(false);
     let stopped_twice = async {
         stop().await;
-        say(tell, "interrupted: what was measured is kept; once more gives it up");
+        announce(progress, "interrupted: keeping the measurements; interrupt again to discard them");
         world.end_now();
         interrupt.send_replace(true);
         stop().await;
     };
-    let done = unless(stopped_twice, async { Ok(ready.conclude(tell, interrupted).await) }).await;
-    // What is cut off in somebody else's cluster must not stay so. Nodes of our own go with the player.
+    let done = unless(stopped_twice, async { Ok(ready.conclude(progress, interrupted).await) }).await;
+    // Do not leave faults active in a remote cluster. Local nodes are killed when the player is dropped.
     if done.is_err()
         && args.target.is_some()
-        && let Some(left) = heal(&mut ready.player, tell).await
+        && let Some(left) = heal(&mut ready.player, progress).await
     {
         return done.map_err(|error| format!("{error}; {left}").into());
     }
     done
 }
 
-/// Ends the faults that are on, and tells of those that may still be.
-async fn heal(player: &mut Player<Surgery>, tell: &mpsc::Sender<Progress>) -> Option<String> {
+/// Ends the active faults. Returns a warning if some may still be active.
+async fn heal(player: &mut Player<Injection>, progress: &mpsc::Sender<Progress>) -> Option<String> {
     if !player.is_hurt() {
         return None;
     }
-    say(tell, "ending the faults that are on");
-    let why = match timeout(HEALED_WITHIN, player.heal()).await {
+    announce(progress, "ending the active faults");
+    let why = match timeout(HEAL_TIMEOUT, player.heal()).await {
         Ok(Ok(())) => return None,
         Ok(Err(why)) => format!(" ({why})"),
         Err(_) => String::new(),
     };
-    Some(format!("faults may still be on{why}: end them with `tidewater faults heal`"))
+    Some(format!("faults may still be active{why}: end them with `tidewater faults heal`"))
 }
 
-/// Finds or starts a cluster, fills it, and waits until it is level.
-async fn prepare(args: &RunArgs, words: &[String], tell: &mpsc::Sender<Progress>) -> Outcome<Ready> {
+/// Starts or connects to a cluster, preloads the keys and waits for the replicas to converge.
+async fn prepare(args: &RunArgs, words: &[String], progress: &mpsc::Sender<Progress>) -> Outcome<Ready> {
     let schedule = args.schedule()?;
     let workload = args.checked_workload()?;
     let duration = args.checked_duration(&schedule)?;
     let mut plan = Plan { args: args.clone(), schedule, workload, duration };
     let made = made(words);
-    say(tell, if args.target.is_some() { "connecting" } else { "starting a cluster" });
+    announce(progress, if args.target.is_some() { "connecting" } else { "starting a cluster" });
     let mut subject = subject(args).await?;
     let made = Made { servers: subject.servers.clone(), ..made };
     args.consistency().check(subject.replicas)?;
     subject.door.check_files(args.connections, open_files_max())?;
     if subject.local.is_none() {
         for fault in plan.schedule.leave_to_others() {
-            say(tell, &format!("'{fault}': it lasts until the node is started again where it runs"));
+            announce(progress, &format!("'{fault}': the node stays down until its supervisor restarts it"));
         }
     }
     if subject.client.is_some() {
         plan.schedule.check(&subject.nodes, subject.local.is_some())?;
     }
-    let surgery = match (&subject.client, subject.local.take()) {
-        (Some(client), local) => Surgery::Hands(Box::new(Hands::new(client.clone(), local, duration))),
-        (None, _) => Surgery::None,
+    let injection = match (&subject.client, subject.local.take()) {
+        (Some(client), local) => Injection::Hands(Box::new(Hands::new(client.clone(), local, duration))),
+        (None, _) => Injection::None,
     };
     for fault in &plan.schedule.faults {
-        surgery.check(fault)?;
+        injection.check(fault)?;
     }
-    if let Surgery::Hands(hands) = &surgery {
+    if let Injection::Hands(hands) = &injection {
         hands.check_nodes(&plan.schedule).await?;
     }
     let has_receipts = args.protocol() == Protocol::Native;
@@ -214,44 +216,42 @@ async fn prepare(args: &RunArgs, words: &[String], tell: &mpsc::Sender<Progress>
         Some(false)
     };
     let world = Arc::new(world(&plan, &subject, promised == Some(true)));
-    let (tell_look, looks) = watch::channel(None);
-    let looker = subject.client.clone().map(|client| tokio::spawn(look(client, world.clone(), tell_look)));
-    let mut player = Player::new(surgery, plan.schedule.clone(), world.clone(), looks);
+    let (sample_sender, looks) = watch::channel(None);
+    let poller = subject.client.clone().map(|client| tokio::spawn(look(client, world.clone(), sample_sender)));
+    let mut player = Player::new(injection, plan.schedule.clone(), world.clone(), looks);
     let mut crew = Crew::start(&world, &subject.door, args.thread_count())?;
 
-    say(tell, &format!("filling {} keys", args.keys));
+    announce(progress, &format!("preloading {} keys", args.keys));
     crew.go(Stage::Fill).await?;
-    if looker.is_some() {
-        say(tell, "waiting until all is level");
-        if !until_level(&mut player, FILLED_LEVEL).await {
-            return Err("the cluster does not come level by itself after it was filled: see `tidewater status`".into());
+    if poller.is_some() {
+        announce(progress, "waiting for the replicas to converge");
+        if !until_level(&mut player, PRELOAD_CONVERGE_TIMEOUT).await {
+            return Err("the replicas did not converge after the preload; see `tidewater status`".into());
         }
     }
-    Ok(Ready { plan, made, subject, promised, world, crew, player, looker })
+    Ok(Ready { plan, made, subject, promised, world, crew, player, poller })
 }
 
 impl Ready {
-    /// Loads the cluster, hurts and heals it, and looks once more. What goes wrong here does not cost what was measured: the results tell
-    /// it.
-    async fn conclude(&mut self, tell: &mpsc::Sender<Progress>, mut interrupted: watch::Receiver<bool>) -> Results {
-        let measured = measure(&self.plan, &self.world, &mut self.crew, &mut self.player, tell).await;
+    /// Runs the load and the faults, heals the cluster and does the final check. Failures are recorded in the results,
+    /// so the measurements are never lost.
+    async fn conclude(&mut self, progress: &mpsc::Sender<Progress>, mut interrupted: watch::Receiver<bool>) -> Results {
+        let measured = measure(&self.plan, &self.world, &mut self.crew, &mut self.player, progress).await;
         let claimed = self.world.ledger.claimed();
         let step = claimed.div_ceil(self.plan.args.verify_keys).max(1);
         let keys = last::count(&self.world, step);
         let was_interrupted = *interrupted.borrow();
-        let looked: Outcome<bool> = match heal(&mut self.player, tell).await {
-            // Nodes that are still cut off do not come level.
+        let looked: Outcome<bool> = match heal(&mut self.player, progress).await {
+            // Nodes that are still partitioned cannot converge.
             Some(left) => Err(left.into()),
-            None if !measured.is_over => {
-                Err("requests of the load were still under way: no key could be asked for".into())
-            }
+            None if !measured.is_over => Err("final check skipped: requests were still in flight".into()),
             None => tokio::select! {
-                looked = self.look_again(step, keys, tell) => looked,
-                _ = interrupted.wait_for(|is| *is), if !was_interrupted => Err("interrupted in the last look".into()),
+                looked = self.final_check(step, keys, progress) => looked,
+                _ = interrupted.wait_for(|is| *is), if !was_interrupted => Err("interrupted during the final check".into()),
             },
         };
-        if let Some(looker) = &self.looker {
-            looker.abort();
+        if let Some(poller) = &self.poller {
+            poller.abort();
         }
 
         let mut sum = self.crew.sum();
@@ -263,10 +263,11 @@ impl Ready {
         match looked {
             Ok(true) => {}
             Ok(false) => {
-                let why = self.player.looks.borrow().map_or_else(|| "no node was asked".into(), |look| look.told());
+                let why =
+                    self.player.looks.borrow().map_or_else(|| "no node status was received".into(), |look| look.told());
                 check.not_level = true;
                 let settle = humantime::format_duration(self.settle());
-                sum.tally.example(|| format!("not level {settle} after the load: {why}"));
+                sum.tally.example(|| format!("not converged {settle} after the load: {why}"));
             }
             Err(why) => sum.tally.example(|| why.to_string()),
         }
@@ -293,68 +294,75 @@ impl Ready {
             receipts: sum.receipts(level),
             cost: measured.cost,
         };
-        self.leave(&results, tell);
+        self.report_leftovers(&results, progress);
         results
     }
 
-    /// How long the cluster is given to come level after the load.
+    /// Time allowed for convergence after the load.
     fn settle(&self) -> Duration {
         let settle = self.plan.args.settle;
-        if self.looker.is_some() { settle } else { BLIND_SETTLE.min(settle) }
+        if self.poller.is_some() { settle } else { FIXED_SETTLE.min(settle) }
     }
 
-    /// Reads every key that `step` divides once more, as soon as all is level. False: it did not come level in time.
-    async fn look_again(&mut self, step: u32, keys: u64, tell: &mpsc::Sender<Progress>) -> Outcome<bool> {
+    /// Waits for convergence, then reads back every `step`-th key. Returns false if the replicas did not converge in
+    /// time.
+    async fn final_check(&mut self, step: u32, keys: u64, progress: &mpsc::Sender<Progress>) -> Outcome<bool> {
         let settle = self.settle();
-        if self.looker.is_some() {
-            say(tell, &format!("waiting until all is level, {} at most", humantime::format_duration(settle)));
-            // What is still on its way to an owner would be taken for lost.
+        if self.poller.is_some() {
+            announce(
+                progress,
+                &format!("waiting up to {} for the replicas to converge", humantime::format_duration(settle)),
+            );
+            // A write still being replicated would otherwise count as lost.
             if !until_level(&mut self.player, settle).await {
                 return Ok(false);
             }
         } else {
             sleep(settle).await;
         }
-        say(tell, &format!("reading {keys} keys once more"));
+        announce(progress, &format!("reading back {keys} keys"));
         tokio::select! {
             looked = self.crew.go(Stage::Last(step)) => looked?,
-            () = tell_looked(&self.world, keys, tell) => {}
+            () = report_check_progress(&self.world, keys, progress) => {}
         }
         Ok(true)
     }
 
-    /// Tells what is left behind: in somebody else's cluster the keys, of nodes of our own what may explain what is wrong.
-    fn leave(&mut self, results: &Results, tell: &mpsc::Sender<Progress>) {
+    /// Reports the keys left in a remote cluster, or keeps a local cluster's files if the checker found a violation.
+    fn report_leftovers(&mut self, results: &Results, progress: &mpsc::Sender<Progress>) {
         if self.plan.args.target.is_some() {
             let ledger = &self.world.ledger;
             let name = |key| String::from_utf8_lossy(Name::of(ledger.run, key).as_bytes()).into_owned();
             let last = ledger.claimed() - 1;
-            say(tell, &format!("{} keys stay in the cluster: {} to {}", results.check.keys, name(0), name(last)));
+            announce(
+                progress,
+                &format!("{} keys stay in the cluster: {} to {}", results.check.keys, name(0), name(last)),
+            );
         } else if Verdict::of(results).state == State::Broken
             && let Some(folder) = self.player.surgeon.keep()
         {
-            say(tell, &format!("the nodes' logs and stores are kept in {}", folder.display()));
+            announce(progress, &format!("the nodes' logs and stores are kept in {}", folder.display()));
         }
     }
 }
 
-/// Tells how far the last look is, again and again.
-async fn tell_looked(world: &World, keys: u64, tell: &mpsc::Sender<Progress>) {
+/// Reports the progress of the final check periodically. Never returns.
+async fn report_check_progress(world: &World, keys: u64, progress: &mpsc::Sender<Progress>) {
     loop {
-        sleep(TOLD_EVERY).await;
-        say(tell, &format!("{} of {keys} keys are done", world.looked_at.load(Ordering::Relaxed)));
+        sleep(PROGRESS_INTERVAL).await;
+        announce(progress, &format!("{} of {keys} keys read back", world.looked_at.load(Ordering::Relaxed)));
     }
 }
 
 struct Measured {
-    /// Per second; as in [`Setting`].
+    /// Requests per second, as in [`Setting`].
     offered_rate: Option<f64>,
     highest_rate: Option<f64>,
     slices: Vec<Slice>,
     cost: Cost,
-    /// What ended the load before its time.
+    /// The error that ended the load early.
     failed: Option<String>,
-    /// No request is under way any more.
+    /// True if no request is still in flight.
     is_over: bool,
 }
 
@@ -362,30 +370,30 @@ async fn measure(
     plan: &Plan,
     world: &Arc<World>,
     crew: &mut Crew,
-    player: &mut Player<Surgery>,
-    tell: &mpsc::Sender<Progress>,
+    player: &mut Player<Injection>,
+    progress: &mpsc::Sender<Progress>,
 ) -> Measured {
     let from_us = world.now_us() + plan.args.warm_up.as_micros() as u64;
     let until_us = from_us + plan.duration.as_micros() as u64;
     world.measured_from_us.store(from_us, Ordering::Relaxed);
     world.until_us.store(until_us, Ordering::Relaxed);
-    let warmed_up = warm_up(plan, world, crew, player, tell).await;
+    let warmed_up = warm_up(plan, world, crew, player, progress).await;
     let seconds = if world.now_us() < from_us { 0 } else { plan.duration.as_secs() };
     let (cpu, began) = (Cpu::of_this_process(), Instant::now());
     let mut meter = Meter::default();
     let pids = pids(plan, player);
-    // What they have used before is not of the measured part.
+    // The first sample is the baseline, which excludes CPU used before the measured period.
     meter.look(&pids);
     let pids = Arc::new(Mutex::new(pids));
     let mut slices = Vec::new();
-    // Up to the end of the last whole second.
+    // Both are updated at the end of each whole second.
     let (mut own_us, mut lasted) = (0.0, Duration::ZERO);
     let mut looks = player.looks.clone();
     let ticking = async {
         for at in 1..=seconds {
             let due_us = from_us + at * 1_000_000;
             sleep(Duration::from_micros(due_us.saturating_sub(world.now_us()))).await;
-            // A second that was cut short is none.
+            // Drop a partial last second.
             if world.until_us.load(Ordering::Relaxed) < due_us {
                 break;
             }
@@ -396,21 +404,21 @@ async fn measure(
             slices.push(slice.clone());
             let faults = world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
             let measured_s = plan.duration.as_secs_f64();
-            // Whoever shows it and cannot keep up misses some.
-            let _ = tell.try_send(Progress { phase: "measuring".into(), slice: Some(slice), faults, measured_s });
+            // A slow display misses updates instead of delaying the run.
+            let _ = progress.try_send(Progress { phase: "measuring".into(), slice: Some(slice), faults, measured_s });
             (own_us, lasted) = (Cpu::of_this_process().since(cpu).total_us(), began.elapsed());
         }
     };
     let until_s = plan.duration.as_secs_f64();
     let playing = async {
-        // The processes are others after each fault.
+        // A fault may restart nodes, which changes their process IDs.
         let (pids, args) = (pids.clone(), plan.args.server_pids.clone());
-        let changed = |surgery: &Surgery| {
-            let now = if args.is_empty() { surgery.pids() } else { args.clone() };
+        let changed = |injection: &Injection| {
+            let now = if args.is_empty() { injection.pids() } else { args.clone() };
             *pids.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = now;
         };
         let played = player.play(until_s, changed).await;
-        // A fault that cannot be done ends the load at once.
+        // A fault that cannot be injected ends the load at once.
         if played.is_err() {
             world.end_now();
         }
@@ -418,7 +426,7 @@ async fn measure(
     };
     let ((), played) = tokio::join!(ticking, playing);
     let ended = timeout(plan.args.timeout * 4 + Duration::from_secs(10), crew.end()).await;
-    let ended = ended.unwrap_or_else(|_| Err("requests under way at the end did not end".into()));
+    let ended = ended.unwrap_or_else(|_| Err("requests in flight at the end of the load did not complete".into()));
     let is_over = ended.is_ok();
     let (highest_rate, warmed_up) = warmed_up.map_or_else(|error| (None, Err(error)), |rate| (rate, Ok(())));
     let failed = warmed_up.and(played).and(ended).err().map(|error| error.to_string());
@@ -429,20 +437,20 @@ async fn measure(
     Measured { offered_rate, highest_rate, slices, cost, failed, is_over }
 }
 
-/// Begins the load, and has it go by the clock if that is wanted. Gives the highest rate where a share of it is asked for: that at which the
-/// cluster answers while each caller sends as soon as it has been answered.
+/// Starts the load and switches it to an open loop if `--rate` is given. For `--rate N%`, returns the peak rate
+/// measured in a closed loop.
 async fn warm_up(
     plan: &Plan,
     world: &World,
     crew: &mut Crew,
-    player: &mut Player<Surgery>,
-    tell: &mpsc::Sender<Progress>,
+    player: &mut Player<Injection>,
+    progress: &mpsc::Sender<Progress>,
 ) -> Outcome<Option<f64>> {
     if let Some(Rate::Fixed(rate)) = world.rate {
         world.go_by_the_clock(rate);
     }
     crew.begin(Stage::Run);
-    say(tell, "warming up");
+    announce(progress, "warming up");
     let mut highest_rate = None;
     if let Some(Rate::Share(share)) = world.rate {
         let warm_up_s = plan.args.warm_up.as_secs_f64();
@@ -455,19 +463,22 @@ async fn warm_up(
         }
         if rate == 0.0 {
             world.end_now();
-            return Err("nothing was answered in the warm-up, so that there is no highest rate for --rate".into());
+            return Err("no request succeeded during the warm-up, so --rate has no peak rate to refer to".into());
         }
-        say(tell, &format!("going on at {:.0}/s: the cluster answers {rate:.0}/s at most", rate * share));
+        announce(progress, &format!("continuing at {:.0}/s; the peak rate is {rate:.0}/s", rate * share));
         world.go_by_the_clock(rate * share);
         highest_rate = Some(rate);
     }
-    // Looks meanwhile are what is usual under load.
+    // Keep consuming status samples until the measured period starts.
     player.play_nothing(0.0).await;
     Ok(highest_rate)
 }
 
-/// What each answer within these seconds cost. Errors do not count: most of an overloaded run's were never sent. In the time that they
-/// `lasted` `own_us` were used here, by so many `threads` of the load; `servers`: the microseconds that they used, and their memory.
+/// Computes the cost per successful reply in `slices`. Errors are excluded, because in an overloaded run most of them
+/// were never sent.
+///
+/// The load generator used `own_us` of CPU on `threads` threads during `lasted`. `servers` holds the servers' CPU
+/// microseconds and memory bytes.
 fn cost(
     slices: &[Slice],
     own_us: f64,
@@ -479,7 +490,7 @@ fn cost(
     let share_of = |many: usize| own_us / (lasted.as_micros() as f64 * many as f64).max(1.0);
     Cost {
         own_cpu_share: share_of(cores),
-        // More threads than cores cannot all run, and whoever looks on uses a little too.
+        // At most `cores` threads run at once. The cap is needed because status polling also uses CPU.
         own_thread_share: share_of(threads.min(cores)).min(1.0),
         own_cpu_us_per_operation: own_us / answers,
         server_cpu_us_per_operation: servers.map(|(used_us, _)| used_us as f64 / answers),
@@ -487,24 +498,24 @@ fn cost(
     }
 }
 
-/// How many files this process may have open, after asking for as many as it can get: a shell gives few, and callers that find no connection to
-/// an owner would ask other nodes.
+/// Raises the open-file limit as far as possible and returns it. Shells set a low limit, and a worker that cannot
+/// connect to an owner would use other nodes.
 fn open_files_max() -> u64 {
     rlimit::increase_nofile_limit(u64::MAX).unwrap_or(u64::MAX)
 }
 
-fn pids(plan: &Plan, player: &Player<Surgery>) -> Vec<u32> {
+fn pids(plan: &Plan, player: &Player<Injection>) -> Vec<u32> {
     if plan.args.server_pids.is_empty() { player.surgeon.pids() } else { plan.args.server_pids.clone() }
 }
 
-fn say(tell: &mpsc::Sender<Progress>, phase: &str) {
-    let _ = tell.try_send(Progress { phase: phase.to_owned(), ..Progress::default() });
+fn announce(progress: &mpsc::Sender<Progress>, phase: &str) {
+    let _ = progress.try_send(Progress { phase: phase.to_owned(), ..Progress::default() });
 }
 
 fn world(plan: &Plan, subject: &Subject, intersecting: bool) -> World {
     let args = &plan.args;
     let run = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    // Nanoseconds are as good as drawn: two runs that are begun by hand do not agree in 32 bits of them but by a rare chance.
+    // The run ID hashes the time in nanoseconds, so two runs are very unlikely to share one.
     let run = (run.as_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     World {
         began: Instant::now(),
@@ -522,7 +533,7 @@ fn world(plan: &Plan, subject: &Subject, intersecting: bool) -> World {
             let deletes = plan.workload.kinds().any(|kind| kind == Kind::Delete);
             majority_while(args.consistency(), subject.replicas, subject.nodes.len(), subject.zones, deletes)
         } else {
-            // There is one primary, which knows the order of all.
+            // A Redis primary orders all writes of its keys.
             Some(Health::Hurt)
         },
         measured_from_us: AtomicU64::new(u64::MAX),
@@ -534,16 +545,17 @@ fn world(plan: &Plan, subject: &Subject, intersecting: bool) -> World {
     }
 }
 
-/// Is a read owed what was acknowledged before it? Only where the two levels meet, which stand-ins keep them from: a receipt tells of
-/// these, or there must be none that could have counted. `nodes` and `zones`: 0 if it is not known how many there are. `None`: it depends
-/// on that.
+/// Returns whether a read must see every write acknowledged before it.
+///
+/// That requires R + W > N and no fallback node in either quorum, so either receipts must reveal fallback nodes or none
+/// may count. `nodes` and `zones` are 0 if unknown; the result is `None` if it depends on an unknown number.
 fn is_promised(consistency: Consistency, replicas: u8, nodes: usize, zones: usize, has_receipts: bool) -> Option<bool> {
     let levels = [consistency.read, consistency.write];
     let needed: u16 = levels.iter().map(|level| u16::from(level.needed(replicas))).sum();
     if needed <= u16::from(replicas) {
         return Some(false);
     }
-    // A majority of one zone's owners meets that of another zone nowhere.
+    // Local quorums of different zones do not intersect.
     let meets_all_zones = levels.iter().any(|level| matches!(level, Level::All | Level::EachQuorum));
     if levels.contains(&Level::LocalQuorum) && !meets_all_zones && zones != 1 {
         return if zones == 0 { None } else { Some(false) };
@@ -554,27 +566,27 @@ fn is_promised(consistency: Consistency, replicas: u8, nodes: usize, zones: usiz
     (nodes > 0).then_some(nodes <= usize::from(replicas))
 }
 
-/// How bad the cluster may be for a write that is acknowledged without a receipt to be with a majority of the owners. `None`: at this level
-/// it need not be with one. `nodes` and `zones`: 0 if it is not known how many there are.
+/// Returns the worst cluster state in which a write acknowledged without a receipt is certain to be on a majority of
+/// its owners, or `None` if the consistency level never ensures that. `nodes` and `zones` are 0 if unknown.
 fn majority_while(consistency: Consistency, replicas: u8, nodes: usize, zones: usize, deletes: bool) -> Option<Health> {
     let [read, write] = [consistency.read, consistency.write].map(|level| u16::from(level.needed(replicas)));
-    // A deletion looks first, at the read level, and writes nothing where it finds nothing.
+    // A delete first reads at the read level, and writes nothing if it finds nothing.
     let least = if deletes { read.min(write) } else { write };
     let is_majority = write * 2 > u16::from(replicas) && least + write > u16::from(replicas);
     if !is_majority || consistency.write == Level::LocalQuorum && zones != 1 {
         return None;
     }
     let has_stand_ins = !consistency.owners_only && !(1..=usize::from(replicas)).contains(&nodes);
-    // They are asked when an owner is away.
+    // Fallback nodes take part only while an owner is unreachable.
     Some(if has_stand_ins { Health::Calm } else { Health::Hurt })
 }
 
-/// How keys are come by, for the report. A scan draws none.
-fn drawn(workload: &Workload, distribution: Distribution, protocol: Protocol) -> String {
+/// Describes the key distribution for the report. Scans do not use one.
+fn describe_keys(workload: &Workload, distribution: Distribution, protocol: Protocol) -> String {
     match protocol {
         _ if !workload.scans() => distribution.to_string(),
-        Protocol::Native => "scans from uniformly drawn places, within a partition".into(),
-        Protocol::Resp => "scans on and on through all keys".into(),
+        Protocol::Native => "scans from uniformly random positions within a partition".into(),
+        Protocol::Resp => "continuous scans through all keys".into(),
     }
 }
 
@@ -594,7 +606,7 @@ fn setting(plan: &Plan, subject: &Subject, measured: &Measured, (warm_up_s, meas
         write_level: subject.levels.0.clone(),
         read_level: subject.levels.1.clone(),
         keys: u64::from(args.keys),
-        distribution: drawn(&plan.workload, distribution, args.protocol()),
+        distribution: describe_keys(&plan.workload, distribution, args.protocol()),
         value_bytes: if least == most { least.to_string() } else { format!("{least} to {most}") },
         connections: args.connections,
         pipeline: (args.pipeline > 1).then_some(args.pipeline),
@@ -606,7 +618,7 @@ fn setting(plan: &Plan, subject: &Subject, measured: &Measured, (warm_up_s, meas
     }
 }
 
-/// Where results go when it was not said.
+/// Returns the output directory used without `--out`.
 pub fn default_folder() -> PathBuf {
     let time = crate::machine::now().replace(':', "-");
     PathBuf::from("bench-out").join(time)
@@ -617,7 +629,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_costs_what_was_used_while_answers_were_counted() {
+    fn cost_counts_only_successful_replies() {
         let slice = |done, errors| Slice { done, errors, ..Slice::default() };
         let slices = [slice(100, 0), slice(300, 5_000)];
         let cost = |threads| cost(&slices, 800.0, Duration::from_millis(1), (4, threads), Some((2_000, 7)));
@@ -640,24 +652,24 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_promised_where_stand_ins_count_unseen() {
+    fn no_guarantee_if_fallback_nodes_may_count_unseen() {
         let quorum = Consistency::default();
         let is_promised = |consistency, replicas, nodes: usize, has_receipts| {
             super::is_promised(consistency, replicas, nodes, nodes.min(1), has_receipts)
         };
         assert_eq!(is_promised(quorum, 3, 3, false), Some(true), "all are owners");
-        assert_eq!(is_promised(quorum, 3, 5, true), Some(true), "receipts tell");
+        assert_eq!(is_promised(quorum, 3, 5, true), Some(true), "receipts reveal fallback nodes");
         assert_eq!(is_promised(quorum, 3, 5, false), Some(false));
         assert_eq!(is_promised(quorum, 3, 0, false), None, "there may be more nodes than owners");
         let owners_only = Consistency { owners_only: true, ..quorum };
         assert_eq!(is_promised(owners_only, 3, 5, false), Some(true));
         assert_eq!(is_promised(owners_only, 3, 0, false), Some(true), "however many there are");
         let one = Consistency { read: Level::Count(1), ..quorum };
-        assert_eq!(is_promised(one, 3, 3, true), Some(false), "the levels do not meet");
+        assert_eq!(is_promised(one, 3, 3, true), Some(false), "the quorums do not intersect");
     }
 
     #[test]
-    fn a_local_quorum_meets_no_other_zone() {
+    fn local_quorums_of_different_zones_do_not_intersect() {
         use Level::{All, EachQuorum, LocalQuorum, Quorum};
         let promised =
             |read, write, zones| is_promised(Consistency { read, write, ..Consistency::default() }, 3, 3, zones, true);
@@ -672,11 +684,11 @@ mod tests {
     }
 
     #[test]
-    fn stand_ins_and_low_levels_leave_no_majority() {
+    fn fallback_nodes_and_weak_levels_ensure_no_majority() {
         let quorum = Consistency::default();
         let sure = |consistency, nodes, zones| majority_while(consistency, 3, nodes, zones, true);
         assert_eq!(sure(quorum, 3, 1), Some(Health::Hurt), "all are owners");
-        assert_eq!(sure(quorum, 5, 1), Some(Health::Calm), "stand-ins may count when something is wrong");
+        assert_eq!(sure(quorum, 5, 1), Some(Health::Calm), "fallback nodes may count during a fault");
         assert_eq!(sure(quorum, 0, 0), Some(Health::Calm), "there may be more nodes than owners");
         assert_eq!(sure(Consistency { owners_only: true, ..quorum }, 5, 1), Some(Health::Hurt));
         for write in [Level::Any, Level::Count(1)] {
@@ -690,13 +702,13 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_is_told_as_it_is() {
-        let told = |name, protocol| {
+    fn scan_workload_is_described_per_protocol() {
+        let described = |name, protocol| {
             let workload = Workload::named(name, None, 0.0).expect(name);
-            drawn(&workload, workload.distribution, protocol)
+            describe_keys(&workload, workload.distribution, protocol)
         };
-        assert_eq!(told("a", Protocol::Resp), "zipfian 0.99");
-        assert!(told("e", Protocol::Resp).contains("through all keys"));
-        assert!(told("e", Protocol::Native).contains("within a partition"));
+        assert_eq!(described("a", Protocol::Resp), "zipfian 0.99");
+        assert!(described("e", Protocol::Resp).contains("through all keys"));
+        assert!(described("e", Protocol::Native).contains("within a partition"));
     }
 }

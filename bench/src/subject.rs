@@ -1,4 +1,4 @@
-//! What is loaded: a cluster that is started here, or nodes that somebody else started, and who they are.
+//! Starts a local cluster or connects to a remote one, and finds out its type and topology.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use crate::target::resp::Manner;
 use crate::target::slots::Shared;
 use crate::target::wire::Wire;
 
-/// What is loaded.
+/// The system under test.
 pub struct Subject {
     pub door: Door,
-    /// Somebody who can ask the nodes how they are.
+    /// A native client for status polling and fault injection, if the nodes are reachable over QUIC.
     pub client: Option<Client>,
     pub local: Option<Cluster>,
     pub nodes: Vec<String>,
-    /// How many the nodes are in; 0: it is not known.
+    /// Number of zones, or 0 if unknown.
     pub zones: usize,
     pub replicas: u8,
-    /// For the report.
+    /// Description of the system for the report.
     pub text: String,
-    /// What the servers say they are, with their versions.
+    /// Names and versions reported by the servers.
     pub servers: String,
     pub durability: String,
     pub levels: (String, String),
     pub is_tidewater: bool,
 }
 
-/// Starts or finds what is to be loaded.
+/// Starts a local cluster, or connects to `--target`.
 pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
     let local = match &args.target {
         Some(_) => None,
@@ -46,7 +46,7 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
                 first_port: args.port,
                 apart: false,
                 allow_faults: true,
-                // What is asked of zones can be met.
+                // Create enough zones to satisfy `--zones`.
                 zones: args.zones.unwrap_or(1).into(),
             })
             .await?,
@@ -86,8 +86,8 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
         (None, None) => Vec::new(),
     };
     let servers = match &client {
-        Some(client) => told_by_nodes(client).await,
-        None => told_by_info(&addresses, args.timeout).await,
+        Some(client) => versions_from_status(client).await,
+        None => versions_from_info(&addresses, args.timeout).await,
     };
     let (door, is_tidewater) = match args.protocol() {
         Protocol::Native => {
@@ -96,7 +96,7 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
             let clients = args.client_count().unwrap_or(1);
             (Door::Native { options, consistency, clients }, true)
         }
-        Protocol::Resp => resp_door(args, &addresses).await?,
+        Protocol::Resp => connect_resp(args, &addresses).await?,
     };
     let count = if nodes.is_empty() { String::new() } else { format!(", {} nodes", nodes.len()) };
     let text = match (args.protocol(), is_tidewater) {
@@ -108,33 +108,34 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
     let (levels, durability) = if is_tidewater {
         let needed = consistency.write.needed(replicas);
         let fsynced = consistency.durable.map(|level| format!(", {level} fsynced")).unwrap_or_default();
-        let kept = if consistency.owners_only { "owners" } else { "owners or stand-ins" };
+        let kept = if consistency.owners_only { "owners" } else { "owners or fallback nodes" };
         let durability = format!("{needed} of {replicas} {kept} have it in the operating system's cache{fsynced}");
         ((consistency.write.to_string(), consistency.read.to_string()), durability)
     } else {
-        let durability = format!("the primary has it as its appendfsync says{waits}");
+        let durability = format!("the primary has it, synced according to appendfsync{waits}");
         ((format!("primary{waits}"), "primary".to_owned()), durability)
     };
     Ok(Subject { door, client, local, nodes, zones, replicas, text, servers, durability, levels, is_tidewater })
 }
 
-/// The versions of Tidewater's nodes: one if they agree.
-async fn told_by_nodes(client: &Client) -> String {
+/// Returns the distinct versions of the Tidewater nodes.
+async fn versions_from_status(client: &Client) -> String {
     let census = Census::take(client, Duration::from_secs(1)).await;
-    let told = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
-    named(told.map(|status| format!("tidewater {}", status.version)))
+    let statuses = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+    named(statuses.map(|status| format!("tidewater {}", status.version)))
 }
 
-/// The same of servers that can be asked by Redis's protocol only.
-async fn told_by_info(addresses: &[String], patience: Duration) -> String {
+/// Returns the distinct versions of servers that are reachable only over RESP.
+async fn versions_from_info(addresses: &[String], wait_max: Duration) -> String {
     let ask = async |address: &String| {
         let asked = async { Wire::open(address).await?.ask_text(&[b"INFO", b"server"]).await };
-        server_of(&timeout(patience, asked).await.ok()?.ok()?.ok()?)
+        server_of(&timeout(wait_max, asked).await.ok()?.ok()?.ok()?)
     };
     named(join_all(addresses.iter().map(ask)).await.into_iter().flatten())
 }
 
-/// What a server says it is in `INFO server`. Tidewater names a version of Redis too: that whose commands it knows.
+/// Extracts name and version from `INFO server`. Tidewater also reports a `redis_version`, so its own field is tried
+/// first.
 fn server_of(info: &str) -> Option<String> {
     ["tidewater", "redis"].into_iter().find_map(|name| {
         let version = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("_version:"))?;
@@ -146,8 +147,8 @@ fn named(servers: impl Iterator<Item = String>) -> String {
     servers.collect::<BTreeSet<String>>().into_iter().collect::<Vec<String>>().join(", ")
 }
 
-/// Finds out who speaks there.
-async fn resp_door(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)> {
+/// Connects over RESP. Returns the connection settings and whether the server is Tidewater.
+async fn connect_resp(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)> {
     let consistency = args.consistency();
     let mut words: Vec<String> = ["TW.CONSISTENCY", "WRITE"].map(String::from).into();
     words.push(consistency.write.to_string());
@@ -162,11 +163,11 @@ async fn resp_door(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)
     let mut last = String::new();
     for address in addresses {
         let asked: Vec<&[u8]> = usual.iter().map(String::as_bytes).collect();
-        let said = timeout(args.timeout, async { Wire::open(address).await?.ask_text(&asked).await }).await;
-        let is_tidewater = match said {
+        let reply = timeout(args.timeout, async { Wire::open(address).await?.ask_text(&asked).await }).await;
+        let is_tidewater = match reply {
             Ok(Ok(Ok(_))) => true,
-            Ok(Ok(Err(said))) if said.to_ascii_lowercase().contains("unknown command") => false,
-            Ok(Ok(Err(said))) => return Err(format!("{address}: {said}").into()),
+            Ok(Ok(Err(reply))) if reply.to_ascii_lowercase().contains("unknown command") => false,
+            Ok(Ok(Err(reply))) => return Err(format!("{address}: {reply}").into()),
             Ok(Err(error)) => {
                 last = format!("{address}: {error}");
                 continue;
@@ -177,16 +178,16 @@ async fn resp_door(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)
             }
         };
         if !is_tidewater && args.names_consistency() {
-            return Err(format!("{address} is not Tidewater and knows no levels: leave them out, or use --wait").into());
-        }
-        if is_tidewater && args.wait > 0 {
             return Err(format!(
-                "{address} is Tidewater, where a write waits by its level: use --write-level, not --wait"
+                "{address} is not Tidewater and has no consistency levels; remove those options or use --wait"
             )
             .into());
         }
+        if is_tidewater && args.wait > 0 {
+            return Err(format!("{address} is Tidewater; use --write-level instead of --wait").into());
+        }
         let manner = Manner {
-            // The server's own deadline comes first, so that its word is heard.
+            // Let the server's deadline expire first, so that its error reply arrives.
             timeout: args.timeout + Duration::from_millis(500),
             wait: args.wait,
             greeting: is_tidewater.then(|| usual.clone()),
@@ -195,7 +196,7 @@ async fn resp_door(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)
         let shared = Shared::open(addresses, is_tidewater).await?;
         return Ok((Door::Resp(Arc::new(shared), Arc::new(manner)), is_tidewater));
     }
-    Err(format!("nobody answers: {last}").into())
+    Err(format!("no server answered: {last}").into())
 }
 
 #[cfg(test)]
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_what_they_say() {
+    fn server_version_comes_from_info() {
         let redis = server_of("# Server\r\nredis_version:7.0.15\r\nredis_mode:cluster\r\n");
         let tidewater = server_of("# Server\r\nredis_version:7.2.4\r\ntidewater_version:0.1.0\r\n");
         assert_eq!((redis.as_deref(), tidewater.as_deref()), (Some("redis 7.0.15"), Some("tidewater 0.1.0")));

@@ -1,4 +1,4 @@
-//! Whole runs of `tidewater-bench` on real nodes. Left out when the program `tidewater` is not beside it: `cargo build` makes it.
+//! End-to-end runs of `tidewater-bench` against real nodes.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -20,7 +20,7 @@ fn has_nodes() -> bool {
     is_there
 }
 
-/// A run with these words that leaves its results in this folder; `None`: there is no node to run.
+/// Builds a `run` command with these arguments that writes its results to `out`.
 fn prepared(port: &str, words: &[&str], out: &Path) -> Option<Command> {
     if !has_nodes() {
         return None;
@@ -36,13 +36,13 @@ fn results(out: &Path) -> Results {
     serde_json::from_slice(&json).expect("results of this version")
 }
 
-/// What a run with these words leaves behind; `None`: there is no node to run. `code`: with what it must end.
+/// Runs a benchmark, asserts that it exits with `code` and returns its results.
 fn run(port: &str, words: &[&str], code: i32) -> Option<Results> {
     let folder = tempfile::tempdir().expect("a folder");
     let out = folder.path().join("out");
     let ended = prepared(port, words, &out)?.output().expect("the program was built for this test");
-    let told = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    assert_eq!(ended.status.code(), Some(code), "{told}");
+    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert_eq!(ended.status.code(), Some(code), "{output}");
     Some(results(&out))
 }
 
@@ -64,7 +64,7 @@ fn a_node_is_killed_and_nothing_is_lost() {
 }
 
 #[test]
-fn counters_over_redis_protocol_by_the_clock() {
+fn counters_over_resp_in_an_open_loop() {
     let words = ["--duration", "3s", "--protocol", "resp", "--workload", "counter", "--rate", "200"];
     let Some(results) = run("22120", &words, 0) else { return };
     let check = &results.check;
@@ -77,23 +77,23 @@ fn counters_over_redis_protocol_by_the_clock() {
 }
 
 #[test]
-fn half_of_what_the_cluster_can_do_is_offered_whatever_a_fault_does() {
+fn half_the_peak_rate_is_offered_throughout_a_fault() {
     let words =
         ["--duration", "4s", "--rate", "50%", "--warm-up", "4s", "--fault", "at 1s partition n1 | n2,n3 for 1s"];
     let Some(results) = run("22200", &words, 0) else { return };
     let (offered, highest) = (results.setting.offered_rate.expect("a rate"), results.setting.highest_rate);
-    // Read back from JSON, the last digit of either may be another.
+    // The JSON round trip may change the last digit.
     let half = |highest: f64| highest > 0.0 && (offered * 2.0 / highest - 1.0).abs() < 1e-9;
     assert!(highest.is_some_and(half), "{offered} of {highest:?}");
     let asked: u64 = results.by_health.iter().map(|one| one.latency.count + one.errors).sum();
-    // What was due just before the end may be left out.
+    // Requests that were due just before the end may be omitted.
     let due = offered * 4.0;
     assert!((due * 0.95 - 5.0..=due + 5.0).contains(&(asked as f64)), "{asked} were asked for of {due}");
     assert!(results.by_health.iter().any(|one| one.health == Health::Hurt && one.latency.count > 0));
 }
 
 #[test]
-fn what_is_not_level_in_time_has_kept_nothing() {
+fn run_fails_if_replicas_do_not_converge_in_time() {
     let Some(results) = run("22140", &["--duration", "1s", "--settle", "0s"], 1) else { return };
     let check = &results.check;
     assert_eq!((check.not_level, check.unread, check.keys_read_at_end), (true, 300, 0), "{check:?}");
@@ -107,15 +107,15 @@ fn siblings_of_rival_writers_are_all_kept() {
 }
 
 #[test]
-fn an_interruption_ends_the_load_and_keeps_what_was_measured() {
+fn interrupt_ends_the_load_and_keeps_the_measurements() {
     let folder = tempfile::tempdir().expect("a folder");
     let words = ["--duration", "10m", "--fault", "at 1s pause n3"];
     let Some(mut command) = prepared("22180", &words, folder.path()) else { return };
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program was built");
-    let told = BufReader::new(child.stderr.take().expect("a pipe"));
-    for line in told.lines().map_while(Result::ok) {
+    let output = BufReader::new(child.stderr.take().expect("a pipe"));
+    for line in output.lines().map_while(Result::ok) {
         if line.starts_with("3 s of") {
-            // SAFETY: kill takes two integers; the process is a child of ours that has not been waited for.
+            // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID is still ours.
             unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGINT) };
         }
     }
@@ -127,16 +127,16 @@ fn an_interruption_ends_the_load_and_keeps_what_was_measured() {
 }
 
 #[test]
-fn what_cannot_be_run_is_refused_before_anything_begins() {
-    for (words, told) in [
+fn invalid_arguments_are_rejected_before_the_run() {
+    for (words, output) in [
         (&["run", "--workload", "z"][..], "use one of a, b"),
         (&["run", "no-such-scenario"], "neither a scenario (canonical"),
-        (&["run", "--fault", "at 1s explode n1"], "column 7: 'explode' is no fault"),
+        (&["run", "--fault", "at 1s explode n1"], "column 7: 'explode' is not a fault"),
         (&["run", "wipe", "--duration", "3s"], "make it longer"),
     ] {
         let ended = bench(words);
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-        assert!(!ended.status.success() && said.contains(told), "{words:?}: {said}");
+        let stderr_text = String::from_utf8_lossy(&ended.stderr).into_owned();
+        assert!(!ended.status.success() && stderr_text.contains(output), "{words:?}: {stderr_text}");
     }
     assert_eq!(bench(&["run", "--keys", "0"]).status.code(), Some(2));
     let listed = bench(&["scenarios"]);
@@ -144,12 +144,12 @@ fn what_cannot_be_run_is_refused_before_anything_begins() {
 }
 
 #[test]
-fn growth_finds_what_it_wrote_and_starts_nodes_again() {
+fn growth_tool_reads_its_data_and_restarts_nodes() {
     if !has_nodes() {
         return;
     }
     let words = "--port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1".split(' ');
     let ended = Command::new(env!("CARGO_BIN_EXE_growth")).args(words).output().expect("it was built for this test");
-    let told = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    assert!(ended.status.success() && told.contains("first answer after a stop in order"), "{told}");
+    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(ended.status.success() && output.contains("first answer after a clean shutdown"), "{output}");
 }

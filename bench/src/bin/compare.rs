@@ -1,13 +1,12 @@
-//! Beside Redis Cluster: the same load on both, in turn, on this machine.
+//! `tidewater-bench compare-redis`: runs the same load on Tidewater and on Redis Cluster, alternately, on this machine.
 //!
-//! Three Tidewater nodes with three copies of everything, and three Redis primaries with two replicas each, append-only file every
-//! second: three copies too. Both are spoken to in Redis's protocol by `tidewater-bench`, 64 connections without pipelining, 100,000
-//! keys drawn uniformly, values of 100 bytes. Each run begins with new and empty servers, and only one of the two is there at a time; the
-//! runs alternate, so that a machine that grows slower does so for both. What counts is the ratio; the durability of each side stands in the
-//! table. A run that did not keep what it promised ends the comparison: its figures would be worth nothing.
+//! Both systems keep three copies: three Tidewater nodes, and three Redis primaries with two replicas each and
+//! `appendfsync everysec`. Both get RESP requests from 64 connections without pipelining, on 100,000 uniformly chosen
+//! keys with 100-byte values. Each run starts empty servers, and only one system runs at a time. Alternating makes
+//! changes in machine speed affect both, so the ratios are the result. A run that fails the checker ends the
+//! comparison.
 //!
-//! `cargo run -p bench --bin compare -- [--json] [--rounds N] [--only SET|GET|mix]`. Needs `redis-server` and `redis-cli`. What
-//! each run left behind stays in `bench-out/compare-TIME`.
+//! Needs `redis-server` and `redis-cli`. Each run's results are kept in `bench-out/compare-TIME`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -23,12 +22,12 @@ use tokio::time::sleep;
 
 const PRIMARIES: usize = 3;
 const COPIES: usize = 3;
-/// Its nodes talk to each other on ports 10,000 higher, which must lie below those that the system gives to whoever connects (32,768).
+/// First Redis port. The cluster bus uses ports 10,000 higher, which must stay below the ephemeral range (32,768).
 const REDIS_PORT: u16 = 21_000;
 const TIDEWATER_PORT: u16 = 24_100;
-/// Servers must be there, and the load must have stopped when it was told to, in this time.
+/// Time allowed for the servers to start, and for the load generator to exit after a signal.
 const WITHIN: Duration = Duration::from_secs(30);
-/// What both sides get.
+/// Load options for both systems.
 const LOAD: &[&str] = &[
     "--keys",
     "100000",
@@ -48,7 +47,7 @@ const LOAD: &[&str] = &[
     "60s",
 ];
 
-/// One system as it is set up for a case.
+/// A system and its configuration in one case.
 struct Contender {
     name: &'static str,
     durability: &'static str,
@@ -59,7 +58,7 @@ struct Contender {
 struct Case {
     name: &'static str,
     load: &'static [&'static str],
-    /// The first is what the others are compared with.
+    /// The first contender is the baseline for the ratios.
     contenders: &'static [Contender],
 }
 
@@ -101,12 +100,12 @@ const CASES: &[Case] = &[
     Case { name: "mix", load: &["--workload", "mix", "--read-share", "0.5"], contenders: &[QUORUM, REDIS, REDIS_WAIT] },
 ];
 
-/// What a contender reached in a case, medians over the rounds.
+/// One contender's medians over all rounds of a case.
 #[derive(Serialize)]
 struct Row {
     case: &'static str,
     system: &'static str,
-    /// What its servers said they were.
+    /// Name and version reported by the servers.
     servers: String,
     durability: &'static str,
     operations_per_second: f64,
@@ -114,14 +113,15 @@ struct Row {
     p99_us: f64,
     server_memory_bytes: f64,
     errors: u64,
-    /// What the load used of its threads' time, at most.
+    /// Highest CPU utilization of the load generator's threads in any round.
     load_thread_share: f64,
-    /// Of the first contender's throughput by this one's, and of its CPU per operation: medians of the ratios within a round.
+    /// The baseline's throughput divided by this contender's, as the median over the rounds. `cpu_ratio` is the same
+    /// for CPU per operation.
     throughput_ratio: f64,
     cpu_ratio: f64,
 }
 
-/// One run.
+/// The figures of one run.
 #[derive(Clone)]
 struct Run {
     servers: String,
@@ -134,7 +134,7 @@ struct Run {
 }
 
 fn main() -> Outcome<()> {
-    let arguments = Arguments::read("Tidewater beside Redis Cluster, the same load on both in turn.", 3);
+    let arguments = Arguments::read("Runs the same load on Tidewater and Redis Cluster, alternately.", 3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(unless(told_to_stop(), compare(&arguments)))
 }
@@ -168,7 +168,7 @@ async fn compare(arguments: &Arguments) -> Outcome<()> {
         println!("{}", serde_json::to_string_pretty(&rows)?);
     } else {
         print(&rows);
-        println!("\nwhat each run left behind: {}", kept.display());
+        println!("\nresults of each run: {}", kept.display());
     }
     Ok(())
 }
@@ -189,17 +189,17 @@ async fn measure(program: &Path, case: &Case, contender: &Contender, folder: &Pa
     let status = load.end().await?;
     if !status.success() {
         let (case, name) = (case.name, contender.name);
-        return Err(format!("{case}, {name}: {status}: what was wrong is told in {}", log.display()).into());
+        return Err(format!("{case}, {name}: {status}: see {}", log.display()).into());
     }
     let results = report::read(folder)?;
     let done: u64 = results.slices.iter().map(|slice| slice.done).sum();
     Ok(Run {
         servers: results.made.servers,
         rate: done as f64 / results.setting.measured_s.max(1.0),
-        cpu_us: results.cost.server_cpu_us_per_operation.ok_or("the servers' CPU is not known here")?,
+        cpu_us: results.cost.server_cpu_us_per_operation.ok_or("the servers' CPU time could not be measured")?,
         p99_us: results.operations.iter().map(|operation| operation.latency.p99_us).max().unwrap_or(0) as f64,
         memory_bytes: results.cost.server_memory_bytes.unwrap_or(0) as f64,
-        // The seconds lack what had still not been sent when the last of them ended.
+        // The per-second slices omit requests that were still unsent at the end.
         errors: results.operations.iter().flat_map(|operation| &operation.errors).map(|(_, times)| times).sum(),
         load_thread_share: results.cost.own_thread_share,
     })
@@ -227,7 +227,7 @@ fn row(case: &Case, contender: &Contender, first: &[Run], runs: &[Run]) -> Row {
 
 fn print(rows: &[Row]) {
     println!(
-        "\nMedians. Ratios: the case's first system by this one, throughput (more is better) and CPU (less is better).\n"
+        "\nMedians. Ratios are the case's first system divided by this one: throughput (more is better) and CPU (less is better).\n"
     );
     println!(
         "{:4} {:22} {:>9} {:>10} {:>8} {:>8} {:>7} {:>11} {:>6}  acknowledged means",
@@ -257,8 +257,8 @@ fn print(rows: &[Row]) {
     }
 }
 
-/// The program that makes the load. When this is dropped before its end it is told to stop until it does, and so stops its nodes: told once
-/// it would still write its results.
+/// The load generator's process. On drop it gets SIGTERM repeatedly until it exits and stops its nodes; after only one
+/// signal it would still run the final check.
 struct Load(Child);
 
 impl Load {
@@ -277,19 +277,19 @@ impl Drop for Load {
         if !matches!(self.0.try_wait(), Ok(None)) {
             return;
         }
-        let told = Instant::now();
-        while told.elapsed() < WITHIN && matches!(self.0.try_wait(), Ok(None)) {
-            // SAFETY: kill takes two integers; the process is a child of ours that has not been waited for.
+        let signalled = Instant::now();
+        while signalled.elapsed() < WITHIN && matches!(self.0.try_wait(), Ok(None)) {
+            // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID is still ours.
             unsafe { libc::kill(self.0.id() as libc::pid_t, libc::SIGTERM) };
             std::thread::sleep(Duration::from_millis(50));
         }
-        // By force if it still runs.
+        // Kill the process if it is still running.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Redis servers of a cluster of our own, gone when this is dropped.
+/// A local Redis Cluster, killed on drop.
 struct Redis {
     servers: Vec<Child>,
     _folder: TempDir,
@@ -308,7 +308,7 @@ impl Redis {
             );
             let server = Command::new("redis-server")
                 .args(words.split(' '))
-                // Replicas are there at once, instead of five seconds later.
+                // Start replication at once instead of after five seconds.
                 .args(["--save", "", "--repl-diskless-sync-delay", "0"])
                 .arg("--dir")
                 .arg(&home)
@@ -380,7 +380,7 @@ async fn until(what: &str, mut done: impl FnMut() -> Outcome<bool>) -> Outcome<(
     let began = Instant::now();
     while !done()? {
         if began.elapsed() > WITHIN {
-            return Err(format!("{} seconds have gone by before {what}", WITHIN.as_secs()).into());
+            return Err(format!("timed out after {} s waiting until {what}", WITHIN.as_secs()).into());
         }
         sleep(Duration::from_millis(100)).await;
     }

@@ -1,10 +1,8 @@
-//! What becomes of many deletes while an owner is away: nothing returns, and in the end nothing is left of them.
+//! `tidewater-bench deletes`: checks that mass deletes during an outage stay deleted and are garbage-collected.
 //!
-//! A cluster of three is filled; one node is killed; every key is deleted; the node comes back with all that it held. Told: how soon all
-//! is level, how many values returned (every owner is asked for every key), how soon no delete row is left, and how much disk the
-//! stores take: full, when the last delete row has gone, and after RocksDB has compacted them.
-//!
-//! `cargo build && cargo run -p bench --bin deletes -- [--keys N] [--value-bytes N]`
+//! The tool fills three nodes, kills one, deletes every key and restarts the node with its old data. It reports the
+//! time to converge, the number of resurrected values (read from all owners) and the time until no tombstone is left.
+//! It also reports disk use when full, after garbage collection and after compaction.
 
 use std::fs;
 use std::path::Path;
@@ -18,11 +16,11 @@ use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-/// The node that is away.
+/// Index of the node that is killed.
 const VICTIM: usize = 2;
-/// Below a node's folder: what RocksDB keeps.
+/// RocksDB's directory within a node's data directory.
 const ENGINE: &str = "store";
-/// The last delete row must have gone by then.
+/// Time allowed for garbage-collecting all tombstones.
 const GONE_WITHIN: Duration = Duration::from_secs(300);
 
 fn main() -> Outcome<()> {
@@ -35,7 +33,7 @@ fn main() -> Outcome<()> {
             ("--value-bytes", Some(number)) => value_bytes = number,
             (word, _) => {
                 eprintln!(
-                    "What becomes of many deletes while an owner is away.\n\nusage: [--keys N (default 100000)] [--value-bytes N (default \
+                    "Measures mass deletes while an owner is down.\n\nusage: [--keys N (default 100000)] [--value-bytes N (default \
                      1000)]"
                 );
                 std::process::exit(if matches!(word, "--help" | "-h") { 0 } else { 2 });
@@ -62,7 +60,7 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     each.call(async |client, key| client.delete(key).await.map(|answer| u64::from(answer.value))).await.map(
         |deleted| {
             println!(
-                "  deleted         {deleted} keys in {:.1} s, node {} away",
+                "  deleted         {deleted} keys in {:.1} s, node {} down",
                 began.elapsed().as_secs_f64(),
                 VICTIM + 1
             );
@@ -73,37 +71,39 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     cluster.spawn(VICTIM)?;
     cluster.until_open(VICTIM).await?;
     cluster.until_level().await?;
-    println!("  level after     {:.1} s", began.elapsed().as_secs_f64());
-    let gone = async |cluster: &Cluster| -> Outcome<u64> {
+    println!("  converged after {:.1} s", began.elapsed().as_secs_f64());
+    let tombstones = async |cluster: &Cluster| -> Outcome<u64> {
         let census = Census::take(&cluster.client, Duration::from_secs(1)).await;
-        let told: Result<Vec<_>, _> =
-            census.nodes.iter().map(|(_, status)| status.as_ref().map(|told| told.garbage)).collect();
-        Ok(told.map_err(|error| error.clone())?.iter().sum())
+        let counts: Result<Vec<_>, _> =
+            census.nodes.iter().map(|(_, status)| status.as_ref().map(|counts| counts.garbage)).collect();
+        Ok(counts.map_err(|error| error.clone())?.iter().sum())
     };
-    println!("  delete rows     {} over all nodes", gone(&cluster).await?);
+    println!("  tombstones      {} over all nodes", tombstones(&cluster).await?);
     let all = Consistency { read: Level::All, ..Consistency::default() };
-    let careful = Each { keys, client: cluster.client.with(all) };
-    let back =
-        careful.call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some()))).await?;
-    println!("  returned        {back} of {keys}, every owner asked");
+    let read_all = Each { keys, client: cluster.client.with(all) };
+    let back = read_all
+        .call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some())))
+        .await?;
+    println!("  resurrected     {back} of {keys}, read from all owners");
     let mut returned = back;
-    while gone(&cluster).await? > 0 {
+    while tombstones(&cluster).await? > 0 {
         if began.elapsed() > GONE_WITHIN {
-            return Err(format!("{} delete rows are left after {GONE_WITHIN:?}", gone(&cluster).await?).into());
+            return Err(format!("{} tombstones are left after {GONE_WITHIN:?}", tombstones(&cluster).await?).into());
         }
         sleep(Duration::from_millis(200)).await;
     }
     println!("  none left after {:.1} s", began.elapsed().as_secs_f64());
-    let back =
-        careful.call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some()))).await?;
-    println!("  returned        {back} of {keys}, every owner asked again");
+    let back = read_all
+        .call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some())))
+        .await?;
+    println!("  resurrected     {back} of {keys}, read from all owners again");
     returned += back;
     println!("  disk            {}", sizes(&cluster)?);
     for at in 0..cluster.nodes.len() {
         cluster.stop_gently(at).await?;
     }
     for node in &cluster.nodes {
-        // Compacting holds up this thread: whether to stop is heard between two stores.
+        // Compaction blocks this thread, so check for a stop signal between stores.
         yield_now().await;
         compact(&node.store.join(ENGINE))?;
     }
@@ -111,7 +111,7 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     if returned > 0 { Err(format!("{returned} deleted values returned").into()) } else { Ok(()) }
 }
 
-/// The bytes of each node's store.
+/// Describes the disk use of each node's store.
 fn sizes(cluster: &Cluster) -> Outcome<String> {
     let mut text = Vec::new();
     for node in &cluster.nodes {
@@ -130,7 +130,7 @@ fn sizes(cluster: &Cluster) -> Outcome<String> {
     Ok(format!("{} MB in tables and write-ahead logs", text.join(", ")))
 }
 
-/// What RocksDB does by itself some time, done at once.
+/// Compacts a store completely, as RocksDB would do eventually.
 fn compact(store: &Path) -> Outcome<()> {
     let mut options = rocksdb::Options::default();
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);

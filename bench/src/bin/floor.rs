@@ -1,13 +1,12 @@
-//! What a request cannot cost less than: the CPU of the parts that any node on this base needs, without a line of the node.
+//! `tidewater-bench floor`: measures a lower bound on the CPU cost of a request, using only the underlying libraries.
 //!
-//! 1. a framed echo of 140 bytes on one long-lived QUIC stream, 64 in flight, two endpoints on a thread each
-//! 2. a RocksDB batch of row and log entry per operation, WAL without sync, in batches of 1, 8 and 32; and a get
-//! 3. a RESP-sized round trip over TCP, 64 connections, to a server that answers `+OK` to whatever comes
+//! 1. QUIC: a framed 140-byte echo on one long-lived stream, 64 in flight, with one thread per endpoint.
+//! 2. Storage: a RocksDB write of one row and one log entry per operation (WAL without sync, in batches of 1, 8 and
+//!    32), and a get.
+//! 3. RESP: a TCP round trip on 64 connections to a server that replies `+OK` to every request.
 //!
-//! and the sums: a `SET` at `quorum` on three nodes is one of 3, two of 1 (both sides) and three operations' share of 2; a `GET`
-//! at `one` is one of 3 and one get. Divide what a node really uses by these.
-//!
-//! `cargo run -p bench --bin floor -- [--json] [--rounds N] [--only quic|storage|resp]`, one second per round.
+//! A `SET` at `quorum` on three nodes costs at least one RESP round trip, two QUIC echoes and three storage writes. A
+//! `GET` at `one` costs at least one RESP round trip and one get. Each round takes one second.
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// A request between peers: key, value of 100 bytes, dot, header.
+/// Typical size of a replication message: key, 100-byte value, dot and header.
 const MESSAGE_BYTES: usize = 140;
 const FRAME_BYTES: usize = 4 + MESSAGE_BYTES;
 const IN_FLIGHT: usize = 64;
@@ -30,7 +29,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const ROUND: Duration = Duration::from_secs(1);
 
 fn main() -> Outcome<()> {
-    let arguments = Arguments::read("What a request cannot cost less than.", 7);
+    let arguments = Arguments::read("Measures a lower bound on the CPU cost of a request.", 7);
     let machine = Machine::watch();
     let mut figures = Vec::new();
     let mut parts = Parts::default();
@@ -44,20 +43,20 @@ fn main() -> Outcome<()> {
         parts.resp = Some(resp(arguments.rounds, &mut figures)?);
     }
     figures.extend(parts.sums());
-    let title = "What a request cannot cost less than, in microseconds of CPU (user + system)";
+    let title = "Lower bound on the cost of a request, in microseconds of CPU (user + system)";
     bench::print(title, &figures, &machine, arguments.json);
     Ok(())
 }
 
-/// The figures that the sums are made of.
+/// The component figures from which the lower bounds are summed.
 #[derive(Default)]
 struct Parts {
-    /// Both sides together.
+    /// CPU of both QUIC endpoints together.
     quic: Option<Figure>,
-    /// Per operation, by size of batch.
+    /// CPU per write, for each batch size.
     batches: Vec<(usize, Figure)>,
     get: Option<Figure>,
-    /// The server's side.
+    /// CPU of the RESP server only.
     resp: Option<Figure>,
 }
 
@@ -89,7 +88,7 @@ impl Parts {
     }
 }
 
-/// CPU per operation, round by round, of one side.
+/// One side's CPU per operation in each round.
 #[derive(Default)]
 struct Rounds {
     total_us: Vec<f64>,
@@ -111,9 +110,9 @@ impl Rounds {
     }
 }
 
-/// A thread with a runtime of its own, so that its CPU time is that of one side and of nothing else. Ends when dropped.
+/// A client or server on its own thread and runtime, so that its CPU time can be measured alone. Stops on drop.
 struct Side {
-    /// Closing it ends the thread.
+    /// Requests for CPU samples. Closing the channel stops the thread.
     samples: Option<mpsc::Sender<oneshot::Sender<Cpu>>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
@@ -129,7 +128,7 @@ impl Side {
             runtime.block_on(async move {
                 let answer_samples = async move {
                     while let Some(answer) = asked.recv().await {
-                        // Nobody waiting for it any more is no reason to stop.
+                        // Keep running even if the requester has gone.
                         let _ = answer.send(Cpu::of_this_thread());
                     }
                 };
@@ -157,13 +156,13 @@ impl Drop for Side {
     fn drop(&mut self) {
         self.samples = None;
         if let Some(thread) = self.thread.take() {
-            // A panic in there has printed itself.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// Samples two sides before and after each round of counting.
+/// Measures `count` rounds, sampling both sides' CPU and the operation counter `done` around each.
 fn rounds(count: usize, sides: [&Side; 2], done: &AtomicU64) -> Outcome<[Rounds; 2]> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -208,7 +207,7 @@ fn quic(count: usize, figures: &mut Vec<Figure>) -> Outcome<Figure> {
     let client = Side::start(move || quic_client(client_config, address, counted))?;
 
     let sides = rounds(count, [&client, &server], &done)?;
-    // The asking side first: an answering side whose peer has gone would complain.
+    // Stop the client first, so that it does not report a lost connection.
     drop(client);
     drop(server);
     figures.push(sides[0].figure("quic: echo, the asking side"));
@@ -226,7 +225,7 @@ async fn quic_server(config: quinn::ServerConfig, address: std::sync::mpsc::Send
     let mut waiting = Vec::new();
     loop {
         let frames = read_frames(&mut receive, &mut waiting).await?;
-        // All answers to what came together leave together.
+        // Reply to all frames that arrived together in one write.
         send.write_all(&frames).await?;
     }
 }
@@ -246,7 +245,7 @@ async fn quic_client(config: quinn::ClientConfig, address: SocketAddr, done: Arc
     }
 }
 
-/// Waits until at least one whole frame is there and takes all whole ones.
+/// Waits for at least one complete frame and returns all complete frames.
 async fn read_frames(receive: &mut quinn::RecvStream, waiting: &mut Vec<u8>) -> Outcome<Vec<u8>> {
     loop {
         let mut whole = 0;
@@ -364,7 +363,7 @@ fn storage(_count: usize, _figures: &mut Vec<Figure>, parts: &mut Parts) -> Outc
 #[cfg(feature = "rocks")]
 struct Store {
     database: rocksdb::DB,
-    /// Removed with its files when the store goes.
+    /// Deleted on drop.
     _folder: tempfile::TempDir,
 }
 
@@ -377,13 +376,13 @@ impl Store {
         let mut options = rocksdb::Options::default();
         options.create_if_missing(true);
         options.set_compression_type(rocksdb::DBCompressionType::Lz4);
-        // One thread writes: entering the memtable as one of several costs a tenth to a quarter more.
+        // There is only one writer, and concurrent memtable writes cost 10 to 25 % more.
         options.set_allow_concurrent_memtable_write(false);
         let database = rocksdb::DB::open(&options, folder.path())?;
         Ok(Self { database, _folder: folder })
     }
 
-    /// Partition, hash, namespace, key, component: 30 bytes. With a payload of 70 the row is 100.
+    /// Builds a 30-byte row key (partition, hash, namespace, key, component). The payload adds 70 bytes.
     fn row(number: u64) -> [u8; 30] {
         let mut key = [b'k'; 30];
         key[..2].copy_from_slice(&((number % 1024) as u16).to_be_bytes());
@@ -392,7 +391,7 @@ impl Store {
         key
     }
 
-    /// Partition, incarnation, counter: 18 bytes. With the row's hash and the rest of its name the entry is 40.
+    /// Builds an 18-byte log key (partition, incarnation, counter). The entry's value adds 22 bytes.
     fn log(number: u64, counter: u64) -> [u8; 18] {
         let mut key = [b'i'; 18];
         key[..2].copy_from_slice(&((number % 1024) as u16).to_be_bytes());
@@ -400,7 +399,7 @@ impl Store {
         key
     }
 
-    /// The writing thread's CPU per operation, and the whole process's.
+    /// Measures CPU per write in batches of `size`, for the writing thread and for the whole process.
     fn batches(&self, size: usize, count: usize) -> Outcome<(Rounds, Rounds)> {
         let mut working = Rounds::default();
         let mut all = Rounds::default();

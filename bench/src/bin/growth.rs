@@ -1,10 +1,9 @@
-//! What grows with the data, and what must not: CPU per request, bytes between nodes, memory, the time to start.
+//! `tidewater-bench growth`: measures how CPU per request, inter-node traffic, memory and start-up time depend on data
+//! size.
 //!
-//! Small and large are measured in turn, round by round, on clusters of three at quorum, so that their ratio says something on a noisy machine
-//! too. CPU is that of all three nodes, with whatever they do in the background meanwhile; what they put off until
-//! after a round is not counted for it. The large set is one hot key, the small ones are many.
-//!
-//! `make bench-growth [ARGS="--keys N --members N"]`
+//! Small and large data sets are measured alternately on three-node clusters at quorum, so that their ratio is
+//! meaningful on a noisy machine. CPU covers all three nodes, including background work during a round but not work
+//! deferred beyond it. The large set is one hot key, whereas the small sets are many keys.
 
 use std::time::{Duration, Instant};
 
@@ -24,21 +23,21 @@ use tidewater::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
 const VALUE_BYTES: usize = 100;
-/// Keys or members that are written at once while filling.
+/// Keys or members written at once during the preload.
 const BATCH: usize = 500;
-/// The large store has so many times the keys of the small one.
+/// Ratio of the large store's key count to the small store's.
 const TIMES: usize = 100;
 /// Members of a small set.
 const FEW: usize = 10;
-/// Members of a page, and of the small set from which pages are read.
+/// Page size in members. `PAGED` is the size of the small set from which pages are read.
 const PAGE: u32 = 100;
 const PAGED: usize = 1_000;
-/// To drop so many costs nothing to speak of.
+/// Truncating this many log entries has a negligible cost.
 const LOG_ENTRIES_MAX: u64 = 10_000;
-/// No answer and no start is waited for longer.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for a request or a node start.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What grows with the data, and what must not: CPU per request, bytes between nodes, memory, the time to start.
+/// Measure how CPU per request, inter-node traffic, memory and start-up time depend on data size
 #[derive(Parser)]
 struct Options {
     /// Keys of the large store; the small one has a hundredth
@@ -47,10 +46,10 @@ struct Options {
     /// Members of the large set
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..))]
     members: u32,
-    /// Requests for a key in one round; sets are asked less often. CPU is counted in hundredths of a second, so few tell little
+    /// Key requests per round; sets get fewer. CPU time has a resolution of 10 ms, so small numbers are imprecise
     #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u32).range(100..))]
     requests: u32,
-    /// Rounds, of which the median is told
+    /// Number of rounds; the median is reported
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=1_000))]
     rounds: u32,
     /// The first of twelve ports
@@ -76,7 +75,7 @@ async fn members(options: &Options) -> Outcome<()> {
     let cluster = start(options.port).await?;
     println!("An idle node takes {} MiB.\n", peak_mib(&cluster)?);
     println!("A small set beside one of {} members", options.members);
-    let patient = cluster.client.within(PATIENCE);
+    let patient = cluster.client.within(TIMEOUT);
     for (set, members) in [("paged", PAGED), ("large", options.members as usize)] {
         for from in (0..members).step_by(BATCH) {
             patient.add_to_set(set, (from..members.min(from + BATCH)).map(key)).await?;
@@ -86,7 +85,7 @@ async fn members(options: &Options) -> Outcome<()> {
     let additions = options.requests as usize / 5;
     let (mut added, mut paged) = (Vec::new(), Vec::new());
     for round in 0..options.rounds {
-        // One set would not stay small: each is given about as many members as it has.
+        // A single set would grow too much, so use many and add about `FEW` members to each.
         let sets = additions / FEW;
         let begin = move |client: Client, set| async move {
             client.add_to_set(format!("{round}:{set}"), (0..FEW).map(key)).await.map(|_| 0)
@@ -94,22 +93,22 @@ async fn members(options: &Options) -> Outcome<()> {
         Each { keys: sets, client: patient.clone() }.call(begin).await?;
         let add = |is_large| {
             cost(&cluster, additions, move |client, name| async move {
-                let set = if is_large { "large".into() } else { format!("{round}:{}", drawn(&name, round, sets)) };
+                let set = if is_large { "large".into() } else { format!("{round}:{}", pick_key(&name, round, sets)) };
                 client.add_to_set(set, [format!("{round}:{name}")]).await.map(|_| 1)
             })
         };
         added.push([add(false).await?, add(true).await?]);
         let page = |set: &'static str| {
             cost(&cluster, additions / 5, move |client, name| async move {
-                // In the first half of the set, so that a whole page follows.
+                // Start in the first half of the set, so that a full page follows.
                 let page = client.set_page(set, hash64(name.as_bytes()) % (PLACES / 2), PAGE).await?;
                 Ok(u64::from(page.value.items.len() >= PAGE as usize))
             })
         };
         paged.push([page("paged").await?, page("large").await?]);
     }
-    tell(&format!("add a member (small: {FEW} to {})", 2 * FEW), &added);
-    tell(&format!("read a page of {PAGE} (small: {PAGED})"), &paged);
+    print_costs(&format!("add a member (small: {FEW} to {})", 2 * FEW), &added);
+    print_costs(&format!("read a page of {PAGE} (small: {PAGED})"), &paged);
     Ok(())
 }
 
@@ -124,46 +123,46 @@ async fn keys(options: &Options) -> Outcome<()> {
 
     let get = |cluster, round, among| {
         cost(cluster, requests, move |client, name| async move {
-            client.get(drawn(&name, round, among)).await.map(|answer| u64::from(answer.value.is_some()))
+            client.get(pick_key(&name, round, among)).await.map(|answer| u64::from(answer.value.is_some()))
         })
     };
     let set = |cluster, round, among| {
         cost(cluster, requests, move |client, name| async move {
-            client.set(drawn(&name, round, among), noise(&name, VALUE_BYTES)).await.map(|_| 1)
+            client.set(pick_key(&name, round, among), noise(&name, VALUE_BYTES)).await.map(|_| 1)
         })
     };
     let (mut cached, mut any, mut written) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..options.rounds {
         cached.push([get(&small, round, few).await?, get(&large, round, few).await?]);
     }
-    tell(&format!("GET among the same {few} keys"), &cached);
+    print_costs(&format!("GET among the same {few} keys"), &cached);
     for round in 0..options.rounds {
         any.push([get(&small, round, few).await?, get(&large, round, many).await?]);
     }
-    tell("GET among all keys", &any);
-    // Other keys than were just read.
+    print_costs("GET among all keys", &any);
+    // Use new round numbers, which select keys that were not just read.
     for round in options.rounds..2 * options.rounds {
         written.push([set(&small, round, few).await?, set(&large, round, many).await?]);
     }
-    tell("SET among all keys", &written);
+    print_costs("SET among all keys", &written);
     println!("  a node took {} MiB at most (the setting: TIDEWATER_MEMORY)", peak_mib(&large)?);
 
     large.kill(0)?;
     println!("  first answer after kill -9: {:.2} s", restart(&mut large, 0).await?.as_secs_f64());
     large.until_level().await?;
     if !large.stop_gently(1).await? {
-        return Err("a node had to be killed, since it did not stop in order".into());
+        return Err("a node had to be killed, because it did not shut down cleanly".into());
     }
-    println!("  first answer after a stop in order: {:.2} s", restart(&mut large, 1).await?.as_secs_f64());
+    println!("  first answer after a clean shutdown: {:.2} s", restart(&mut large, 1).await?.as_secs_f64());
     Ok(())
 }
 
-/// One of the first keys, and another in each round.
-fn drawn(name: &str, round: u32, among: usize) -> String {
+/// Maps a request name to one of the first `among` keys, differently in each round.
+fn pick_key(name: &str, round: u32, among: usize) -> String {
     key(hash64(format!("{round}:{name}").as_bytes()) as usize % among)
 }
 
-/// Writes keys by one pipeline to each node.
+/// Writes the keys through one RESP pipeline per node.
 async fn fill(cluster: &Cluster, keys: usize) -> Outcome<()> {
     let through = async |at: usize| -> Outcome<()> {
         let mut wire = Wire::open(&cluster.nodes[at].resp).await?;
@@ -175,8 +174,8 @@ async fn fill(cluster: &Cluster, keys: usize) -> Outcome<()> {
             }
             wire.send().await?;
             for number in batch {
-                if let RangeFrame::Error(said) = timeout(PATIENCE, wire.reply()).await?? {
-                    return Err(format!("writing {}: {}", key(number), wire.text(said)).into());
+                if let RangeFrame::Error(message) = timeout(TIMEOUT, wire.reply()).await?? {
+                    return Err(format!("writing {}: {}", key(number), wire.text(message)).into());
                 }
             }
         }
@@ -186,13 +185,14 @@ async fn fill(cluster: &Cluster, keys: usize) -> Outcome<()> {
     until_settled(cluster).await
 }
 
-/// Of one request, over all nodes.
+/// The cost of one request, summed over all nodes.
 struct Cost {
     cpu_us: f64,
     sent_bytes: f64,
 }
 
-/// `call` gives 1 where it found what it was to: requests that find nothing would be cheap, and are an error.
+/// Measures the cost of `call`, which must return 1 if it found its data. A miss is an error, because it would be
+/// misleadingly cheap.
 async fn cost<F, A>(cluster: &Cluster, requests: usize, call: F) -> Outcome<Cost>
 where
     F: Fn(Client, String) -> A + Clone + Send + Sync + 'static,
@@ -200,10 +200,10 @@ where
 {
     let (before, mut meter) = (sent_bytes(cluster).await?, Meter::default());
     meter.look(&cluster.pids());
-    let found = Each { keys: requests, client: cluster.client.within(PATIENCE) }.call(call).await?;
+    let found = Each { keys: requests, client: cluster.client.within(TIMEOUT) }.call(call).await?;
     meter.look(&cluster.pids());
     if found < requests as u64 {
-        return Err(format!("only {found} of {requests} requests found what had been written").into());
+        return Err(format!("only {found} of {requests} requests found their data").into());
     }
     let each = |all: u64| all as f64 / requests as f64;
     Ok(Cost { cpu_us: each(meter.used_us()), sent_bytes: each(sent_bytes(cluster).await?.saturating_sub(before)) })
@@ -214,38 +214,38 @@ async fn sent_bytes(cluster: &Cluster) -> Outcome<u64> {
     total(cluster, |status| of(status, "foreground_sent_bytes_total") + of(status, "background_sent_bytes_total")).await
 }
 
-/// Over all nodes, each of which must answer.
+/// Sums a status value over all nodes. Fails if any node does not reply.
 async fn total(cluster: &Cluster, of: impl Fn(&NodeStatus) -> u64) -> Outcome<u64> {
-    let census = Census::take(&cluster.client, PATIENCE).await;
+    let census = Census::take(&cluster.client, TIMEOUT).await;
     census.nodes.into_iter().map(|(_, status)| Ok(of(&status?))).sum()
 }
 
-/// Filling leaves a log to be dropped, which is not what the requests after it cost.
+/// Waits until the nodes have truncated the logs from the preload, so that this work is not measured.
 async fn until_settled(cluster: &Cluster) -> Outcome<()> {
     cluster.until_level().await?;
     let began = Instant::now();
     while total(cluster, |status| status.log_entries).await? > LOG_ENTRIES_MAX {
-        if began.elapsed() > 5 * PATIENCE {
-            return Err(format!("the nodes have not dropped their logs after {:?}", 5 * PATIENCE).into());
+        if began.elapsed() > 5 * TIMEOUT {
+            return Err(format!("the nodes have not dropped their logs after {:?}", 5 * TIMEOUT).into());
         }
         sleep(Duration::from_millis(500)).await;
     }
     Ok(())
 }
 
-/// Rounds of small and large: the medians of each, and of their ratios.
-fn tell(what: &str, rounds: &[[Cost; 2]]) {
+/// Prints the median small and large costs of `rounds`, and their median ratio.
+fn print_costs(what: &str, rounds: &[[Cost; 2]]) {
     let of = |figure: &dyn Fn(&[Cost; 2]) -> f64| median(rounds.iter().map(figure).collect());
     let [small_us, large_us] = [0, 1].map(|side| of(&|round| round[side].cpu_us));
     let [small_bytes, large_bytes] = [0, 1].map(|side| of(&|round| round[side].sent_bytes));
     let ratio = of(&|[small, large]| large.cpu_us / small.cpu_us);
-    let ratio = if ratio.is_normal() { format!("{ratio:.2} times") } else { "too few --requests to tell".into() };
+    let ratio = if ratio.is_normal() { format!("{ratio:.2} times") } else { "too few --requests for a ratio".into() };
     println!(
         "  {what:34} CPU {small_us:6.1} and {large_us:6.1} us: {ratio}; between nodes {small_bytes:.0} and {large_bytes:.0} bytes"
     );
 }
 
-/// The most memory that any node has had since its start, as the kernel has noted it.
+/// Returns the highest peak resident memory (`VmHWM`) of any node, in MiB.
 fn peak_mib(cluster: &Cluster) -> Outcome<u64> {
     cluster.pids().into_iter().try_fold(0, |most: u64, pid| {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -254,7 +254,7 @@ fn peak_mib(cluster: &Cluster) -> Outcome<u64> {
     })
 }
 
-/// From the start of its process until a node tells a value at quorum.
+/// Restarts a node and returns the time until it answers a quorum read.
 async fn restart(cluster: &mut Cluster, at: usize) -> Outcome<Duration> {
     let began = Instant::now();
     cluster.spawn(at)?;
@@ -265,6 +265,6 @@ async fn restart(cluster: &mut Cluster, at: usize) -> Outcome<Duration> {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, answered).await.map_err(|_| format!("{} does not answer:\n{}", node.name, node.last_words()))?;
+    timeout(TIMEOUT, answered).await.map_err(|_| format!("{} does not answer:\n{}", node.name, node.last_words()))?;
     Ok(began.elapsed())
 }

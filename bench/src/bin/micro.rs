@@ -1,9 +1,8 @@
-//! What one call costs, for the calls that every request makes: nanoseconds, least and median.
+//! `tidewater-bench micro`: microbenchmarks of the calls on every request's path, in nanoseconds.
 //!
-//! A storage turn is the node's own share of a `SET` at `quorum` without a network: 32 requests decided and committed by their
-//! coordinator, the same 32 taken by each other owner, and their acknowledgements counted, each divided by 32. The same for a `GET`.
-//!
-//! `cargo run -p bench --bin micro -- [--json] [--rounds N] [--only TEXT]`
+//! The "storage turn" figures are a node's own share of a `SET` or `GET` at `quorum`, without a network. They time one
+//! batch of 32 requests at the coordinator, the same batch at each other owner, and the processing of the replies, each
+//! divided by 32.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -29,13 +28,13 @@ use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::codec;
 use tidewater::wire::message::PeerMessage;
 
-/// Requests in one turn.
+/// Requests per batch.
 const TURN: usize = 32;
-/// Keys that are written again and again.
+/// Number of keys, which are overwritten repeatedly.
 const KEYS: usize = 16 << 10;
 
 fn main() {
-    let arguments = Arguments::read("What one call costs.", 200);
+    let arguments = Arguments::read("Measures the cost of single calls.", 200);
     let machine = Machine::watch();
     let mut figures = Vec::new();
     ids(&arguments, &mut figures);
@@ -56,7 +55,7 @@ fn main() {
     }
     membership(&arguments, &mut figures);
     exchange(&arguments, &mut figures);
-    bench::print("What one call costs", &figures, &machine, arguments.json);
+    bench::print("Cost of one call", &figures, &machine, arguments.json);
 }
 
 fn measure<T>(arguments: &Arguments, figures: &mut Vec<Figure>, name: &str, work: impl FnMut() -> T) {
@@ -90,7 +89,7 @@ fn decimals(arguments: &Arguments, figures: &mut Vec<Figure>) {
     measure(arguments, figures, "decimal: print", || std::hint::black_box(number).to_string());
 }
 
-/// Three nodes that hear each other at once, moved from timer to timer: what knowing who is up costs, per node and second.
+/// Measures the cost of SWIM membership per node and second, with three nodes in simulated time and no network delay.
 fn membership(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let name = "membership: one node of 3, one idle second";
     if !arguments.wants(name) {
@@ -112,13 +111,13 @@ fn membership(arguments: &Arguments, figures: &mut Vec<Figure>) {
             }
             now_us = now_us.max(due_us);
             nodes[at].handle_timeout(now_us);
-            let mut speakers = vec![at];
-            while let Some(from) = speakers.pop() {
+            let mut senders = vec![at];
+            while let Some(from) = senders.pop() {
                 while let Some((to, bytes)) = nodes[from].poll_transmit() {
                     let to = to.0 as usize - 1;
                     nodes[to].handle_datagram(now_us, members[from], &bytes);
                     while nodes[to].poll_event().is_some() {}
-                    speakers.push(to);
+                    senders.push(to);
                 }
             }
         }
@@ -211,7 +210,7 @@ fn set(number: usize) -> Request {
 
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// Three nodes of one lane each over stores of their own, and nothing between them.
+/// Three single-lane nodes, each with its own store, whose messages are passed by hand.
 struct Trio<S> {
     nodes: Vec<(NodeId, Shard, S)>,
     now: Now,
@@ -232,19 +231,19 @@ impl<S: Storage> Trio<S> {
             drop(turn);
             nodes.push((member.id, shard, store));
         }
-        // The first round of reports is not what is measured, nor is the first write of a key.
+        // Warm up: exclude the first anti-entropy round and each key's first write from the measurements.
         let mut trio = Self { nodes, now, number: 0 };
         for at in 0..3 {
             trio.turn(at, Vec::new());
         }
         while trio.number < KEYS {
             let requests = trio.requests();
-            let said = trio.turn(0, requests);
+            let outbox = trio.turn(0, requests);
             for other in [1, 2] {
-                let heard = trio.heard(&said, 0, other);
-                let acks = trio.turn(other, heard);
-                let heard = trio.heard(&acks, other, 0);
-                trio.turn(0, heard);
+                let inputs_for = trio.inputs_for(&outbox, 0, other);
+                let acks = trio.turn(other, inputs_for);
+                let inputs_for = trio.inputs_for(&acks, other, 0);
+                trio.turn(0, inputs_for);
             }
         }
         trio
@@ -255,7 +254,7 @@ impl<S: Storage> Trio<S> {
         run_turn(shard, self.now, store, inputs).expect("a sound store")
     }
 
-    /// A turn's worth of new requests.
+    /// Returns one batch of new `SET` requests.
     fn requests(&mut self) -> Vec<Input> {
         let first = self.number;
         self.number += TURN;
@@ -264,23 +263,23 @@ impl<S: Storage> Trio<S> {
             .collect()
     }
 
-    /// As many that ask for what was written.
-    fn questions(&mut self) -> Vec<Input> {
+    /// Returns one batch of `GET` requests for existing keys.
+    fn reads(&mut self) -> Vec<Input> {
         let first = mix64(self.number as u64) as usize % KEYS;
         let question =
             |number| Input::Request { ticket: number as u64, request: Request::new(key(number), Op::Get), sole: true };
         (first..first + TURN).map(question).collect()
     }
 
-    /// What was said to the node at `to`, as its inputs.
-    fn heard(&self, said: &Outbox, from: usize, to: usize) -> Vec<Input> {
+    /// Converts the messages that node `from` sent to node `to` into inputs for `to`.
+    fn inputs_for(&self, outbox: &Outbox, from: usize, to: usize) -> Vec<Input> {
         let (from, to) = (self.nodes[from].0, self.nodes[to].0);
-        let mine = said.sends.iter().filter(|(node, _, _)| *node == to);
+        let mine = outbox.sends.iter().filter(|(node, _, _)| *node == to);
         mine.map(|(_, _, message)| Input::Message { from, message: message.clone() }).collect()
     }
 }
 
-/// One round is one turn of each node: the figures are of single turns, on stores that grow.
+/// Times single batches on each node, on stores that grow from round to round.
 fn turns<S: Storage>(arguments: &Arguments, figures: &mut Vec<Figure>, engine: &str, store: impl Fn() -> S) {
     let parts = [
         "32 SETs coordinated",
@@ -299,33 +298,33 @@ fn turns<S: Storage>(arguments: &Arguments, figures: &mut Vec<Figure>, engine: &
     for _ in 0..arguments.rounds * 5 {
         let mut clocked = |trio: &mut Trio<S>, part: usize, at: usize, inputs: Vec<Input>| {
             let (count, begun) = (inputs.len(), Instant::now());
-            let said = trio.turn(at, inputs);
+            let outbox = trio.turn(at, inputs);
             taken[part].push(begun.elapsed().as_nanos() as f64 / count as f64);
-            said
+            outbox
         };
         let requests = trio.requests();
-        let said = clocked(&mut trio, 0, 0, requests);
+        let outbox = clocked(&mut trio, 0, 0, requests);
         for other in [1, 2] {
-            let heard = trio.heard(&said, 0, other);
-            let acks = clocked(&mut trio, 1, other, heard);
-            let heard = trio.heard(&acks, other, 0);
-            let answers = clocked(&mut trio, 2, 0, heard);
+            let inputs_for = trio.inputs_for(&outbox, 0, other);
+            let acks = clocked(&mut trio, 1, other, inputs_for);
+            let inputs_for = trio.inputs_for(&acks, other, 0);
+            let answers = clocked(&mut trio, 2, 0, inputs_for);
             assert_eq!(answers.replies.len(), if other == 1 { TURN } else { 0 }, "quorum is the first of the others");
         }
-        let questions = trio.questions();
-        let asked = clocked(&mut trio, 3, 0, questions);
+        let reads = trio.reads();
+        let asked = clocked(&mut trio, 3, 0, reads);
         let mut answered = 0;
         for other in [1, 2] {
-            let heard = trio.heard(&asked, 0, other);
-            // Which of the others is asked is up to the partition.
-            if heard.is_empty() {
+            let inputs_for = trio.inputs_for(&asked, 0, other);
+            // The partition decides which of the other owners is read.
+            if inputs_for.is_empty() {
                 continue;
             }
-            let held = clocked(&mut trio, 4, other, heard);
-            let heard = trio.heard(&held, other, 0);
-            answered += clocked(&mut trio, 5, 0, heard).replies.len();
+            let held = clocked(&mut trio, 4, other, inputs_for);
+            let inputs_for = trio.inputs_for(&held, other, 0);
+            answered += clocked(&mut trio, 5, 0, inputs_for).replies.len();
         }
-        assert_eq!(answered, TURN, "everybody who asked is answered");
+        assert_eq!(answered, TURN, "every read gets a reply");
     }
     for (name, rounds) in names.iter().zip(taken) {
         if arguments.wants(name) {
@@ -334,7 +333,7 @@ fn turns<S: Storage>(arguments: &Arguments, figures: &mut Vec<Figure>, engine: &
     }
 }
 
-/// What the nodes tell each other once a second about what they have seen, with its coding, until nobody has anything to say: per node.
+/// Measures one second's anti-entropy reports per node, including encoding and decoding, until no messages remain.
 fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let name = "exchange: one node of 3, one second in which 4,096 SETs came";
     if !arguments.wants(name) {
@@ -346,26 +345,26 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
         for first in 0..4_096 / TURN {
             let first = first % 3;
             let requests = trio.requests();
-            let said = trio.turn(first, requests);
+            let outbox = trio.turn(first, requests);
             for other in (0..3).filter(|other| *other != first) {
-                let heard = trio.heard(&said, first, other);
-                let acks = trio.turn(other, heard);
-                let heard = trio.heard(&acks, other, first);
-                trio.turn(first, heard);
+                let inputs_for = trio.inputs_for(&outbox, first, other);
+                let acks = trio.turn(other, inputs_for);
+                let inputs_for = trio.inputs_for(&acks, other, first);
+                trio.turn(first, inputs_for);
             }
         }
         trio.now.mono_us += 1_000_000;
-        // The wall stays: the next requests are as fresh as these.
+        // Keep the wall clock fixed, so that later operation IDs do not expire.
         let begun = Instant::now();
-        let mut heard: [Vec<Input>; 3] = Default::default();
+        let mut inputs_for: [Vec<Input>; 3] = Default::default();
         bytes = 0;
         loop {
             let mut next: [Vec<Input>; 3] = Default::default();
-            for (from, inputs) in heard.into_iter().enumerate() {
-                let said = trio.turn(from, inputs);
+            for (from, inputs) in inputs_for.into_iter().enumerate() {
+                let outbox = trio.turn(from, inputs);
                 for (to, next) in next.iter_mut().enumerate() {
                     let of = trio.nodes[to].0;
-                    let sends = said.sends.iter().filter(|(node, _, _)| *node == of);
+                    let sends = outbox.sends.iter().filter(|(node, _, _)| *node == of);
                     let frame: Vec<&PeerMessage> = sends.map(|(_, _, message)| message).collect();
                     if frame.is_empty() {
                         continue;
@@ -377,8 +376,8 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
                     next.extend(frame.into_iter().map(|message| Input::Message { from, message }));
                 }
             }
-            heard = next;
-            if heard.iter().all(Vec::is_empty) {
+            inputs_for = next;
+            if inputs_for.iter().all(Vec::is_empty) {
                 break;
             }
         }
@@ -390,10 +389,10 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
 fn coding(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let mut trio = Trio::new(MemoryStore::new);
     let requests = trio.requests();
-    let said = trio.turn(0, requests);
-    let (to, _, _) = said.sends.first().expect("the others are asked to keep it");
+    let outbox = trio.turn(0, requests);
+    let (to, _, _) = outbox.sends.first().expect("the write is replicated");
     let frame: Vec<PeerMessage> =
-        said.sends.iter().filter(|(node, _, _)| node == to).map(|(_, _, message)| message.clone()).collect();
+        outbox.sends.iter().filter(|(node, _, _)| node == to).map(|(_, _, message)| message.clone()).collect();
     assert_eq!(frame.len(), TURN, "one message for each request");
     let bytes = codec::encode(&frame);
     let mut each = |name: &str, work: &mut dyn FnMut() -> usize| {

@@ -1,11 +1,9 @@
-//! What an outage costs: three real nodes under load, one of them away for a while by each means, then back.
+//! `tidewater-bench outage`: measures the cost of an outage of one of three nodes under load.
 //!
-//! For each means (`kill`: kill -9; `pause`: SIGSTOP; `cut`: its network namespace is cut off, needs root) a new cluster is filled,
-//! loaded, hurt and healed. Told: what was written meanwhile, how soon all is level after the return, what the nodes sent each other in
-//! the background for that, what clients were told, and what a scrub finds. At the end the healthy cluster is loaded as hard as the
-//! clients can: what it repaired, and what its background traffic was.
-//!
-//! `cargo build && cargo run -p bench --bin outage -- [--away SECONDS] [--rate PER_SECOND] [--keys N] [--only kill|pause|cut] [--wipe]`
+//! Each kind of outage gets a new cluster: `kill` (SIGKILL), `pause` (SIGSTOP) and `cut` (link down, needs root). The
+//! tool reports the writes and client errors during the outage, the time and background traffic needed to converge, and
+//! the findings of a scrub. It then runs the healthy cluster at full load and reports read repairs and background
+//! traffic.
 
 use std::fs;
 use std::sync::Arc;
@@ -18,16 +16,16 @@ use tidewater::Client;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-/// The node that goes away.
+/// Index of the node that has the outage.
 const VICTIM: usize = 2;
 const CONNECTIONS: usize = 64;
 const VALUE_BYTES: usize = 100;
-/// Loaded for so long before anything happens.
+/// Length of the load before the outage.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// How long the healthy cluster is loaded as hard as it goes.
+/// Length of the closed-loop load after the recovery.
 const FULL_LOAD: Duration = Duration::from_secs(20);
 
-struct Wishes {
+struct Options {
     away: Duration,
     rate: u64,
     keys: usize,
@@ -35,7 +33,7 @@ struct Wishes {
     wipe: bool,
 }
 
-impl Wishes {
+impl Options {
     fn read() -> Self {
         let mut read = Self { away: Duration::from_secs(60), rate: 2_000, keys: 20_000, only: None, wipe: false };
         let mut words = std::env::args().skip(1);
@@ -51,13 +49,16 @@ impl Wishes {
                 }
                 "--only" => {
                     read.only = words.next();
-                    read.only.as_deref().filter(|only| Means::ALL.iter().any(|means| means.name() == *only)).map(|_| ())
+                    read.only
+                        .as_deref()
+                        .filter(|only| OutageKind::ALL.iter().any(|kind| kind.name() == *only))
+                        .map(|_| ())
                 }
                 _ => None,
             };
             if understood.is_none() {
                 eprintln!(
-                    "What an outage costs.\n\nusage: [--away SECONDS (default 60)] [--rate PER_SECOND (default 2000)] [--keys N \
+                    "Measures the cost of a node outage.\n\nusage: [--away SECONDS (default 60)] [--rate PER_SECOND (default 2000)] [--keys N \
                      (default 20000)] [--only kill|pause|cut] [--wipe: a killed node loses its disk]"
                 );
                 std::process::exit(if matches!(word.as_str(), "--help" | "-h") { 0 } else { 2 });
@@ -68,95 +69,95 @@ impl Wishes {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Means {
+enum OutageKind {
     Kill,
     Pause,
     Cut,
 }
 
-impl Means {
-    const ALL: [Means; 3] = [Means::Kill, Means::Pause, Means::Cut];
+impl OutageKind {
+    const ALL: [OutageKind; 3] = [OutageKind::Kill, OutageKind::Pause, OutageKind::Cut];
 
     fn name(self) -> &'static str {
         match self {
-            Means::Kill => "kill",
-            Means::Pause => "pause",
-            Means::Cut => "cut",
+            OutageKind::Kill => "kill",
+            OutageKind::Pause => "pause",
+            OutageKind::Cut => "cut",
         }
     }
 }
 
 fn main() -> Outcome<()> {
-    let wishes = Wishes::read();
-    tokio::runtime::Runtime::new()?.block_on(unless(told_to_stop(), run(&wishes)))
+    let options = Options::read();
+    tokio::runtime::Runtime::new()?.block_on(unless(told_to_stop(), run(&options)))
 }
 
-async fn run(wishes: &Wishes) -> Outcome<()> {
+async fn run(options: &Options) -> Outcome<()> {
     println!(
-        "{NODES} nodes, all owners; {} requests/s, half SET, half GET, at quorum, {VALUE_BYTES}-byte values, {} keys; one node away for {} s",
-        wishes.rate,
-        wishes.keys,
-        wishes.away.as_secs()
+        "{NODES} nodes, all owners; {} requests/s, half SET, half GET, at quorum, {VALUE_BYTES}-byte values, {} keys; one node down for {} s",
+        options.rate,
+        options.keys,
+        options.away.as_secs()
     );
-    for means in Means::ALL {
-        if wishes.only.as_deref().is_some_and(|only| only != means.name()) {
+    for kind in OutageKind::ALL {
+        if options.only.as_deref().is_some_and(|only| only != kind.name()) {
             continue;
         }
-        // SAFETY: asks for a number.
-        if means == Means::Cut && unsafe { libc::geteuid() } != 0 {
-            println!("\ncut: left out, it needs root to make network namespaces");
+        // SAFETY: `geteuid` takes no arguments and cannot fail.
+        if kind == OutageKind::Cut && unsafe { libc::geteuid() } != 0 {
+            println!("\ncut: skipped, it needs root to create network namespaces");
             continue;
         }
-        outage(means, wishes).await?;
+        outage(kind, options).await?;
     }
     Ok(())
 }
 
-async fn outage(means: Means, wishes: &Wishes) -> Outcome<()> {
-    let mut cluster = Cluster::start(means == Means::Cut).await?;
-    let load = Arc::new(Load::new(wishes.keys));
+async fn outage(kind: OutageKind, options: &Options) -> Outcome<()> {
+    let mut cluster = Cluster::start(kind == OutageKind::Cut).await?;
+    let load = Arc::new(Load::new(options.keys));
     load.fill(&cluster.client).await?;
     cluster.until_level().await?;
 
-    let clients = load.start(&cluster.client, Some(wishes.rate));
+    let clients = load.start(&cluster.client, Some(options.rate));
     sleep(WARM_UP).await;
-    let before = load.told();
+    let before = load.counts();
     load.forget_changes();
-    match means {
-        Means::Kill => cluster.kill(VICTIM)?,
-        Means::Pause => cluster.signal(VICTIM, libc::SIGSTOP)?,
-        Means::Cut => cluster.set_link(VICTIM, "down")?,
+    match kind {
+        OutageKind::Kill => cluster.kill(VICTIM)?,
+        OutageKind::Pause => cluster.signal(VICTIM, libc::SIGSTOP)?,
+        OutageKind::Cut => cluster.set_link(VICTIM, "down")?,
     }
-    if means == Means::Kill && wishes.wipe {
+    if kind == OutageKind::Kill && options.wipe {
         fs::remove_dir_all(&cluster.nodes[VICTIM].store)?;
     }
-    sleep(wishes.away).await;
-    let told = load.told();
+    sleep(options.away).await;
+    let counts = load.counts();
     load.stop(clients).await;
     let (objects, bytes) = load.changes();
 
     let sent = cluster.counters("background_sent_bytes_total").await;
     let began = Instant::now();
-    match means {
-        Means::Kill => cluster.spawn(VICTIM)?,
-        Means::Pause => cluster.signal(VICTIM, libc::SIGCONT)?,
-        Means::Cut => cluster.set_link(VICTIM, "up")?,
+    match kind {
+        OutageKind::Kill => cluster.spawn(VICTIM)?,
+        OutageKind::Pause => cluster.signal(VICTIM, libc::SIGCONT)?,
+        OutageKind::Cut => cluster.set_link(VICTIM, "up")?,
     }
     cluster.until_open(VICTIM).await?;
     let open = began.elapsed();
     cluster.until_level().await?;
-    let level = began.elapsed();
+    let converged = began.elapsed();
     let now = cluster.counters("background_sent_bytes_total").await;
-    // Who was killed began counting anew.
+    // A restarted node's counters began again at zero.
     let exchanged: u64 =
         now.iter().zip(&sent).map(|(now, before)| if now < before { *now } else { now - before }).sum();
 
-    println!("\n{}{}", means.name(), if wishes.wipe && means == Means::Kill { ", disk lost" } else { "" });
-    println!("  while away      {} acknowledged, {} failed", told.0 - before.0, told.1 - before.1);
+    println!("\n{}{}", kind.name(), if options.wipe && kind == OutageKind::Kill { ", disk lost" } else { "" });
+    println!("  during outage   {} acknowledged, {} failed", counts.0 - before.0, counts.1 - before.1);
     println!("  changed         {objects} objects, {bytes} bytes");
     println!("  answers after   {:.1} s", open.as_secs_f64());
-    println!("  level after     {:.1} s", level.as_secs_f64());
-    println!("  sent for it     {exchanged} bytes, {:.2} times the changed objects", exchanged as f64 / bytes as f64);
+    println!("  converged after {:.1} s", converged.as_secs_f64());
+    println!("  repair traffic  {exchanged} bytes, {:.2} times the changed objects", exchanged as f64 / bytes as f64);
 
     let scrub = cluster.scrub().await?;
     println!(
@@ -167,24 +168,24 @@ async fn outage(means: Means, wishes: &Wishes) -> Outcome<()> {
     let repairs = cluster.total("read_repairs_total").await;
     let background = cluster.total("background_sent_bytes_total").await;
     let foreground = cluster.total("foreground_sent_bytes_total").await;
-    let (before, began) = (load.told(), Instant::now());
+    let (before, began) = (load.counts(), Instant::now());
     let clients = load.start(&cluster.client, None);
     sleep(FULL_LOAD).await;
-    let told = load.told();
-    let rate = (told.0 - before.0) as f64 / began.elapsed().as_secs_f64();
+    let counts = load.counts();
+    let rate = (counts.0 - before.0) as f64 / began.elapsed().as_secs_f64();
     load.stop(clients).await;
     let repairs = cluster.total("read_repairs_total").await - repairs;
     let background = cluster.total("background_sent_bytes_total").await - background;
     let foreground = cluster.total("foreground_sent_bytes_total").await - foreground;
     let share = 100.0 * background as f64 / (foreground + background) as f64;
-    println!("  then, all up    {rate:.0}/s from {CONNECTIONS} callers, {} failed", told.1 - before.1);
+    println!("  then, all up    {rate:.0}/s from {CONNECTIONS} callers, {} failed", counts.1 - before.1);
     println!(
         "                  {repairs} read repairs, {share:.1} % of the bytes between nodes were background traffic"
     );
     cluster.until_level().await
 }
 
-/// What the clients do and were told.
+/// The clients' load and its counters.
 struct Load {
     keys: usize,
     changed: Vec<AtomicBool>,
@@ -225,7 +226,7 @@ impl Load {
         Ok(())
     }
 
-    /// `rate`: requests a second altogether; `None`: as many as are answered.
+    /// Starts the clients at a total of `rate` requests per second, or in a closed loop for `None`.
     fn start(self: &Arc<Self>, client: &Client, rate: Option<u64>) -> JoinSet<()> {
         self.stopped.store(false, Ordering::Relaxed);
         let mut callers = JoinSet::new();
@@ -243,7 +244,7 @@ impl Load {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
             ticks
         });
-        // A multiplicative generator is random enough to choose keys.
+        // A linear congruential generator is random enough to choose keys.
         let mut state = number as u64 + 1;
         while !self.stopped.load(Ordering::Relaxed) {
             if let Some(ticks) = &mut ticks {
@@ -268,8 +269,8 @@ impl Load {
         while callers.join_next().await.is_some() {}
     }
 
-    /// Acknowledged and failed, so far.
-    fn told(&self) -> (u64, u64) {
+    /// Returns the numbers of acknowledged and failed requests so far.
+    fn counts(&self) -> (u64, u64) {
         (self.acknowledged.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
 
@@ -277,7 +278,7 @@ impl Load {
         self.changed.iter().for_each(|changed| changed.store(false, Ordering::Relaxed));
     }
 
-    /// Objects that were written since, and the bytes of their keys and values.
+    /// Returns the number of keys written since `forget_changes`, and the bytes of their keys and values.
     fn changes(&self) -> (u64, u64) {
         let count = self.changed.iter().filter(|changed| changed.load(Ordering::Relaxed)).count() as u64;
         (count, count * (Self::key(0).len() + VALUE_BYTES) as u64)

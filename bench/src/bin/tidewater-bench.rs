@@ -1,4 +1,4 @@
-//! `tidewater-bench`: reads the command line, runs, leaves the results behind.
+//! The public subcommands of `tidewater-bench`: `run`, `compare` and `scenarios`.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
         }
     };
     match done {
-        Ok(is_true) => ExitCode::from(u8::from(!is_true)),
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
         Err(error) => {
             eprintln!("tidewater-bench: {error}");
             ExitCode::from(1)
@@ -37,16 +37,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// False: something was found that must not be, or not all could be looked at.
+/// Runs a benchmark and writes its report. Returns false if the checker found a violation or could not finish.
 fn start(args: &RunArgs, words: &[String]) -> Outcome<bool> {
     let folder = args.out.clone().unwrap_or_else(default_folder);
-    fs::create_dir_all(&folder).map_err(|error| format!("cannot make the folder {}: {error}", folder.display()))?;
+    fs::create_dir_all(&folder)
+        .map_err(|error| format!("cannot create the directory {}: {error}", folder.display()))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let results = runtime.block_on(async {
-        let (tell, progress) = mpsc::channel(256);
+        let (sender, progress) = mpsc::channel(256);
         let shown = tokio::spawn(show(progress));
-        let results = run(args, words, &tell, told_to_stop).await;
-        drop(tell);
+        let results = run(args, words, &sender, told_to_stop).await;
+        drop(sender);
         let _ = shown.await;
         results
     })?;
@@ -54,13 +55,13 @@ fn start(args: &RunArgs, words: &[String]) -> Outcome<bool> {
     Ok(Verdict::of(&results).state == State::Kept)
 }
 
-/// Once a second what happens.
+/// Displays progress updates on standard error.
 async fn show(mut progress: mpsc::Receiver<Progress>) {
     let mut view = View::stderr();
     let mut phase = String::new();
     let mut live = Live::default();
     let mut answers = 0;
-    // That nobody can be shown it is no reason to end a run.
+    // Display errors are ignored, because they must not end a run.
     while let Some(now) = progress.recv().await {
         if now.phase != phase {
             let _ = view.say(&now.phase);
@@ -84,7 +85,7 @@ async fn show(mut progress: mpsc::Receiver<Progress>) {
     let _ = view.finish();
 }
 
-/// Leaves what was measured in the folder, and says what it came to.
+/// Writes the report into `folder` and prints the summary.
 fn finish(results: &Results, folder: &Path) -> Outcome<()> {
     let written = report::write(std::slice::from_ref(results), folder)?;
     print!("{}", report::summary(results));
@@ -92,7 +93,7 @@ fn finish(results: &Results, folder: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// One as it is written, to be changed; or all by name, and how one's own is written.
+/// Prints the named scenario, or lists all scenarios and the syntax.
 fn scenarios(name: Option<&str>) -> Outcome<bool> {
     if let Some(name) = name {
         print!("{}", scenarios::find(name)?);
@@ -101,7 +102,7 @@ fn scenarios(name: Option<&str>) -> Outcome<bool> {
     for (name, text) in SHIPPED {
         println!("{name:10} {}", heading(text));
     }
-    println!("\n`scenarios NAME` prints one. A file of your own is written so:\n\n{LANGUAGE}");
+    println!("\n`scenarios NAME` prints one. Scenario files use this syntax:\n\n{LANGUAGE}");
     Ok(true)
 }
 

@@ -1,39 +1,40 @@
-//! One counter: any number of writers, since increments commute. The truth lies between what was acknowledged and that with all whose
-//! outcome is unknown.
+//! The checker's model of a counter. Increments commute, so any number of writers is allowed. A correct sum is at least
+//! the acknowledged increments and at most those plus the ones in flight or of unknown outcome.
 
 use super::register::{Before, End, Verdict, Wrong};
 
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
     acknowledged: u64,
-    unsure: u64,
-    under_way: u64,
+    unknown: u64,
+    in_flight: u64,
     acknowledged_at_us: u64,
     stand_ins: bool,
 }
 
 impl Counter {
-    /// One increment by one.
+    /// Records the start of an increment by one.
     pub fn begin(&mut self) {
-        self.under_way += 1;
+        self.in_flight += 1;
     }
 
     pub fn end(&mut self, end: End) {
-        self.under_way -= 1;
+        self.in_flight -= 1;
         match end {
             End::Acknowledged { at_us, stand_ins, .. } => {
                 self.acknowledged += 1;
                 self.acknowledged_at_us = at_us;
-                // A reader is owed all of them, so that one kept by a stand-in clears the debt until the end.
+                // A read must include every increment, so one increment held by a fallback node lifts the freshness
+                // guarantee for the rest of the run.
                 self.stand_ins |= stand_ins;
             }
             End::Refused => {}
-            End::Unknown => self.unsure += 1,
+            End::Unknown => self.unknown += 1,
         }
     }
 
     pub fn is_written(&self) -> bool {
-        self.acknowledged + self.unsure > 0
+        self.acknowledged + self.unknown > 0
     }
 
     pub fn before(&self) -> Before {
@@ -45,9 +46,10 @@ impl Counter {
         }
     }
 
-    /// A read that began at `before` brought this sum, and with it how many increments it may count twice; no sum is 0.
+    /// Checks the `sum` returned by a read that began at `before`; an absent counter is 0. `doubted` is the number of
+    /// increments that the receipt says may be counted twice.
     pub fn judge(&self, before: Before, sum: i64, doubted: u32) -> Verdict {
-        let most = self.acknowledged + self.unsure + self.under_way;
+        let most = self.acknowledged + self.unknown + self.in_flight;
         match u64::try_from(sum) {
             Ok(sum) if sum > most + u64::from(doubted) => Verdict::Duplicated,
             Ok(sum) if sum > most => Verdict::Open,
@@ -67,8 +69,8 @@ impl Counter {
     }
 
     pub fn told(&self) -> String {
-        let Self { acknowledged, unsure, under_way, .. } = self;
-        format!("{acknowledged} acknowledged, {under_way} under way, {unsure} of unknown outcome")
+        let Self { acknowledged, unknown, in_flight, .. } = self;
+        format!("{acknowledged} acknowledged, {in_flight} in flight, {unknown} of unknown outcome")
     }
 }
 
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sum_lies_between_what_is_known_and_what_may_be() {
+    fn sum_is_bounded_by_acknowledged_and_possible_increments() {
         let mut counter = Counter::default();
         for end in [
             End::Acknowledged { at_us: 1, stand_ins: false, nodes: 0, owners: 0 },
@@ -95,13 +97,13 @@ mod tests {
         assert_eq!(counter.judge_last(-1), Some(Wrong::Invented));
         let before = counter.before();
         counter.begin();
-        assert_eq!(counter.judge(before, 4, 0), Verdict::Fresh, "one is under way");
+        assert_eq!(counter.judge(before, 4, 0), Verdict::Fresh, "one is in flight");
         counter.end(End::Acknowledged { at_us: 3, stand_ins: true, nodes: 0, owners: 0 });
         assert_eq!(counter.judge(before, 2, 0), Verdict::Fresh, "acknowledged after the read began");
         assert_eq!(counter.judge(counter.before(), 2, 0), Verdict::Stale);
         assert!(counter.before().may_be_missed);
         assert_eq!(counter.judge(before, 5, 0), Verdict::Duplicated);
-        assert_eq!(counter.judge(before, 5, 1), Verdict::Open, "the answer says so itself");
+        assert_eq!(counter.judge(before, 5, 1), Verdict::Open, "the receipt allows for it");
         assert_eq!(counter.judge(before, 6, 1), Verdict::Duplicated);
     }
 }

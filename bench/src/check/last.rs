@@ -1,4 +1,5 @@
-//! The last look: when all is healed and level, every key is read from all owners and must be what was acknowledged.
+//! The final check: after the replicas converge, every key is read from all owners and compared with the acknowledged
+//! writes.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,10 +14,10 @@ use crate::load::workload::{FIELDS, Model};
 use crate::load::world::World;
 use crate::target::{Answer, Call, Target, Told, Verb};
 
-/// Keys of one worker that are read at once.
+/// Number of keys that a worker reads at once.
 const BATCH: usize = 8;
-/// What a worker may lose altogether by reads that fail. In the first half of it they are tried again, with a pause between; then each is
-/// tried once, so that what can be read is; and when all of it is lost no more is asked.
+/// Total time that a worker may spend on failing reads. In the first half it retries them after a pause. In the second
+/// half it tries each read once, to cover as many keys as possible. Then it gives up.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -24,12 +25,13 @@ fn keys(world: &World, step: u32) -> impl Iterator<Item = u32> + use<> {
     (0..world.ledger.claimed()).step_by(step.max(1) as usize)
 }
 
-/// How many keys there are to be read: those that `step` divides and that were written.
+/// Returns the number of keys to read: every `step`-th key that was written.
 pub fn count(world: &World, step: u32) -> u64 {
     keys(world, step).filter(|key| world.ledger.is_written(*key)).count() as u64
 }
 
-/// Reads this worker's share of the keys that `step` divides. What cannot be read with this patience is counted.
+/// Reads and checks this worker's share of every `step`-th key. Keys that cannot be read within `patience` (see
+/// [`PATIENCE`]) are counted as unread.
 pub async fn look<T: Target>(worker: &mut Worker<T>, step: u32, patience: Duration) {
     let world = worker.world.clone();
     let mine = keys(&world, step).enumerate().filter(|(at, _)| at % world.workers == worker.number).map(|(_, key)| key);
@@ -38,7 +40,7 @@ pub async fn look<T: Target>(worker: &mut Worker<T>, step: u32, patience: Durati
     let mut lost = Duration::ZERO;
     for keys in written.chunks(BATCH) {
         let mut calls: Vec<Call> = keys.iter().flat_map(|key| calls_of(&world, *key)).collect();
-        let mut why = "too many others could not be";
+        let mut why = "too many other reads failed";
         while lost < patience && !world.is_stopped() {
             let (began, again) = (Instant::now(), lost < patience / 2);
             let Some(refused) = read(worker, &mut calls, &mut answers).await else { break };
@@ -51,7 +53,7 @@ pub async fn look<T: Target>(worker: &mut Worker<T>, step: u32, patience: Durati
                 break;
             }
         }
-        // A map takes several calls, which lie side by side.
+        // A map needs several calls, which are adjacent.
         calls.dedup_by_key(|call| call.number);
         let mut recorder = worker.recorder();
         recorder.tally.check.keys_read_at_end += (keys.len() - calls.len()) as u64;
@@ -64,7 +66,8 @@ pub async fn look<T: Target>(worker: &mut Worker<T>, step: u32, patience: Durati
     }
 }
 
-/// Judges what comes and leaves the calls that failed. Gives why the last of them did; `None`: all came.
+/// Sends `calls`, checks the replies and leaves only the failed calls in the list. Returns the cause of the last
+/// failure, if any.
 async fn read<T: Target>(
     worker: &mut Worker<T>,
     calls: &mut Vec<Call>,
@@ -170,22 +173,22 @@ mod tests {
     use crate::load::workload::{Kind, Workload};
     use crate::target::{Backing, Refusal};
 
-    /// A store in memory that can be made to do wrong.
+    /// An in-memory store with optional injected bugs.
     #[derive(Default)]
-    struct Liar {
+    struct FaultyStore {
         values: BTreeMap<Vec<u8>, Vec<u32>>,
         forgets: bool,
         counts_twice: bool,
-        /// Of siblings.
+        /// Keep only the newest sibling.
         keeps_the_newest: bool,
-        /// At the end, of keys from this one on.
+        /// Final reads time out for keys from this number on.
         silent_from: Option<u32>,
-        /// At the end, of keys from this one on, one owner had none.
+        /// Final reads report a read repair for keys from this number on.
         lacking_from: Option<u32>,
         writes: u64,
     }
 
-    impl Target for Liar {
+    impl Target for FaultyStore {
         async fn call(&mut self, calls: &[Call], answers: &mut Vec<Answer>) {
             for call in calls {
                 let held = self.values.entry(call.key.as_bytes().to_vec()).or_default();
@@ -231,7 +234,7 @@ mod tests {
         }
     }
 
-    async fn checked(workload: &str, target: Liar) -> crate::results::Check {
+    async fn checked(workload: &str, target: FaultyStore) -> crate::results::Check {
         let deletes = if workload == "mix" { 0.1 } else { 0.0 };
         let workload = Workload::named(workload, None, deletes).expect("a workload");
         let until_us = AtomicU64::new(30_000);
@@ -242,14 +245,14 @@ mod tests {
         worker.run().await.expect("no timers are used");
         look(&mut worker, 1, Duration::from_millis(400)).await;
         assert_eq!(worker.world.looked_at.load(Ordering::Relaxed), count(&worker.world, 1));
-        let recorder = recorder.lock().expect("nobody panicked");
+        let recorder = recorder.lock().expect("no worker panicked");
         recorder.tally.check.clone()
     }
 
     #[tokio::test]
     async fn an_honest_store_passes() {
         for workload in ["a", "mix", "counter", "siblings"] {
-            let check = checked(workload, Liar::default()).await;
+            let check = checked(workload, FaultyStore::default()).await;
             assert!(check.verified > 100 && check.keys_read_at_end == 50, "{workload}: {check:?}");
             let wrong = check.stale + check.lost + check.duplicated + check.resurrected + check.invented;
             assert_eq!((wrong, check.unread, check.examples.len()), (0, 0, 0), "{workload}: {check:?}");
@@ -257,40 +260,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_is_counted_and_given_up_in_time() {
+    async fn unreadable_keys_are_counted_within_the_time_limit() {
         let began = Instant::now();
-        let check = checked("mix", Liar { silent_from: Some(0), ..Liar::default() }).await;
+        let check = checked("mix", FaultyStore { silent_from: Some(0), ..FaultyStore::default() }).await;
         assert_eq!((check.keys_read_at_end, check.unread), (0, 50), "{check:?}");
         assert!(check.examples[0].contains("could not be read: timeout"), "{check:?}");
-        let check = checked("mix", Liar { silent_from: Some(49), ..Liar::default() }).await;
+        let check = checked("mix", FaultyStore { silent_from: Some(49), ..FaultyStore::default() }).await;
         assert_eq!((check.keys_read_at_end, check.unread, check.lost), (49, 1, 0), "{check:?}");
         assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     }
 
     #[tokio::test]
     async fn copies_that_were_missing_are_counted() {
-        let check = checked("a", Liar { lacking_from: Some(47), ..Liar::default() }).await;
+        let check = checked("a", FaultyStore { lacking_from: Some(47), ..FaultyStore::default() }).await;
         assert_eq!((check.keys_read_at_end, check.lost), (50, 0), "{check:?}");
         assert_eq!((check.disagreed_at_end, check.repaired_at_end), (3, 3), "{check:?}");
     }
 
     #[tokio::test]
     async fn a_store_that_forgets_is_found_out() {
-        let check = checked("counter", Liar { forgets: true, ..Liar::default() }).await;
+        let check = checked("counter", FaultyStore { forgets: true, ..FaultyStore::default() }).await;
         assert!(check.lost > 0 && check.stale_against_promise > 0 && !check.examples.is_empty(), "{check:?}");
-        let check = checked("mix", Liar { forgets: true, ..Liar::default() }).await;
+        let check = checked("mix", FaultyStore { forgets: true, ..FaultyStore::default() }).await;
         assert!(check.stale_against_promise > 0, "{check:?}");
     }
 
     #[tokio::test]
     async fn a_store_that_keeps_one_sibling_of_two_is_found_out() {
-        let check = checked("siblings", Liar { keeps_the_newest: true, ..Liar::default() }).await;
+        let check = checked("siblings", FaultyStore { keeps_the_newest: true, ..FaultyStore::default() }).await;
         assert!(check.lost > 0 && check.stale_against_promise > 0, "{check:?}");
     }
 
     #[tokio::test]
     async fn a_store_that_counts_twice_is_found_out() {
-        let check = checked("counter", Liar { counts_twice: true, ..Liar::default() }).await;
+        let check = checked("counter", FaultyStore { counts_twice: true, ..FaultyStore::default() }).await;
         assert!(check.duplicated > 0, "{check:?}");
     }
 }

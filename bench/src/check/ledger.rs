@@ -1,4 +1,4 @@
-//! What is known of every key. Shared by all threads of the load; a key's lock is held for a few instructions.
+//! The checker's state for every key. All load threads share it, and each key has its own briefly held lock.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
@@ -9,14 +9,14 @@ use super::register::Register;
 use super::siblings::Siblings;
 use crate::load::workload::{FIELDS, Model};
 
-/// Keys are made room for by so many at once, when the first of them is used.
+/// State is allocated for this many keys at once, when the first of them is used.
 const CHUNK: usize = 1 << 14;
-/// Keys that a run may have, those that it inserts included. They cost some 100 bytes each.
+/// Maximum number of keys in a run, including inserts. Each key takes about 100 bytes.
 pub const KEYS_MAX: u32 = 1 << 26;
 
 type Chunk<T> = Box<[Mutex<T>]>;
 
-/// Something that grows by chunks and never moves.
+/// An array that allocates lazily in chunks and never moves its elements.
 struct Chunks<T> {
     chunks: Box<[OnceLock<Chunk<T>>]>,
 }
@@ -28,18 +28,18 @@ impl<T: Default> Chunks<T> {
 
     fn at(&self, at: usize) -> MutexGuard<'_, T> {
         let chunk = self.chunks[at / CHUNK].get_or_init(|| (0..CHUNK).map(|_| Mutex::default()).collect());
-        // Whoever panicked while it held the lock has ended the run.
+        // Ignore poisoning: a panic while holding the lock has already ended the run.
         chunk[at % CHUNK].lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
-/// What is known of every key.
+/// The write history of every key, as far as the checker needs it.
 pub struct Ledger {
     pub run: u32,
     pub model: Model,
-    /// Keys that are there to be asked for.
+    /// Number of keys that workers may choose from.
     count: AtomicU32,
-    /// Keys that were claimed for an insert; at least `count`.
+    /// Number of keys including those reserved for inserts in flight; at least `count`.
     claimed: AtomicU32,
     most: u32,
     registers: Chunks<Register>,
@@ -49,10 +49,10 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Keys `0..keys` are there from the beginning; inserts may double them or add a million.
+    /// Creates a ledger with the keys `0..keys`. Inserts may double the keys or add a million, whichever is more.
     pub fn new(run: u32, model: Model, keys: u32) -> Self {
         let most = keys.saturating_mul(2).max(keys.saturating_add(1_000_000)).min(KEYS_MAX);
-        let room = |wanted: bool, each: u32| if wanted { most as usize * each as usize } else { 0 };
+        let capacity = |wanted: bool, each: u32| if wanted { most as usize * each as usize } else { 0 };
         let (maps, counters) = (model == Model::Maps, model == Model::Counters);
         Self {
             run,
@@ -60,25 +60,26 @@ impl Ledger {
             count: AtomicU32::new(keys),
             claimed: AtomicU32::new(keys),
             most,
-            registers: Chunks::new(room(maps || model == Model::Strings, if maps { FIELDS } else { 1 })),
-            counters: Chunks::new(room(counters || maps, 1)),
-            members: Chunks::new(room(model == Model::Sets, 1)),
-            siblings: Chunks::new(room(model == Model::Siblings, 1)),
+            registers: Chunks::new(capacity(maps || model == Model::Strings, if maps { FIELDS } else { 1 })),
+            counters: Chunks::new(capacity(counters || maps, 1)),
+            members: Chunks::new(capacity(model == Model::Sets, 1)),
+            siblings: Chunks::new(capacity(model == Model::Siblings, 1)),
         }
     }
 
-    /// Keys that are there to be asked for.
+    /// Number of keys that workers may choose from.
     pub fn count(&self) -> u32 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// A key for an insert; `None`: there is no more room.
+    /// Reserves a new key for an insert. Returns `None` at the key limit.
     pub fn claim(&self) -> Option<u32> {
         let more = |claimed: u32| (claimed < self.most).then(|| claimed + 1);
         self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()
     }
 
-    /// An insert has ended: keys up to this one may be asked for. Some before it may still be under way: nothing is owed of them yet.
+    /// Makes the keys up to `key` available to workers. Inserts of lower keys may still be in flight, in which case
+    /// reads of them may find nothing.
     pub fn inserted(&self, key: u32) {
         self.count.fetch_max(key + 1, Ordering::Relaxed);
     }
@@ -99,12 +100,12 @@ impl Ledger {
         self.siblings.at(key as usize)
     }
 
-    /// Keys that may have been written: all below this.
+    /// Upper bound (exclusive) on the keys that may have been written.
     pub fn claimed(&self) -> u32 {
         self.claimed.load(Ordering::Relaxed)
     }
 
-    /// Was anything ever begun there?
+    /// Returns true if a write to this key was ever started.
     pub fn is_written(&self, key: u32) -> bool {
         match self.model {
             _ if key >= self.most => false,

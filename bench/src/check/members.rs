@@ -1,18 +1,19 @@
-//! One set: the members of the last 64 that were ever added.
+//! The checker's model of a set. It tracks the last 64 members ever added.
 //!
-//! A member is a number; it is added once and removed once, so that no read can mix up two lives of it. An add-wins set removes what the
-//! removal saw: only when it was said that the member was there is it owed to be gone. The set has one writer at a time.
+//! Members are numbers. Each is added once and removed once, so a read cannot confuse two additions of one member. An
+//! add-wins set removes only the additions it has observed, so a member must be absent only if the removal reported
+//! that it was present. A set has one writer at a time.
 
 use super::register::{Before, End, Verdict, Wrong};
 
-/// Members that are remembered.
+/// Number of most recent members that are tracked exactly.
 const WINDOW: u32 = 64;
-/// Members that a set has at most; its writer removes one before it adds another.
+/// Maximum size of a set. At this size the writer removes a member instead of adding one.
 const LIVE_MAX: u32 = 32;
-/// Older members that may be there; a set that has more is not written any more.
+/// Limit on older members whose presence is unknown. A set at this limit gets no more writes.
 const OPEN_MAX: usize = 4_096;
 
-/// A change of a set.
+/// The addition or removal of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     pub member: u32,
@@ -23,20 +24,20 @@ pub struct Change {
 pub struct Members {
     /// The number of the next member.
     next: u32,
-    /// One bit for each of the last [`WINDOW`], by number modulo that: acknowledged and not removed.
+    /// Bit `member % WINDOW` is set if the member's addition was acknowledged and the member was not removed.
     present: u64,
-    /// An outcome is unknown, or something is under way.
+    /// Bit set of members with a change in flight or of unknown outcome.
     unsure: u64,
-    /// Perhaps added twice: of these a removal may have seen only one.
+    /// Bit set of members that a retry may have added twice. A removal may have observed only one of the additions.
     doubled: u64,
-    /// Members that are older than those remembered and may be there.
+    /// Members older than the window that may still be present.
     open: Vec<u32>,
     busy: bool,
     acknowledged_at_us: u64,
     stand_ins: bool,
 }
 
-/// What was owed when a read began.
+/// The state of a set's model when a read began.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MembersBefore {
     pub before: Before,
@@ -46,7 +47,8 @@ pub struct MembersBefore {
 }
 
 impl Members {
-    /// The next change: adding or removing as `adds` wishes, the other when that cannot be. `None` while one is under way.
+    /// Starts an addition if `adds` is true and a removal otherwise, or the opposite if the set is full or empty.
+    /// Returns `None` while another change is in flight or once a limit is reached.
     pub fn begin(&mut self, adds: bool) -> Option<Change> {
         if self.busy || self.next == u32::MAX || self.open.len() >= OPEN_MAX {
             return None;
@@ -55,7 +57,7 @@ impl Members {
         let adds = match oldest {
             None => true,
             Some(_) if self.present.count_ones() >= LIVE_MAX => false,
-            // The place of a member that is still there is not given away.
+            // Do not reuse the bit of a member that is still present.
             Some(_) if self.present & bit(self.next) != 0 => false,
             Some(_) => adds,
         };
@@ -67,7 +69,7 @@ impl Members {
 
     fn add_next(&mut self) -> u32 {
         let member = self.next;
-        // It takes the place of the one that is forgotten now.
+        // The new member takes the bit of the member that now leaves the window.
         if self.unsure & bit(member) != 0 {
             self.open.push(member - WINDOW);
         }
@@ -76,7 +78,7 @@ impl Members {
         member
     }
 
-    /// The oldest member that is certainly there.
+    /// Returns the oldest member that is certainly present.
     fn oldest(&self) -> Option<u32> {
         self.window().find(|member| self.present & bit(*member) != 0 && self.unsure & bit(*member) == 0)
     }
@@ -85,7 +87,8 @@ impl Members {
         self.next.saturating_sub(WINDOW)..self.next
     }
 
-    /// `certain`: of an add that it was done once, of a removal that it saw the member.
+    /// Records the outcome of `change`. `certain` means that an addition was applied exactly once, or that a removal
+    /// found the member.
     pub fn end(&mut self, change: Change, end: End, certain: bool) {
         self.busy = false;
         let bit = bit(change.member);
@@ -94,7 +97,7 @@ impl Members {
                 self.acknowledged_at_us = at_us;
                 self.stand_ins |= stand_ins;
                 if change.adds {
-                    // However often it was sent, it is there now.
+                    // The member is present however often the addition was sent.
                     (self.present, self.unsure) = (self.present | bit, self.unsure & !bit);
                     self.doubled |= if certain { 0 } else { bit };
                 } else {
@@ -104,7 +107,7 @@ impl Members {
                     }
                 }
             }
-            // An add that was refused is as if the member had been removed.
+            // A rejected change leaves the member as it was.
             End::Refused => self.unsure &= !bit,
             End::Unknown => self.present &= !bit,
         }
@@ -120,26 +123,26 @@ impl Members {
         MembersBefore { before, next: self.next, present: self.present, unsure: self.unsure }
     }
 
-    /// A read of all members that began at `before` brought these.
+    /// Checks the members returned by a read that began at `before`.
     pub fn judge(&self, before: MembersBefore, got: &[u32]) -> Verdict {
         if got.iter().any(|member| *member >= self.next) {
             return Verdict::Invented;
         }
-        let wrong = self.owed(before).any(|(member, there)| got.contains(&member) != there);
+        let wrong = self.expected(before).any(|(member, there)| got.contains(&member) != there);
         if wrong { Verdict::Stale } else { Verdict::Fresh }
     }
 
-    /// A read of one member that began at `before` said so.
+    /// Checks the result of a membership test that began at `before`.
     pub fn judge_one(&self, before: MembersBefore, member: u32, there: bool) -> Verdict {
-        match self.owed(before).find(|(owed, _)| *owed == member) {
-            Some((_, owed)) if owed == there => Verdict::Fresh,
+        match self.expected(before).find(|(expected, _)| *expected == member) {
+            Some((_, expected)) if expected == there => Verdict::Fresh,
             Some(_) => Verdict::Stale,
             None => Verdict::Open,
         }
     }
 
-    /// Members that were certainly there, or certainly not, from the beginning of a read until now.
-    fn owed(&self, before: MembersBefore) -> impl Iterator<Item = (u32, bool)> + '_ {
+    /// Yields (member, is present) for each member whose state was certain and unchanged from `before` until now.
+    fn expected(&self, before: MembersBefore) -> impl Iterator<Item = (u32, bool)> + '_ {
         let first = self.next.saturating_sub(WINDOW);
         (first..before.next).filter_map(move |member| {
             let bit = bit(member);
@@ -149,7 +152,7 @@ impl Members {
         })
     }
 
-    /// One of the members that are remembered, by a number drawn at random.
+    /// Maps a random number to a member in the window.
     pub fn pick(&self, random: u32) -> u32 {
         let first = self.next.saturating_sub(WINDOW);
         if self.next == first { 0 } else { first + random % (self.next - first) }
@@ -164,8 +167,9 @@ impl Members {
         if let Some(member) = old {
             return Some((Wrong::Resurrected, *member));
         }
-        let (member, owed) = self.owed(self.before()).find(|(member, owed)| got.contains(member) != *owed)?;
-        Some((if owed { Wrong::Lost } else { Wrong::Resurrected }, member))
+        let (member, expected) =
+            self.expected(self.before()).find(|(member, expected)| got.contains(member) != *expected)?;
+        Some((if expected { Wrong::Lost } else { Wrong::Resurrected }, member))
     }
 
     pub fn told(&self) -> String {
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_owed_until_they_are_removed() {
+    fn members_must_be_present_until_removed() {
         let mut set = Members::default();
         assert_eq!(change(&mut set, false, DONE, true), Change { member: 0, adds: true }, "nothing to remove");
         change(&mut set, true, DONE, true);
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_that_did_not_see_the_member_owes_nothing() {
+    fn removal_that_missed_the_member_proves_nothing() {
         let mut set = Members::default();
         change(&mut set, true, DONE, true);
         change(&mut set, false, DONE, false);
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_perhaps_added_twice_is_owed_until_it_is_removed() {
+    fn retried_addition_may_survive_one_removal() {
         let mut set = Members::default();
         change(&mut set, true, DONE, false);
         assert_eq!(set.judge_last(&[]), Some((Wrong::Lost, 0)));
@@ -244,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_judged_by_what_did_not_change_meanwhile() {
+    fn reads_are_checked_against_unchanged_members_only() {
         let mut set = Members::default();
         change(&mut set, true, DONE, true);
         let before = set.before();
@@ -252,7 +256,7 @@ mod tests {
         assert_eq!(set.judge_one(before, 0, false), Verdict::Stale);
         assert_eq!(set.judge(before, &[]), Verdict::Stale);
         assert_eq!(set.judge(before, &[0]), Verdict::Fresh);
-        assert_eq!(set.judge_one(before, adding.member, true), Verdict::Open, "under way");
+        assert_eq!(set.judge_one(before, adding.member, true), Verdict::Open, "in flight");
         set.end(adding, DONE, true);
         assert_eq!(set.judge(before, &[0]), Verdict::Fresh, "added after the read began");
         assert_eq!(set.judge(set.before(), &[0]), Verdict::Stale);

@@ -1,15 +1,15 @@
-//! IS IT TRUE: every answer is compared with what was acknowledged before.
+//! The consistency checker. It compares every reply with the writes acknowledged before the request began.
 //!
 //! ```text
-//!   ledger      a few numbers per key: what was begun, acknowledged, unknown
-//!   register, counter, members, siblings      the rules (pure)
-//!   tally       what the verdicts add up to, per thread of the load
-//!   last        at the end, all owners are asked for every key once more
+//!   ledger                                 per-key state: started, acknowledged and unknown writes
+//!   register, counter, members, siblings   the rules for each data type (pure)
+//!   tally                                  verdict counts, per load thread
+//!   last                                   the final read of every key from all owners
 //! ```
 //!
-//! What may be concluded is bounded by what is known. A value that is replaced has one writer at a time, through whichever nodes, so that
-//! its sequence numbers tell which acknowledged write is the newer. A write whose outcome is unknown may take effect at any time, and
-//! nothing is concluded from meeting it. What was refused as not done must not be met.
+//! The checker reports only provable violations. A register has one writer at a time, through any node, so sequence
+//! numbers order its acknowledged writes. A write with an unknown outcome may take effect at any time, so reading it
+//! proves nothing. A write that the server rejected as not applied must never be read.
 
 pub mod counter;
 pub mod last;

@@ -1,60 +1,61 @@
-//! One value that is replaced: a string, a field of a map.
+//! The checker's model of a last-writer-wins register: a string or a map field.
 //!
-//! It has one writer at a time, and each write has a sequence number, so that "newer" means something. A write whose outcome is unknown
-//! may take effect at any later time, also above writes that were acknowledged after it: its number is remembered, and a read that
-//! brings it proves nothing. None of them is ever forgotten, since a node that stood still may do it after any time. An item that has too
-//! many of them is not written any more.
+//! A register has one writer at a time, and each write has a sequence number that defines "newer". A write with an
+//! unknown outcome may take effect at any later time, even over writes acknowledged after it, so reading it proves
+//! nothing. The model never forgets such a write, because a stalled node may apply it after any delay. A register with
+//! too many of them gets no more writes.
 //!
-//! Of two acknowledged writes the later one stands for certain if an owner acknowledged both: it was stamped above what that owner held.
-//! Where none did, as on the two sides of a partition with stand-ins or at the level one, the clocks of two nodes decide, and nobody has
-//! promised which it will be.
+//! Of two acknowledged writes, the later one is certain to win only if some owner acknowledged both, because its
+//! timestamp is then later than that owner's value. Otherwise (at level `one`, or on two sides of a partition with
+//! fallback nodes) the nodes' clocks decide and either write may win.
 
-/// Unknown outcomes of one item.
-const UNSURE_MAX: usize = 4_096;
-/// Of these, told in examples.
-const TOLD_MAX: usize = 16;
+/// Maximum number of writes with an unknown outcome per register.
+const UNKNOWN_MAX: usize = 4_096;
+/// Number of such writes listed in a violation's description.
+const LISTED_MAX: usize = 16;
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Acknowledged {
         at_us: u64,
         stand_ins: bool,
         nodes: u64,
-        /// The owners among them. 0: it is not known who they are, nor that they are a majority.
+        /// Bit set of the owners among `nodes`. 0 if the owners are unknown and may not be a majority.
         owners: u64,
     },
-    /// Nothing happened, it was said.
+    /// The server reported that the write was not applied.
     Refused,
     Unknown,
 }
 
-/// What had been acknowledged when a read began.
+/// The acknowledged state of a key when a read began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Before {
     pub acknowledged: u64,
     pub at_us: u64,
-    /// Owners may answer without it: stand-ins were counted for it, or an earlier write may be stamped above it.
+    /// A read may legally miss the write, because fallback nodes counted toward its quorum or an earlier write may have
+    /// a later timestamp.
     pub may_be_missed: bool,
-    /// Who acknowledged it: one bit per member. 0: not known.
+    /// Bit set of the members that acknowledged the write, or 0 if unknown.
     pub nodes: u64,
 }
 
-/// What a read is worth.
+/// The checker's verdict on a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Fresh,
-    /// Older than what had been acknowledged before it began.
+    /// The read missed a write that was acknowledged before the read began.
     Stale,
-    /// It may be right or wrong: an outcome is unknown.
+    /// Undecidable, because the outcome or order of a write is unknown.
     Open,
-    /// Nobody wrote that, or it was said not to have been written.
+    /// The value was never written, or its write was rejected.
     Invented,
-    /// Counted more than was asked for.
+    /// The counter exceeds the number of increments sent.
     Duplicated,
 }
 
-/// What is wrong at the end.
+/// A violation found by the final check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrong {
     Lost,
@@ -63,7 +64,7 @@ pub enum Wrong {
     Invented,
 }
 
-/// An acknowledged write that may stand though newer ones were acknowledged.
+/// An acknowledged write that may still win, because it shares no owner with any later acknowledged write.
 #[derive(Clone, Copy, Debug)]
 struct Rival {
     sequence: u32,
@@ -76,30 +77,31 @@ pub struct Register {
     issued: u32,
     acknowledged: u32,
     acknowledged_at_us: u64,
-    /// The newest write that deletes, and the one before it, which is the newest again when it is refused.
+    /// Sequence number of the newest delete. If that delete is rejected, `delete_before` is restored.
     newest_delete: u32,
     delete_before: u32,
     nodes: u64,
-    /// The owners among these.
+    /// Bit set of the owners among `nodes`.
     owners: u64,
     deleted: bool,
     stand_ins: bool,
     busy: bool,
-    /// Those before the last acknowledged write. No owner is in two of them, so that they are few; most items have none.
+    /// Earlier writes that may still win. Their owner sets are disjoint, so there are few, and usually none.
     rivals: Box<[Rival]>,
-    /// All up to this one may stand as well: it is not known which owners have it.
+    /// Any write up to this sequence number may still win, because its owners are unknown.
     ownerless: u32,
     ownerless_deletes: bool,
-    /// Writes of unknown outcome, in their order.
-    unsure: Vec<u32>,
-    /// One of them deletes.
+    /// Sequence numbers of the writes with an unknown outcome, ascending.
+    unknown_writes: Vec<u32>,
+    /// True if one of the writes with an unknown outcome is a delete.
     may_be_deleted: bool,
 }
 
 impl Register {
-    /// The next write's number; `None` while one is under way, or when there must be no more.
+    /// Starts a write and returns its sequence number. Returns `None` while another write is in flight or once a limit
+    /// is reached.
     pub fn begin(&mut self, deletes: bool) -> Option<u32> {
-        if self.busy || self.issued == u32::MAX || self.unsure.len() >= UNSURE_MAX {
+        if self.busy || self.issued == u32::MAX || self.unknown_writes.len() >= UNKNOWN_MAX {
             return None;
         }
         self.busy = true;
@@ -124,13 +126,13 @@ impl Register {
             End::Refused if deletes => self.newest_delete = self.delete_before,
             End::Refused => {}
             End::Unknown => {
-                self.unsure.push(sequence);
+                self.unknown_writes.push(sequence);
                 self.may_be_deleted |= deletes;
             }
         }
     }
 
-    /// These owners acknowledge a new write, above all that they hold.
+    /// Records that `owners` acknowledged a new write, which supersedes every earlier write that any of them holds.
     fn overwrite(&mut self, owners: u64) {
         let last = Rival { sequence: self.acknowledged, deletes: self.deleted, owners: self.owners };
         if last.owners == 0 {
@@ -154,7 +156,7 @@ impl Register {
         }
     }
 
-    /// A read that began at `before` brought this sequence number; `None`: nothing.
+    /// Checks a read that began at `before` and returned the value with sequence number `seen`, or no value.
     pub fn judge(&self, before: Before, seen: Option<u32>) -> Verdict {
         match seen {
             Some(sequence) if sequence > self.issued => Verdict::Invented,
@@ -164,18 +166,18 @@ impl Register {
     }
 
     fn judge_value(&self, before: Before, sequence: u32) -> Verdict {
-        let unsure = self.unsure.binary_search(&sequence).is_ok();
-        let under_way = self.busy && sequence == self.issued;
+        let unknown_writes = self.unknown_writes.binary_search(&sequence).is_ok();
+        let in_flight = self.busy && sequence == self.issued;
         match u64::from(sequence) >= before.acknowledged {
-            true if sequence <= self.acknowledged || unsure || under_way => Verdict::Fresh,
+            true if sequence <= self.acknowledged || unknown_writes || in_flight => Verdict::Fresh,
             true => Verdict::Invented,
-            false if unsure => Verdict::Open,
+            false if unknown_writes => Verdict::Open,
             false => Verdict::Stale,
         }
     }
 
     fn judge_nothing(&self, before: Before) -> Verdict {
-        // What was acknowledged then deletes, or a later write does that may have come already.
+        // Absence is correct if the write acknowledged at the read's start, or any later write, is a delete.
         let fresh = before.acknowledged == 0 || u64::from(self.newest_delete) >= before.acknowledged;
         match fresh {
             true => Verdict::Fresh,
@@ -184,23 +186,23 @@ impl Register {
         }
     }
 
-    /// After everything: a read of all owners brought this.
+    /// Checks the final read from all owners.
     pub fn verdict_last(&self, seen: Option<u32>) -> Verdict {
         match self.judge(self.before(), seen) {
-            Verdict::Stale if self.may_stand(seen) => Verdict::Open,
+            Verdict::Stale if self.may_win(seen) => Verdict::Open,
             verdict => verdict,
         }
     }
 
-    /// May it stand though a newer write was acknowledged?
-    fn may_stand(&self, seen: Option<u32>) -> bool {
+    /// Returns true if `seen` may legally have won over a newer acknowledged write.
+    fn may_win(&self, seen: Option<u32>) -> bool {
         match seen {
             Some(sequence) => sequence <= self.ownerless || self.rivals.iter().any(|rival| rival.sequence == sequence),
             None => self.ownerless_deletes || self.rivals.iter().any(|rival| rival.deletes),
         }
     }
 
-    /// The same, and how it is wrong. `None`: it is right, or may be.
+    /// Like [`Self::verdict_last`], but returns the kind of violation, or `None` if the value may be correct.
     pub fn judge_last(&self, seen: Option<u32>) -> Option<Wrong> {
         match self.verdict_last(seen) {
             Verdict::Stale if self.deleted => Some(Wrong::Resurrected),
@@ -210,15 +212,15 @@ impl Register {
         }
     }
 
-    /// For examples.
+    /// Describes this register's state for a violation report.
     pub fn told(&self) -> String {
         let what = if self.deleted { "a delete" } else { "a write" };
-        let last = &self.unsure[self.unsure.len().saturating_sub(TOLD_MAX)..];
-        let unsure = match self.unsure.len() {
+        let last = &self.unknown_writes[self.unknown_writes.len().saturating_sub(LISTED_MAX)..];
+        let unknown_writes = match self.unknown_writes.len() {
             0 => String::new(),
             number => format!("; of unknown outcome: {number}, the last of them {last:?}"),
         };
-        format!("acknowledged last: {what}, number {}, of {} begun{unsure}", self.acknowledged, self.issued)
+        format!("acknowledged last: {what}, number {}, of {} begun{unknown_writes}", self.acknowledged, self.issued)
     }
 }
 
@@ -228,7 +230,7 @@ mod tests {
 
     const DONE: End = End::Acknowledged { at_us: 10, stand_ins: false, nodes: 7, owners: 7 };
 
-    /// After these writes: (deletes, what became of it).
+    /// Returns a register after these writes, each given as (is a delete, outcome).
     fn after(writes: &[(bool, End)]) -> Register {
         let mut register = Register::default();
         for (deletes, end) in writes {
@@ -250,18 +252,18 @@ mod tests {
     }
 
     #[test]
-    fn what_a_read_may_miss_is_what_was_acknowledged_after_it_began() {
+    fn read_may_miss_only_writes_acknowledged_after_it_began() {
         let mut register = after(&[(false, DONE)]);
         let before = register.before();
         let second = register.begin(false).expect("idle");
-        assert_eq!(register.judge(before, Some(2)), Verdict::Fresh, "under way");
+        assert_eq!(register.judge(before, Some(2)), Verdict::Fresh, "in flight");
         register.end(second, false, DONE);
         assert_eq!(register.judge(before, Some(1)), Verdict::Fresh);
         assert_eq!(register.judge(register.before(), Some(1)), Verdict::Stale);
     }
 
     #[test]
-    fn what_was_deleted_stays_away() {
+    fn deleted_value_must_not_return() {
         let register = after(&[(false, DONE), (true, DONE)]);
         assert_eq!(register.judge(register.before(), None), Verdict::Fresh);
         assert_eq!(register.judge(register.before(), Some(1)), Verdict::Stale);
@@ -290,23 +292,23 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_shares_no_owner_with_the_next_may_stand_above_it() {
-        // An owner with a stand-in on one side of a partition, two owners on the other.
+    fn write_sharing_no_owner_with_the_next_may_win() {
+        // One side of the partition has an owner and a fallback node; the other has two owners.
         let parted = after(&[(false, by(0b011)), (false, by(0b001)), (false, by(0b110))]);
         assert_eq!(
             [3, 2, 1].map(|seen| parted.verdict_last(Some(seen))),
             [Verdict::Fresh, Verdict::Open, Verdict::Stale]
         );
         assert_eq!((parted.judge_last(Some(2)), parted.judge_last(Some(1))), (None, Some(Wrong::Lost)));
-        assert_eq!(parted.judge_last(None), Some(Wrong::Lost), "nobody deleted it");
-        assert!(parted.before().may_be_missed, "nor is a read owed the last, before all is level");
+        assert_eq!(parted.judge_last(None), Some(Wrong::Lost), "no delete was sent");
+        assert!(parted.before().may_be_missed, "a read may miss the last write until the replicas converge");
         let healed = after(&[(false, by(0b001)), (false, by(0b110)), (false, by(0b011))]);
         assert_eq!([1, 2].map(|seen| healed.judge_last(Some(seen))), [Some(Wrong::Lost); 2], "it shares one with both");
         assert!(!healed.before().may_be_missed);
     }
 
     #[test]
-    fn a_delete_that_shares_no_owner_with_the_next_write_may_stand_above_it() {
+    fn delete_sharing_no_owner_with_the_next_write_may_win() {
         let parted = after(&[(false, by(0b011)), (true, by(0b001)), (false, by(0b110))]);
         assert_eq!((parted.verdict_last(None), parted.verdict_last(Some(3))), (Verdict::Open, Verdict::Fresh));
         let below = after(&[(false, by(0b001)), (true, by(0b110))]);
@@ -316,8 +318,8 @@ mod tests {
     }
 
     #[test]
-    fn of_writes_whose_owners_are_not_known_any_may_stand() {
-        // At the level one, over Redis's protocol.
+    fn any_write_with_unknown_owners_may_win() {
+        // This happens at level `one` over RESP, which has no receipts.
         let mut register = after(&[(false, by(0)); 1_000]);
         assert_eq!((register.judge_last(Some(1)), register.judge_last(Some(999))), (None, None));
         assert_eq!((register.judge_last(None), register.rivals.len()), (Some(Wrong::Lost), 0));
@@ -329,12 +331,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_an_item_is_small() {
+    fn register_state_is_small() {
         assert!(size_of::<std::sync::Mutex<Register>>() <= 104, "{}", size_of::<std::sync::Mutex<Register>>());
     }
 
     #[test]
-    fn what_was_refused_or_never_written_is_invented() {
+    fn rejected_or_unwritten_value_is_invented() {
         let register = after(&[(false, DONE), (false, End::Refused)]);
         assert_eq!(register.judge(register.before(), Some(2)), Verdict::Invented);
         assert_eq!(register.judge(register.before(), Some(3)), Verdict::Invented);
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_right_before_anything_was_acknowledged() {
+    fn absence_is_correct_before_the_first_acknowledgement() {
         assert_eq!(Register::default().judge(Before::default(), None), Verdict::Fresh);
         let unknown = after(&[(false, End::Unknown)]);
         assert_eq!(unknown.judge_last(None), None);
@@ -367,7 +369,7 @@ mod tests {
         assert_eq!(register.begin(false), Some(1));
         assert_eq!(register.begin(false), None);
         register.end(1, false, DONE);
-        for _ in 0..UNSURE_MAX {
+        for _ in 0..UNKNOWN_MAX {
             let sequence = register.begin(false).expect("idle");
             register.end(sequence, false, End::Unknown);
         }

@@ -1,35 +1,37 @@
-//! One key whose values stand beside each other: each replaces just those that its writer had read.
+//! The checker's model of a key with siblings, where each write replaces only the values that its writer had read.
 //!
-//! Any number of writers may write at once. An acknowledged value is owed until a write that had read it begins, unless that write was
-//! refused. When one that had read it is acknowledged it is gone, and for good if it was done once: what was sent again may stand twice,
-//! and only one of the two may have been read. Of a write whose outcome is unknown nothing is concluded, nor of what it had read.
+//! Any number of writers may write concurrently. An acknowledged value must be present until a write that read it
+//! begins (and is not rejected). Once such a write is acknowledged, the value must be absent, provided that it was
+//! applied exactly once: a retried write may exist twice, and the writer may have read only one copy. A write with an
+//! unknown outcome proves nothing about itself or the values it read.
 
 use super::register::{Before, End, Verdict, Wrong};
 
-/// Values of a key that are remembered with their replacers; a key of which more are owed at once is not written meanwhile.
+/// Maximum number of values tracked per key. A key with this many unreplaced values accepts no write until one is
+/// replaced.
 const VALUES_MAX: usize = 128;
-/// Values of a key of which nothing is concluded; one that has more is not written any more.
+/// Limit on values whose presence is unknown. A key at this limit gets no more writes.
 const OPEN_MAX: usize = 4_096;
 
 #[derive(Clone, Debug)]
 struct Value {
     sequence: u32,
-    /// When it was acknowledged; `None`: it is under way.
+    /// Time of the acknowledgement, or `None` while the write is in flight.
     acknowledged_at_us: Option<u64>,
-    /// Writes that had read it and were not refused.
+    /// Writes that read this value and were not rejected.
     replacers: Vec<u32>,
-    /// When the first of them was acknowledged.
+    /// Time at which the first of `replacers` was acknowledged.
     gone_at_us: Option<u64>,
     done_once: bool,
 }
 
 impl Value {
-    /// Was it there all the time since then?
-    fn is_owed(&self, since_us: u64) -> bool {
+    /// Returns true if the value must have been present ever since `since_us`.
+    fn is_required(&self, since_us: u64) -> bool {
         self.replacers.is_empty() && self.acknowledged_at_us.is_some_and(|at_us| at_us <= since_us)
     }
 
-    /// Was it gone all the time since then?
+    /// Returns true if the value must have been absent ever since `since_us`.
     fn is_gone(&self, since_us: u64) -> bool {
         self.done_once && self.gone_at_us.is_some_and(|at_us| at_us <= since_us)
     }
@@ -38,18 +40,19 @@ impl Value {
 #[derive(Clone, Debug, Default)]
 pub struct Siblings {
     issued: u32,
-    /// In order of their numbers.
+    /// Tracked values, ordered by sequence number.
     values: Vec<Value>,
-    /// These may be there or not. All others that were issued are gone for good, or were refused.
+    /// Untracked values that may be present or absent. All other untracked values were replaced or rejected.
     open: Vec<u32>,
-    /// When the last of those that are not remembered was gone.
+    /// Latest time at which a value that is no longer tracked was replaced.
     forgotten_at_us: u64,
     acknowledged_at_us: u64,
     stand_ins: bool,
 }
 
 impl Siblings {
-    /// The number of a write that replaces what was `read`; `None`: it could not be remembered.
+    /// Starts a write that replaces the values in `read` and returns its sequence number, or `None` at a tracking
+    /// limit.
     pub fn begin(&mut self, read: &[u32]) -> Option<u32> {
         if self.open.len() >= OPEN_MAX {
             return None;
@@ -76,7 +79,8 @@ impl Siblings {
         match end {
             End::Acknowledged { at_us, stand_ins, .. } => {
                 self.acknowledged_at_us = at_us;
-                // A reader is owed all of them, so that one kept by a stand-in clears the debt until the end.
+                // A read must include every sibling, so one write held by a fallback node lifts the freshness guarantee
+                // for the rest of the run.
                 self.stand_ins |= stand_ins;
                 for value in &mut self.values {
                     if value.sequence == sequence {
@@ -102,11 +106,11 @@ impl Siblings {
     }
 
     pub fn before(&self) -> Before {
-        let acknowledged = self.values.iter().filter(|value| value.is_owed(u64::MAX)).count() as u64;
+        let acknowledged = self.values.iter().filter(|value| value.is_required(u64::MAX)).count() as u64;
         Before { acknowledged, at_us: self.acknowledged_at_us, may_be_missed: self.stand_ins, nodes: 0 }
     }
 
-    /// A read that began at this time brought these.
+    /// Checks the siblings returned by a read that began at `began_us`.
     pub fn judge(&self, began_us: u64, got: &[u32]) -> Verdict {
         match self.wrong(began_us, got) {
             None => Verdict::Fresh,
@@ -115,7 +119,7 @@ impl Siblings {
         }
     }
 
-    /// After everything: a read of all owners brought these. Which is wrong, and how?
+    /// Checks the final read from all owners. Returns the violation and the sequence number of the affected value.
     pub fn judge_last(&self, got: &[u32]) -> Option<(Wrong, u32)> {
         self.wrong(u64::MAX, got)
     }
@@ -131,21 +135,21 @@ impl Siblings {
         if let Some(sequence) = got.iter().find(is_back) {
             return Some((Wrong::Resurrected, *sequence));
         }
-        let lost = self.values.iter().find(|value| value.is_owed(since_us) && !got.contains(&value.sequence))?;
+        let lost = self.values.iter().find(|value| value.is_required(since_us) && !got.contains(&value.sequence))?;
         Some((Wrong::Lost, lost.sequence))
     }
 
-    /// For examples.
+    /// Describes this key's state for a violation report.
     pub fn told(&self) -> String {
         let list = |wanted: fn(&Value) -> bool| {
             let values: Vec<String> =
                 self.values.iter().filter(|value| wanted(value)).map(|value| value.sequence.to_string()).collect();
             if values.is_empty() { "none".to_owned() } else { values.join(" ") }
         };
-        let owed = list(|value| value.is_owed(u64::MAX));
+        let required = list(|value| value.is_required(u64::MAX));
         let replaced = list(|value| !value.replacers.is_empty());
         let (begun, open) = (self.issued, self.open.len());
-        format!("owed: {owed}; replaced last: {replaced}; of {begun} begun, {open} of which may be there")
+        format!("required: {required}; replaced last: {replaced}; of {begun} begun, {open} of which may be there")
     }
 }
 
@@ -153,9 +157,9 @@ impl Siblings {
 mod tests {
     use super::*;
 
-    /// A write that had read these.
+    /// Records a write that had read the values in `read`.
     fn put(siblings: &mut Siblings, read: &[u32], end: End) -> u32 {
-        let sequence = siblings.begin(read).expect("there is room");
+        let sequence = siblings.begin(read).expect("below the limit");
         siblings.end(sequence, end, true);
         sequence
     }
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_had_read_the_same_both_stand() {
+    fn concurrent_writes_are_both_required() {
         let mut siblings = Siblings::default();
         put(&mut siblings, &[], done(10));
         put(&mut siblings, &[1], done(20));
@@ -179,11 +183,11 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_owed_what_stood_all_the_while() {
+    fn reads_must_return_values_that_were_live_throughout() {
         let mut siblings = Siblings::default();
         put(&mut siblings, &[], done(10));
         assert_eq!((siblings.judge(9, &[]), siblings.judge(10, &[])), (Verdict::Fresh, Verdict::Stale));
-        let second = siblings.begin(&[1]).expect("there is room");
+        let second = siblings.begin(&[1]).expect("below the limit");
         for got in [&[][..], &[1], &[2], &[1, 2]] {
             assert_eq!(siblings.judge(15, got), Verdict::Fresh, "{got:?} while it is replaced");
         }
@@ -198,7 +202,7 @@ mod tests {
         put(&mut siblings, &[], done(10));
         put(&mut siblings, &[1], End::Refused);
         assert_eq!(siblings.judge_last(&[]), Some((Wrong::Lost, 1)), "it was not replaced");
-        assert_eq!(siblings.judge_last(&[1, 2]), Some((Wrong::Resurrected, 2)), "what was refused is not there");
+        assert_eq!(siblings.judge_last(&[1, 2]), Some((Wrong::Resurrected, 2)), "a rejected write must be absent");
         put(&mut siblings, &[1], End::Unknown);
         for got in [&[][..], &[1], &[3], &[1, 3]] {
             assert_eq!(siblings.judge_last(got), None, "{got:?}");
@@ -209,9 +213,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_again_may_stand_twice_and_be_replaced_once() {
+    fn retried_write_may_survive_one_replacement() {
         let mut siblings = Siblings::default();
-        let first = siblings.begin(&[]).expect("there is room");
+        let first = siblings.begin(&[]).expect("below the limit");
         siblings.end(first, done(10), false);
         assert_eq!(siblings.judge_last(&[]), Some((Wrong::Lost, 1)));
         put(&mut siblings, &[1], done(20));
@@ -219,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_makes_room_and_nothing_else_does() {
+    fn only_replaced_values_are_evicted() {
         let mut siblings = Siblings::default();
         for at_us in 1..1_000 {
             put(&mut siblings, &[at_us as u32 - 1], done(at_us));

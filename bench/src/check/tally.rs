@@ -1,42 +1,42 @@
-//! What verdicts add up to: how many reads were stale and how old what they missed was, and what must never be.
+//! Counts the checker's verdicts: violations, and stale reads by the age of the missed write.
 
 use super::register::{Before, Verdict};
 use crate::results::{Check, Health, StalenessBucket};
 
-/// Buckets by the time since the newest acknowledged write: up to 1 ms, 2 ms, 4 ms ... 65 s, and older.
+/// Number of buckets for the age of the newest acknowledged write: up to 1 ms, 2 ms, 4 ms ... 65 s, and older.
 const BUCKETS: usize = 18;
-/// Told in full.
+/// Maximum number of violations described in full.
 pub const EXAMPLES_MAX: usize = 20;
 
-/// How a read stood to what is promised.
+/// The conditions that decide whether a stale read is a violation and where it is counted.
 #[derive(Clone, Copy, Debug)]
 pub struct Circumstances {
-    /// Reads are owed what was acknowledged before them, unless a receipt tells of stand-ins.
+    /// Read and write quorums intersect, unless a receipt shows a fallback node.
     pub intersecting: bool,
-    /// The read counted stand-ins.
+    /// Fallback nodes counted toward the read's quorum.
     pub stand_ins: bool,
-    /// The worst while it was under way.
+    /// The worst state of the cluster while the read was in flight.
     pub health: Health,
-    /// It belongs to the measured part.
+    /// The read began in the measured period.
     pub measured: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     pub check: Check,
-    /// Reads and the stale ones among them, by how the cluster was.
+    /// (reads, stale reads) by age bucket and cluster state.
     buckets: [[(u64, u64); Health::ALL.len()]; BUCKETS],
 }
 
 impl Tally {
-    /// Takes a verdict; `told` tells the whole story of one that is wrong. `began_us`: when the read did.
+    /// Counts the verdict on a read that began at `began_us`. `describe` is called only for a violation.
     pub fn take(
         &mut self,
         verdict: Verdict,
         before: Before,
         began_us: u64,
         circumstances: Circumstances,
-        told: impl FnOnce() -> String,
+        describe: impl FnOnce() -> String,
     ) {
         if verdict == Verdict::Open {
             return;
@@ -55,23 +55,23 @@ impl Tally {
                 self.check.stale += 1;
                 if circumstances.intersecting && !circumstances.stand_ins && !before.may_be_missed {
                     self.check.stale_against_promise += 1;
-                    self.example(told);
+                    self.example(describe);
                 }
             }
             Verdict::Invented => {
                 self.check.invented += 1;
-                self.example(told);
+                self.example(describe);
             }
             Verdict::Duplicated => {
                 self.check.duplicated += 1;
-                self.example(told);
+                self.example(describe);
             }
         }
     }
 
-    pub fn example(&mut self, told: impl FnOnce() -> String) {
+    pub fn example(&mut self, describe: impl FnOnce() -> String) {
         if self.check.examples.len() < EXAMPLES_MAX {
-            self.check.examples.push(told());
+            self.check.examples.push(describe());
         }
     }
 
@@ -98,13 +98,13 @@ impl Tally {
         mine.promise_unknown |= other.promise_unknown;
         mine.unknown += other.unknown;
         mine.doubted += other.doubted;
-        let room = EXAMPLES_MAX - mine.examples.len().min(EXAMPLES_MAX);
-        mine.examples.extend(other.examples.iter().take(room).cloned());
+        let capacity = EXAMPLES_MAX - mine.examples.len().min(EXAMPLES_MAX);
+        mine.examples.extend(other.examples.iter().take(capacity).cloned());
     }
 
     pub fn staleness(&self) -> Vec<StalenessBucket> {
         let last = BUCKETS - 1;
-        let told = |(at, [calm, healing, hurt]): (usize, &[(u64, u64); 3])| StalenessBucket {
+        let describe = |(at, [calm, healing, hurt]): (usize, &[(u64, u64); 3])| StalenessBucket {
             from_us: if at == 0 { 0 } else { 1_000 << (at - 1) },
             to_us: (at < last).then(|| 1_000 << at),
             reads: calm.0 + healing.0 + hurt.0,
@@ -114,7 +114,7 @@ impl Tally {
             reads_healing: healing.0,
             stale_healing: healing.1,
         };
-        self.buckets.iter().enumerate().map(told).collect()
+        self.buckets.iter().enumerate().map(describe).collect()
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_is_against_the_promise_only_where_it_was_promised() {
+    fn stale_read_is_a_violation_only_with_intersecting_quorums() {
         let mut tally = Tally::default();
         let missed = Before { may_be_missed: true, ..before(0) };
         tally.take(Verdict::Stale, before(0), 1, Circumstances { intersecting: false, ..HEALTHY }, String::new);

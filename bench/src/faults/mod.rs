@@ -1,10 +1,10 @@
-//! WHAT GOES WRONG, and when: a scenario is read, played on the cluster, and what comes after it is watched.
+//! Fault injection: parses a scenario, applies its faults to the cluster and measures the recovery.
 //!
 //! ```text
-//!   schedule    a scenario's text -> faults with their times (pure)
-//!   scenarios   those that are shipped, found by name
-//!   surgeon     does it: to processes of our own, or by asking nodes that allow it
-//!   player      when; tells what is on, and how long healing takes
+//!   schedule    parses a scenario into timed faults (pure); `lexer` splits its lines
+//!   scenarios   the built-in scenarios
+//!   injector    applies a fault, by signalling local processes or by sending commands to nodes
+//!   player      starts and ends each fault on time, and measures how long convergence takes
 //! ```
 
 pub mod player;

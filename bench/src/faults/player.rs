@@ -1,4 +1,4 @@
-//! Plays a scenario at its times, tells the load what is on, and watches how long it takes until all is level again.
+//! Starts and ends a scenario's faults on time, publishes the cluster's health to the workers and measures convergence.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,61 +15,61 @@ use crate::cluster::Outcome;
 use crate::load::world::World;
 use crate::results::{FaultSpan, Healing, Health};
 
-/// How often nodes are asked how they are at most, and how often it is seen that the load has been cut short.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// While their latency is measured and nothing is timed by their answers: a node goes through all its partitions for one, and asking five times
-/// a second added a fifth to the p99.
-const GLANCE_EVERY: Duration = Duration::from_secs(1);
-/// The first seconds that are measured say how much is usually under way, should a fault come early.
-const USUAL_S: f64 = 2.0;
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Under load as little must be under way as before in so many looks one after the other.
-const CALM_LOOKS: u32 = 5;
-/// Samples kept of one healing.
+/// Shortest interval between status polls. Also the interval for noticing that the load ended early.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Poll interval while latency is being measured and no recovery is being timed. A status request visits every
+/// partition, and five polls a second raised the p99 by a fifth.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// For this many seconds at the start, polling is fast so that the baseline backlog is known before an early fault.
+const BASELINE_S: f64 = 2.0;
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Under load, recovery ends after this many consecutive polls with a backlog at or below the baseline.
+const CALM_POLLS: u32 = 5;
+/// Maximum number of backlog samples kept per recovery.
 const SAMPLES_MAX: usize = 3_000;
 
-/// How the nodes were when they were last asked.
+/// The result of one status poll of all nodes. `level` is true if the replicas are in sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Look {
     pub at_us: u64,
     pub level: bool,
-    /// Mutations and hints that are still to be brought somewhere; `None`: somebody does not answer.
+    /// Replication backlog in mutations and hints, or `None` if a node did not report it.
     pub behind: Option<u64>,
-    /// Of these, hints: a healthy cluster keeps none.
+    /// The hints within that backlog. A healthy cluster has none.
     pub hints: u64,
 }
 
 impl Look {
-    /// Why it is not level.
+    /// Explains why the replicas do not count as converged.
     pub fn told(&self) -> String {
         match self.behind {
-            None => "a node does not answer, or has not heard yet what the others have".into(),
-            Some(0) => "a node has fenced its store, or more time is needed".into(),
-            Some(behind) => format!("{behind} mutations and hints were still to be brought to some owner"),
+            None => "a node does not answer, or has not yet received its peers' anti-entropy reports".into(),
+            Some(0) => "a node's store has failed, or more time is needed".into(),
+            Some(behind) => format!("{behind} mutations and hints were still waiting for replication"),
         }
     }
 }
 
-/// Asks the nodes over and over. Ends when nobody listens any more.
-pub async fn look(client: Client, world: Arc<World>, tell: watch::Sender<Option<Look>>) {
-    while !tell.is_closed() {
-        let census = Census::take(&client, LOOK_TIMEOUT).await;
+/// Polls the nodes' status and publishes each result until all receivers are dropped.
+pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<Look>>) {
+    while !publish.is_closed() {
+        let census = Census::take(&client, POLL_TIMEOUT).await;
         let hints = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).map(|status| status.hints).sum();
         let look = Look { at_us: world.now_us(), level: census.is_level(), behind: census.behind(), hints };
-        tell.send_replace(Some(look));
-        sleep(LOOK_EVERY).await;
-        while world.now_us() < look.at_us + between_looks(&world).as_micros() as u64 {
-            sleep(LOOK_EVERY / 4).await;
+        publish.send_replace(Some(look));
+        sleep(POLL_INTERVAL).await;
+        while world.now_us() < look.at_us + poll_interval(&world).as_micros() as u64 {
+            sleep(POLL_INTERVAL / 4).await;
         }
     }
 }
 
-fn between_looks(world: &World) -> Duration {
-    let is_measured = world.at_s(world.now_us()) >= USUAL_S && world.left_us() > 0;
-    if is_measured && world.health.now() != Health::Healing { GLANCE_EVERY } else { LOOK_EVERY }
+fn poll_interval(world: &World) -> Duration {
+    let is_measured = world.at_s(world.now_us()) >= BASELINE_S && world.left_us() > 0;
+    if is_measured && world.health.now() != Health::Healing { SLOW_POLL_INTERVAL } else { POLL_INTERVAL }
 }
 
-/// What was played.
+/// The faults that were injected and the recoveries that followed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Played {
     pub spans: Vec<FaultSpan>,
@@ -80,82 +80,82 @@ pub struct Player<S> {
     pub surgeon: S,
     pub schedule: Schedule,
     pub world: Arc<World>,
-    /// How the nodes are; nothing comes when they cannot be asked.
+    /// The latest status poll. Never updated if the servers have no status API.
     pub looks: watch::Receiver<Option<Look>>,
     pub played: Played,
-    /// Places in the schedule, with the span of each.
+    /// Active faults, as (index in the schedule, index in `played.spans`).
     active: Vec<(usize, usize)>,
-    /// Those of them that are over as soon as their nodes are back.
+    /// Schedule indices of the active faults that end when their nodes come back.
     awaited: Vec<usize>,
-    /// What was behind, at most, while all was well.
-    usual: u64,
-    /// Since when as little has been behind, and in how many looks.
+    /// Baseline: the largest backlog seen before the first fault.
+    baseline: u64,
+    /// Start time and poll count of the current streak of polls at or below the baseline.
     calm: Option<(f64, u32)>,
 }
 
 impl<S: Surgeon> Player<S> {
     pub fn new(surgeon: S, schedule: Schedule, world: Arc<World>, looks: watch::Receiver<Option<Look>>) -> Self {
         let (active, awaited) = (Vec::new(), Vec::new());
-        Self { surgeon, schedule, world, looks, played: Played::default(), active, awaited, usual: 0, calm: None }
+        Self { surgeon, schedule, world, looks, played: Played::default(), active, awaited, baseline: 0, calm: None }
     }
 
     fn now_s(&self) -> f64 {
         self.world.at_s(self.world.now_us())
     }
 
-    /// When the load ends.
+    /// The time at which the load ends.
     fn end_s(&self) -> f64 {
         self.world.at_s(self.world.until_us.load(Ordering::Relaxed))
     }
 
-    /// Only looks on until this time.
+    /// Processes status polls until `until_s` without starting any fault.
     pub async fn play_nothing(&mut self, until_s: f64) {
         self.watch(until_s).await;
     }
 
-    /// Plays until `until_s`, or until the load is cut short, and heals what is still on then, as far as it can be: see
-    /// [`Player::is_hurt`]. `changed` is told after each fault that came, or went at its time.
+    /// Plays the schedule until `until_s` or the end of the load, then tries to end the remaining faults; see
+    /// [`Player::is_hurt`]. Calls `changed` after each scheduled start or end of a fault.
     pub async fn play(&mut self, until_s: f64, changed: impl Fn(&S)) -> Outcome<()> {
         let mut moments: Vec<(Duration, bool, usize)> = Vec::new();
         for (at, fault) in self.schedule.faults.iter().enumerate() {
             moments.push((fault.at, true, at));
             moments.extend(fault.ends().map(|end| (end, false, at)));
         }
-        // At the same time what ends goes first.
+        // At equal times, ends sort before starts.
         moments.sort();
         for (time, begins, at) in moments {
             self.pass(time.as_secs_f64().min(until_s)).await?;
-            // Who is still away cannot be hurt once more.
+            // Wait for a node that is still down before stopping it again.
             while begins && self.is_awaited(at) && self.now_s() < self.end_s().min(until_s) {
-                self.pass(until_s.min(self.now_s() + LOOK_EVERY.as_secs_f64())).await?;
+                self.pass(until_s.min(self.now_s() + POLL_INTERVAL.as_secs_f64())).await?;
             }
             if self.end_s() < time.as_secs_f64() || begins && self.is_awaited(at) {
                 break;
             }
             let done = if begins { self.begin(at).await } else { self.end(at, true).await };
-            done.map_err(|error| self.blame(at, time, &*error))?;
+            done.map_err(|error| self.describe_error(at, time, &*error))?;
             changed(&self.surgeon);
         }
         self.pass(until_s).await?;
-        // What cannot be ended stays on, and does not cost what was measured.
+        // A fault that cannot be ended stays active; the measurements remain valid.
         drop(self.heal().await);
         Ok(())
     }
 
-    /// Is a fault on?
+    /// Returns true if any fault is active.
     pub fn is_hurt(&self) -> bool {
         !self.active.is_empty()
     }
 
-    /// Ends everything that is on. What cannot be ended does not keep the rest from it, and is told.
+    /// Ends all active faults. A failure does not stop the others from being ended; all errors are returned together.
     pub async fn heal(&mut self) -> Outcome<()> {
         let mut active: Vec<usize> = self.active.iter().map(|(at, _)| *at).collect();
-        // Who is away must be back to hear that the rest has ended.
+        // Bring stopped nodes back first, so that they receive the commands that end the other faults.
         active.sort_by_key(|at| !self.schedule.faults[*at].action.silences());
         try_each(active, async |at| self.end(at, false).await).await
     }
 
-    /// Looks on until this time, and ends meanwhile what is over because its nodes are back.
+    /// Processes status polls until `until_s`, and meanwhile ends the faults whose nodes have come back.
     async fn pass(&mut self, until_s: f64) -> Outcome<()> {
         loop {
             for at in self.awaited.clone() {
@@ -163,11 +163,11 @@ impl<S: Surgeon> Player<S> {
                 let begun = fault.at;
                 let done = match self.surgeon.is_over(fault) {
                     Ok(true) => self.end(at, true).await,
-                    told => told.map(|_| ()),
+                    result => result.map(|_| ()),
                 };
-                done.map_err(|error| self.blame(at, begun, &*error))?;
+                done.map_err(|error| self.describe_error(at, begun, &*error))?;
             }
-            let next_s = if self.awaited.is_empty() { until_s } else { self.now_s() + LOOK_EVERY.as_secs_f64() };
+            let next_s = if self.awaited.is_empty() { until_s } else { self.now_s() + POLL_INTERVAL.as_secs_f64() };
             self.watch(next_s.min(until_s)).await;
             if self.now_s() >= until_s.min(self.end_s()) {
                 return Ok(());
@@ -175,14 +175,14 @@ impl<S: Surgeon> Player<S> {
         }
     }
 
-    /// Is a node that this fault would stop still away?
+    /// Returns true if the fault at index `at` would stop a node that is still down.
     fn is_awaited(&self, at: usize) -> bool {
         let fault = &self.schedule.faults[at];
         let stops = |awaited: &usize| self.schedule.faults[*awaited].nodes().any(|node| fault.stops(node));
         self.awaited.iter().any(stops)
     }
 
-    fn blame(&self, at: usize, time: Duration, error: &dyn std::error::Error) -> String {
+    fn describe_error(&self, at: usize, time: Duration, error: &dyn std::error::Error) -> String {
         format!("'{}' at {} s: {error}", self.schedule.faults[at].text, time.as_secs_f64())
     }
 
@@ -191,14 +191,14 @@ impl<S: Surgeon> Player<S> {
         let from_s = self.now_s();
         self.played.spans.push(FaultSpan { from_s, to_s: None, text: fault.text.clone() });
         self.active.push((at, self.played.spans.len() - 1));
-        self.tell();
+        self.publish();
         if self.surgeon.begin(&fault).await? {
             self.awaited.push(at);
         }
         Ok(())
     }
 
-    /// `is_due`: as for [`Surgeon::end`].
+    /// Ends the fault at index `at`. See [`Injector::end`] for `is_due`.
     async fn end(&mut self, at: usize, is_due: bool) -> Outcome<()> {
         let Some(place) = self.active.iter().position(|(active, _)| *active == at) else { return Ok(()) };
         let fault = self.schedule.faults[at].clone();
@@ -210,26 +210,27 @@ impl<S: Surgeon> Player<S> {
         if self.active.is_empty() {
             self.played.healings.push(Healing { healed_at_s: now_s, level_after_s: None, behind: Vec::new() });
         }
-        self.tell();
+        self.publish();
         Ok(())
     }
 
-    /// Tells the load what is on. What is not on any more heals until it has been seen that all is level.
-    fn tell(&self) {
+    /// Publishes the active faults to the workers. With none active, the cluster counts as recovering until it is seen
+    /// to converge.
+    fn publish(&self) {
         let texts: Vec<&str> = self.active.iter().map(|(at, _)| self.schedule.faults[*at].text.as_str()).collect();
         *self.world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = texts.join("; ");
         let health = if self.active.is_empty() { Health::Healing } else { Health::Hurt };
         self.world.health.note(self.world.now_us(), health);
     }
 
-    /// Looks on until this time, or until the load is cut short.
+    /// Processes status polls until `until_s` or the end of the load.
     async fn watch(&mut self, until_s: f64) {
         loop {
             let left = until_s.min(self.end_s()) - self.now_s();
             if left <= 0.0 {
                 return;
             }
-            let nap = Duration::from_secs_f64(left).min(LOOK_EVERY);
+            let nap = Duration::from_secs_f64(left).min(POLL_INTERVAL);
             let mut looks = self.looks.clone();
             tokio::select! {
                 () = sleep(nap) => {}
@@ -241,15 +242,17 @@ impl<S: Surgeon> Player<S> {
                             self.take(look, false);
                         }
                     }
-                    // Nobody looks: only the time counts.
+                    // No poller is running, so just wait.
                     Err(_) => sleep(nap).await,
                 },
             }
         }
     }
 
-    /// Takes a look at the nodes. Under load something is always under way: level is then what was usual before the first fault.
-    /// `still`: the load has ended, and level is level. True: it is.
+    /// Processes one status poll and returns true if the replicas have converged.
+    ///
+    /// Under load the backlog is never zero, so a backlog at the pre-fault baseline counts as converged. If `still` is
+    /// set, the load has ended and the replicas must be fully in sync.
     pub fn take(&mut self, look: Look, still: bool) -> bool {
         let at_s = self.world.at_s(look.at_us);
         let is_old = self.played.healings.last().is_some_and(|healing| at_s <= healing.healed_at_s);
@@ -257,27 +260,27 @@ impl<S: Surgeon> Player<S> {
             self.calm = None;
             return false;
         }
-        let calm = look.hints == 0 && look.behind.is_some_and(|behind| behind <= self.usual);
+        let calm = look.hints == 0 && look.behind.is_some_and(|behind| behind <= self.baseline);
         self.calm = match self.calm {
             Some((since_s, looks)) if calm => Some((since_s, looks + 1)),
             _ => calm.then_some((at_s, 1)),
         };
         let since_s = match self.calm {
             _ if look.level => Some(at_s),
-            Some((since_s, looks)) if !still && looks >= CALM_LOOKS => Some(since_s),
+            Some((since_s, looks)) if !still && looks >= CALM_POLLS => Some(since_s),
             _ => None,
         };
         match self.played.healings.last_mut() {
-            None if at_s >= 0.0 => self.usual = self.usual.max(look.behind.unwrap_or(0)),
+            None if at_s >= 0.0 => self.baseline = self.baseline.max(look.behind.unwrap_or(0)),
             Some(healing) if healing.level_after_s.is_none() => {
                 if let Some(behind) = look.behind
                     && healing.behind.len() < SAMPLES_MAX
                 {
                     healing.behind.push((at_s - healing.healed_at_s, behind));
                 }
-                // A short fault may have left nothing to level.
+                // A short fault may have left no backlog.
                 healing.level_after_s = since_s.map(|since_s| (since_s - healing.healed_at_s).max(0.0));
-                // Known only when enough looks agree: until then reads are those of a cluster that heals.
+                // Until enough polls agree, reads count as made during recovery.
                 let health = if healing.level_after_s.is_none() { Health::Healing } else { Health::Calm };
                 self.world.health.note(self.world.now_us(), health);
             }
@@ -287,7 +290,7 @@ impl<S: Surgeon> Player<S> {
     }
 }
 
-/// Waits until all owners hold the same, with the load at an end. False: not in time.
+/// After the load has ended, waits until all replicas are in sync. Returns false if that takes more than `longest`.
 pub async fn until_level<S: Surgeon>(player: &mut Player<S>, longest: Duration) -> bool {
     let wait = async {
         let began_us = player.world.now_us();
@@ -313,11 +316,11 @@ mod tests {
     use crate::faults::schedule::{Action, Fault, parse};
     use crate::load::workload::Workload;
 
-    /// What was done. A restart is over at once, a wipe as soon as another node stands still.
+    /// A mock injector that logs its calls. A restart ends at once, and a wipe ends when another node is paused.
     #[derive(Default)]
-    struct Notes(Vec<String>);
+    struct MockInjector(Vec<String>);
 
-    impl Surgeon for Notes {
+    impl Surgeon for MockInjector {
         fn check(&self, _: &Fault) -> Result<(), String> {
             Ok(())
         }
@@ -339,14 +342,14 @@ mod tests {
         }
     }
 
-    fn player(text: &str, looks: watch::Receiver<Option<Look>>) -> Player<Notes> {
+    fn player(text: &str, looks: watch::Receiver<Option<Look>>) -> Player<MockInjector> {
         let world = World::sample(Workload::named("mix", None, 0.0).expect("a workload"), 1);
-        Player::new(Notes::default(), parse(text).expect("a scenario"), Arc::new(world), looks)
+        Player::new(MockInjector::default(), parse(text).expect("a scenario"), Arc::new(world), looks)
     }
 
     #[tokio::test]
-    async fn faults_come_and_go_in_order_and_what_is_left_is_healed() {
-        let (_tell, looks) = watch::channel(None);
+    async fn faults_run_in_order_and_leftovers_are_healed() {
+        let (_sender, looks) = watch::channel(None);
         let text = "at 10ms pause n1 for 20ms\nat 20ms kill n2 for 10ms\nat 30ms restart n3\nat 40ms clock n1 +1h";
         let mut player = player(text, looks);
         player.play(0.06, |_| ()).await.expect("all can be done");
@@ -363,12 +366,12 @@ mod tests {
         assert_eq!(player.surgeon.0, expected);
         assert!(player.played.spans.iter().all(|span| span.to_s.is_some_and(|to| to >= span.from_s)));
         assert_eq!(player.played.healings.len(), 3);
-        assert!(player.world.faults_text().contains("not all was level"), "{}", player.world.faults_text());
+        assert!(player.world.faults_text().contains("not converged"), "{}", player.world.faults_text());
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_a_node_that_is_away_but_who_would_stop_it_again() {
-        let (_tell, looks) = watch::channel(None);
+    async fn only_faults_that_stop_a_down_node_wait_for_it() {
+        let (_sender, looks) = watch::channel(None);
         let text = "at 0s wipe n1\nat 1ms partition n1 | n2 for 1ms\nat 3ms pause n2\nat 4ms kill n1 for 1ms";
         let mut player = player(text, looks);
         player.play(0.02, |_| ()).await.expect("all can be done");
@@ -384,13 +387,13 @@ mod tests {
         ];
         assert_eq!(player.surgeon.0, expected);
         let mut player = self::player("at 0s wipe n1\nat 1ms kill n1 for 1ms", player.looks);
-        player.play(0.02, |_| ()).await.expect("what was measured stands");
+        player.play(0.02, |_| ()).await.expect("the measurements remain valid");
         assert_eq!(player.surgeon.0, ["begin wipe n1", "heal wipe n1"], "it never came back");
     }
 
     #[tokio::test]
-    async fn a_load_that_is_cut_short_ends_what_is_on_and_begins_nothing() {
-        let (_tell, looks) = watch::channel(None);
+    async fn early_end_heals_active_faults_and_starts_no_more() {
+        let (_sender, looks) = watch::channel(None);
         let mut player = player("at 0s pause n1\nat 1h pause n2", looks);
         let world = player.world.clone();
         let cut = async {
@@ -403,17 +406,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_done_is_told() {
-        let (_tell, looks) = watch::channel(None);
+    async fn injection_failure_is_reported() {
+        let (_sender, looks) = watch::channel(None);
         let error = player("at 1ms kill n9 for 1s", looks).play(2.0, |_| ()).await.expect_err("it cannot");
         assert_eq!(error.to_string(), "'kill n9' at 0.001 s: no such node");
     }
 
     #[tokio::test]
-    async fn what_cannot_be_ended_does_not_leave_the_rest_on() {
-        let (_tell, looks) = watch::channel(None);
+    async fn failure_to_end_one_fault_still_ends_the_others() {
+        let (_sender, looks) = watch::channel(None);
         let mut player = player("at 0s kill n8\nat 1ms pause n1", looks);
-        player.play(0.01, |_| ()).await.expect("what was measured stands");
+        player.play(0.01, |_| ()).await.expect("the measurements remain valid");
         assert_eq!(player.surgeon.0, ["begin kill n8", "begin pause n1", "heal kill n8", "heal pause n1"]);
         assert!(player.is_hurt());
         let error = player.heal().await.expect_err("one stays");
@@ -421,8 +424,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_away_is_back_before_the_rest_is_healed() {
-        let (_tell, looks) = watch::channel(None);
+    async fn stopped_nodes_are_healed_first() {
+        let (_sender, looks) = watch::channel(None);
         let mut player = player("at 0s partition n1 | n2\nat 1ms pause n1\nat 2ms clock n2 +1h", looks);
         player.play(0.01, |_| ()).await.expect("all can be done");
         assert_eq!(player.surgeon.0[3..], ["heal pause n1", "heal partition n1 | n2", "heal clock n2 +1h"]);
@@ -430,12 +433,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn healing_ends_when_as_little_is_behind_as_before() {
-        let (_tell, looks) = watch::channel(None);
+    async fn recovery_ends_at_the_baseline_backlog() {
+        let (_sender, looks) = watch::channel(None);
         let mut player = player("at 0s kill n1 for 0s", looks);
         let look = |at_us, behind, level| Look { at_us, behind, level, hints: 0 };
         player.take(look(1, Some(7), false), false);
-        let health = |player: &Player<Notes>| player.world.health.now();
+        let health = |player: &Player<MockInjector>| player.world.health.now();
         let calm_us = player.world.now_us();
         assert_eq!(health(&player), Health::Calm);
         player.begin(0).await.expect("it can");
@@ -445,14 +448,14 @@ mod tests {
         player.end(0, true).await.expect("it can");
         assert_eq!((health(&player), player.world.health.worst_since(calm_us)), (Health::Healing, Health::Hurt));
         let healing_us = player.world.now_us();
-        // What ends within the same microsecond has not been.
+        // Let a microsecond pass, because a state of zero length is not recorded.
         while player.world.now_us() == healing_us {}
         let healed_us = (player.played.healings[0].healed_at_s * 1e6) as u64;
         player.take(look(healed_us + 1_000, None, false), false);
         player.take(look(healed_us + 2_000, Some(500), false), false);
         assert_eq!(player.played.healings[0].level_after_s, None);
         player.take(look(healed_us + 3_000, Some(8), false), false);
-        for step in 4..4 + u64::from(CALM_LOOKS) {
+        for step in 4..4 + u64::from(CALM_POLLS) {
             assert_eq!((player.played.healings[0].level_after_s, health(&player)), (None, Health::Healing));
             player.take(look(healed_us + step * 1_000, Some(7), false), false);
         }
@@ -462,23 +465,23 @@ mod tests {
         assert_eq!(healing.behind.iter().map(|(_, behind)| *behind).collect::<Vec<_>>(), [500, 8, 7, 7, 7, 7, 7]);
         assert!((healing.level_after_s.expect("level") - 0.004).abs() < 0.000_1, "{healing:?}");
         player.played.healings[0].level_after_s = None;
-        assert!(!player.take(look(healed_us + 11_000, Some(7), false), true), "level is level when nobody writes");
+        assert!(!player.take(look(healed_us + 11_000, Some(7), false), true), "without load the backlog must be zero");
         let hints = Look { hints: 1, ..look(healed_us + 12_000, Some(1), false) };
-        assert!((0..9).all(|_| !player.take(hints, false)), "hints are kept for somebody");
+        assert!((0..9).all(|_| !player.take(hints, false)), "hints are still pending");
     }
 
     #[test]
-    fn nodes_are_asked_seldom_unless_something_is_timed_by_it() {
+    fn polling_is_slow_unless_recovery_is_timed() {
         let mut world = World::sample(Workload::named("mix", None, 0.0).expect("it is known"), 1);
-        assert_eq!(between_looks(&world), LOOK_EVERY, "nobody knows yet what is usual");
-        world.began -= Duration::from_secs_f64(USUAL_S);
+        assert_eq!(poll_interval(&world), POLL_INTERVAL, "the baseline is not known yet");
+        world.began -= Duration::from_secs_f64(BASELINE_S);
         for (health, between) in
-            [(Health::Hurt, GLANCE_EVERY), (Health::Healing, LOOK_EVERY), (Health::Calm, GLANCE_EVERY)]
+            [(Health::Hurt, SLOW_POLL_INTERVAL), (Health::Healing, POLL_INTERVAL), (Health::Calm, SLOW_POLL_INTERVAL)]
         {
             world.health.note(world.now_us(), health);
-            assert_eq!(between_looks(&world), between, "{health:?}");
+            assert_eq!(poll_interval(&world), between, "{health:?}");
         }
         world.end_now();
-        assert_eq!(between_looks(&world), LOOK_EVERY);
+        assert_eq!(poll_interval(&world), POLL_INTERVAL);
     }
 }

@@ -1,8 +1,8 @@
-//! The scenarios that are shipped. A name that is not one of them is a file.
+//! The built-in scenarios. Any other scenario name is read as a file path.
 
 use std::fs;
 
-/// Name and text.
+/// Name and text of each built-in scenario.
 pub const SHIPPED: [(&str, &str); 8] = [
     ("canonical", include_str!("../../scenarios/canonical.txt")),
     ("clocks", include_str!("../../scenarios/clocks.txt")),
@@ -14,10 +14,10 @@ pub const SHIPPED: [(&str, &str); 8] = [
     ("wipe", include_str!("../../scenarios/wipe.txt")),
 ];
 
-/// How scenarios are written.
+/// Help text for the scenario syntax.
 pub const LANGUAGE: &str = include_str!("language.txt");
 
-/// The text of the scenario that is called so, or of the file.
+/// Returns the text of the built-in scenario `name`, or else of the file `name`.
 pub fn find(name: &str) -> Result<String, String> {
     if let Some((_, text)) = SHIPPED.iter().find(|(known, _)| *known == name) {
         return Ok((*text).to_owned());
@@ -28,7 +28,7 @@ pub fn find(name: &str) -> Result<String, String> {
     })
 }
 
-/// What a scenario says of itself: its first line.
+/// Returns a scenario's first line, which is its description.
 pub fn heading(text: &str) -> &str {
     text.lines().next().unwrap_or_default().trim_start_matches(['#', ' '])
 }
@@ -39,7 +39,7 @@ mod tests {
     use crate::faults::schedule::parse;
 
     #[test]
-    fn all_that_are_shipped_can_be_played_on_three_nodes() {
+    fn built_in_scenarios_are_valid_for_three_nodes() {
         let nodes: Vec<String> = ["n1", "n2", "n3"].map(String::from).into();
         for (name, text) in SHIPPED {
             let schedule = parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_told_with_what_is() {
+    fn unknown_scenario_error_lists_the_built_in_ones() {
         let error = find("no/such/scenario").expect_err("there is none");
         assert!(error.contains("canonical, clocks") && error.contains("no/such/scenario"), "{error}");
         assert!(find("canonical").is_ok());

@@ -1,4 +1,4 @@
-//! The language of scenarios. One line, one fault:
+//! The scenario parser. Each line holds one fault or a list of options:
 //!
 #![doc = concat!("```text\n", include_str!("language.txt"), "```")]
 
@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use super::words::Words;
 
-/// Faults in a scenario; more is a mistake.
+/// Maximum number of faults in a scenario.
 const FAULTS_MAX: usize = 1_000;
 const REORDER_BY: Duration = Duration::from_millis(20);
 const ACTIONS: &str = "partition, cut, delay, loss, duplicate, reorder, pause, kill, wipe, restart or clock";
 
-/// What is done.
+/// The action that a fault performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Between each side and all others, both ways.
+    /// Applies `effect` to traffic between any two of the `sides`, in both directions.
     Network {
         sides: Vec<Vec<String>>,
         effect: Effect,
     },
-    /// What `from` sends to `to`.
+    /// Drops the packets that `from` sends to `to`.
     OneWay {
         from: Vec<String>,
         to: Vec<String>,
@@ -44,12 +44,13 @@ pub enum Action {
 }
 
 impl Action {
-    /// Do its nodes hear nobody while it is on?
+    /// Returns true if the affected nodes cannot receive commands while the fault is active.
     pub fn silences(&self) -> bool {
         matches!(self, Self::Pause { .. } | Self::Kill { .. } | Self::Wipe { .. })
     }
 
-    /// Is it over as soon as its nodes are back, whenever that is? `is_ours`: it is we who start them.
+    /// Returns true if the fault ends when its nodes come back instead of at a set time. `is_ours` is true for a local
+    /// cluster, whose nodes the benchmark restarts itself.
     pub fn has_no_length(&self, is_ours: bool) -> bool {
         match self {
             Self::Restart { .. } => true,
@@ -67,13 +68,13 @@ pub enum Effect {
     Duplicate { ppm: u32 },
 }
 
-/// One line.
+/// One fault line of a scenario.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
     pub at: Duration,
     pub lasts: Option<Duration>,
     pub action: Action,
-    /// As written, without the times.
+    /// The line as written, without its times.
     pub text: String,
 }
 
@@ -82,7 +83,7 @@ impl Fault {
         self.lasts.map(|lasts| self.at + lasts)
     }
 
-    /// Does it reach into this node's process, which must be there for it? What hurts the network does not.
+    /// Returns true if the fault acts on the process of `node`, which must then be running. Network faults do not.
     pub fn stops(&self, node: &str) -> bool {
         self.is_of_processes() && self.nodes().any(|known| known == node)
     }
@@ -105,23 +106,23 @@ impl Fault {
     }
 }
 
-/// A scenario.
+/// A parsed scenario.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schedule {
-    /// In order of their beginnings.
+    /// Faults, ordered by start time.
     pub faults: Vec<Fault>,
-    /// Options of the run.
+    /// Command-line options from the `with` lines.
     pub options: Vec<String>,
 }
 
 impl Schedule {
-    /// When the last fault with an end ends.
+    /// Returns the time of the last scheduled start or end of a fault.
     pub fn ends(&self) -> Duration {
         self.faults.iter().map(|fault| fault.ends().unwrap_or(fault.at)).max().unwrap_or_default()
     }
 
-    /// Nodes that somebody else started are away, once killed, until they are started again there: for how long a scenario wants them away is left
-    /// out. Gives the faults of which that is so.
+    /// Removes the duration of every kill and wipe, for a remote cluster whose supervisor decides when a node restarts.
+    /// Returns the text of the changed faults.
     pub fn leave_to_others(&mut self) -> Vec<String> {
         let kills = |fault: &&mut Fault| matches!(fault.action, Action::Kill { .. } | Action::Wipe { .. });
         let mut left = Vec::new();
@@ -132,7 +133,8 @@ impl Schedule {
         left
     }
 
-    /// Every node must be one of these, and must not be stopped twice at once. `is_ours`: as for [`Action::has_no_length`].
+    /// Checks that every node is in `known` and that no node has two process faults at once. See
+    /// [`Action::has_no_length`] for `is_ours`.
     pub fn check(&self, known: &[String], is_ours: bool) -> Result<(), String> {
         for (at, fault) in self.faults.iter().enumerate().filter(|(_, fault)| fault.is_of_processes()) {
             for later in &self.faults[at + 1..] {
@@ -140,7 +142,7 @@ impl Schedule {
                 let is_short = fault.action.has_no_length(is_ours);
                 if let Some(node) = fault.nodes().find(|node| !is_over && !is_short && later.stops(node)) {
                     return Err(format!(
-                        "'{}' begins while '{}' is on: {node} cannot have both",
+                        "'{}' begins while '{}' is active: {node} cannot have both",
                         later.text, fault.text
                     ));
                 }
@@ -155,11 +157,11 @@ impl Schedule {
     }
 }
 
-/// What is wrong with a scenario, and where.
+/// A syntax error in a scenario, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleError {
     pub line: usize,
-    /// From 1, in characters.
+    /// Column in characters, starting at 1.
     pub column: usize,
     pub message: String,
 }
@@ -172,7 +174,7 @@ impl fmt::Display for ScheduleError {
 
 impl std::error::Error for ScheduleError {}
 
-/// Reads a scenario.
+/// Parses a scenario.
 pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
     let mut schedule = Schedule::default();
     for (at, line) in text.lines().enumerate() {
@@ -193,7 +195,7 @@ pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
             return Err(ScheduleError {
                 line: at + 1,
                 column: 1,
-                message: format!("a scenario has {FAULTS_MAX} faults at most"),
+                message: format!("a scenario may have at most {FAULTS_MAX} faults"),
             });
         }
     }
@@ -223,7 +225,7 @@ fn fault(mut words: Words) -> Result<Fault, ScheduleError> {
             let jitter = match words.peek() {
                 Some("jitter") => {
                     words.next();
-                    words.short("how much, as in `jitter 5ms`")?
+                    words.short("a duration, as in `jitter 5ms`")?
                 }
                 _ => Duration::ZERO,
             };
@@ -256,19 +258,17 @@ fn fault(mut words: Words) -> Result<Fault, ScheduleError> {
             words.next();
             Action::Clock { nodes: words.nodes()?, offset_ms: words.offset()? }
         }
-        Some(other) => return Err(words.here(format!("'{other}' is no fault: use {ACTIONS}"))),
+        Some(other) => return Err(words.here(format!("'{other}' is not a fault: use {ACTIONS}"))),
         None => return Err(words.here(format!("a fault is missing: {ACTIONS}"))),
     };
     let text = words.since(begins);
     let lasts = match words.peek() {
         Some("for") if matches!(action, Action::Restart { .. }) => {
-            return Err(
-                words.here("a restart takes as long as it takes: use `kill n1 for 20s` for a node that is away")
-            );
+            return Err(words.here("a restart has no duration; use `kill n1 for 20s` to keep a node down"));
         }
         Some("for") => {
             words.next();
-            Some(words.time("how long, as in `for 20s`")?)
+            Some(words.time("a duration, as in `for 20s`")?)
         }
         _ => None,
     };
@@ -341,35 +341,35 @@ mod tests {
         assert_eq!(parse("").expect("nothing"), Schedule::default());
         let both = parse("at 1s kill n1 for 5s\nat 2s partition n1 | n2\nat 5s pause n1 for 1s").expect("lines");
         let error = both.check(&names(&["n1", "n2"]), true).expect_err("both at once");
-        assert_eq!(error, "'pause n1' begins while 'kill n1' is on: n1 cannot have both");
+        assert_eq!(error, "'pause n1' begins while 'kill n1' is active: n1 cannot have both");
         let turns = parse("at 1s kill n1 for 5s\nat 6s pause n1 for 1s\nat 2s pause n2 for 9s").expect("lines");
         assert_eq!(turns.check(&names(&["n1", "n2"]), true), Ok(()));
         let again = parse("at 1s kill n1\nat 9s wipe n1").expect("lines");
-        assert!(again.check(&names(&["n1"]), true).is_err(), "it is away until the end");
-        assert_eq!(again.check(&names(&["n1"]), false), Ok(()), "somebody else has started it again");
+        assert!(again.check(&names(&["n1"]), true).is_err(), "the node is down until the end");
+        assert_eq!(again.check(&names(&["n1"]), false), Ok(()), "a supervisor restarts the node");
     }
 
     #[test]
-    fn for_how_long_others_leave_a_node_away_is_theirs_to_say() {
+    fn remote_kills_lose_their_duration() {
         let text = "at 1s kill n1 for 20s\nat 30s wipe n2\nat 60s pause n3 for 5s";
         let mut schedule = parse(text).expect("a scenario");
         assert_eq!(schedule.leave_to_others(), ["kill n1"]);
-        let told: Vec<bool> = schedule.faults.iter().map(|fault| fault.lasts.is_some()).collect();
-        assert_eq!(told, [false, false, true]);
+        let expected: Vec<bool> = schedule.faults.iter().map(|fault| fault.lasts.is_some()).collect();
+        assert_eq!(expected, [false, false, true]);
         assert!(schedule.leave_to_others().is_empty());
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
-        for (text, place, told) in [
+    fn syntax_errors_report_their_position() {
+        for (text, place, expected) in [
             ("\nkill n1", (2, 1), "'kill' does not begin a line"),
             ("at", (1, 3), "a time, as in `at 10s`"),
             ("at ten kill n1", (1, 4), "'ten' is not a time"),
             ("at 10s", (1, 7), "a fault is missing"),
-            ("at 10s explode n1", (1, 8), "'explode' is no fault: use partition, cut"),
+            ("at 10s explode n1", (1, 8), "'explode' is not a fault: use partition, cut"),
             ("at 10s kill", (1, 12), "a node's name"),
             ("at 10s kill n1 n2", (1, 16), "'n2' is not `for TIME`"),
-            ("at 10s kill n1 for", (1, 19), "how long"),
+            ("at 10s kill n1 for", (1, 19), "a duration"),
             ("at 10s kill n1 for 5s now", (1, 23), "the end of the line"),
             ("at 10s kill n1,n1", (1, 13), "n1 is named twice"),
             ("at 10s partition n1", (1, 20), "the other side"),
@@ -380,7 +380,7 @@ mod tests {
             ("at 10s loss n1 | n2 120%", (1, 21), "up to 100 %"),
             ("at 10s delay n1 | n2", (1, 21), "a delay"),
             ("at 10s delay n1 | n2 1m", (1, 22), "10 s at most"),
-            ("at 10s delay n1 | n2 0ms", (1, 22), "leave it out"),
+            ("at 10s delay n1 | n2 0ms", (1, 22), "greater than zero"),
             ("at 10s clock n1 1h", (1, 17), "as +1h"),
             ("at 10s clock n1 +2days", (1, 17), "up to a day"),
             ("at 10s restart n1 for 5s", (1, 19), "kill n1 for 20s"),
@@ -389,7 +389,7 @@ mod tests {
         ] {
             let error = parse(text).expect_err(text);
             assert_eq!((error.line, error.column), place, "{text}: {error}");
-            assert!(error.message.contains(told), "{text}: {error}");
+            assert!(error.message.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Does to a cluster what a scenario says. Processes that we started ourselves are stopped, killed and started by us; networks and
-//! clocks are hurt by the nodes themselves, which must have been started with `--allow-faults`, and so is everything in a cluster that
-//! somebody else started.
+//! Applies a scenario's faults to a cluster.
+//!
+//! The benchmark pauses, kills and restarts local nodes with signals. Network and clock faults, and all faults in a
+//! remote cluster, are commands to the nodes, which must run with `--allow-faults`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,29 +17,32 @@ use tokio::time::sleep;
 use super::schedule::{Action, Effect, Fault, Schedule};
 use crate::cluster::{Cluster, Outcome};
 
-/// A fault that nobody ends, because we are gone, ends by itself so much later.
-const BY_ITSELF: Duration = Duration::from_secs(30);
-/// The longest that a node suffers a network fault or a wrong clock.
+/// A node ends a fault by itself this long after its scheduled end, in case the benchmark has died.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
+/// Longest network or clock fault that a node accepts.
 const FAULT_MAX: Duration = Duration::from_millis(FAULT_MAX_MS);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Somebody else must have started a node again in this time after it was killed.
-const BACK_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Time within which a supervisor must restart a killed remote node.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whoever can hurt a cluster and heal it.
+/// Starts and ends faults in a cluster.
 #[allow(async_fn_in_trait, reason = "the player is generic over it and stays on its thread")]
 pub trait Surgeon {
-    /// Can all of this be done? Asked before the run.
+    /// Checks before the run that this fault can be injected.
     fn check(&self, fault: &Fault) -> Result<(), String>;
-    /// True: it has no length and is to be ended when [`Surgeon::is_over`] says so.
+    /// Starts the fault. Returns true if it has no set duration and should be ended once [`Injector::is_over`] returns
+    /// true.
     async fn begin(&mut self, fault: &Fault) -> Outcome<bool>;
-    /// Are the nodes of a fault without a length back? Does not wait for them. An error: they will not be.
+    /// Returns true if the nodes of a fault without a set duration are back. Does not wait, and fails if they are
+    /// overdue.
     fn is_over(&self, fault: &Fault) -> Outcome<bool>;
-    /// `is_due`: its time is over, and who cannot be told forgets it by itself soon. Else it may stay on there for hours: an error.
+    /// Ends the fault. If `is_due` is set, its time is up and an unreachable node will soon end it by itself. Otherwise
+    /// it could stay active for hours, so an unreachable node is an error.
     async fn end(&mut self, fault: &Fault, is_due: bool) -> Outcome<()>;
 }
 
-/// Does this with each, whatever became of those before; what went wrong is told after the last.
+/// Runs `act` on every item even if some fail, and returns all errors together.
 pub async fn try_each<T>(all: impl IntoIterator<Item = T>, mut act: impl AsyncFnMut(T) -> Outcome<()>) -> Outcome<()> {
     let mut wrong = Vec::new();
     for one in all {
@@ -49,13 +53,13 @@ pub async fn try_each<T>(all: impl IntoIterator<Item = T>, mut act: impl AsyncFn
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ").into()) }
 }
 
-/// The node that is told, its peers, and what it is to do to them.
+/// A network fault command: the node that receives it, the affected peers and the effects.
 type Order = (String, Vec<NodeId>, Vec<NetworkFault>);
 
-/// A node of somebody else that was killed.
+/// A remote node that was killed.
 struct Killed {
     since: Instant,
-    /// Ends when it is back.
+    /// A task that finishes when the node is back.
     back: JoinHandle<()>,
 }
 
@@ -65,18 +69,18 @@ impl Drop for Killed {
     }
 }
 
-/// Hurts a cluster of Tidewater nodes.
+/// The fault injector for Tidewater clusters.
 pub struct Hands {
     client: Client,
-    /// The processes, if they are ours.
+    /// The node processes, if the cluster is local.
     local: Option<Cluster>,
-    /// How long is measured: faults without an end end with it.
+    /// Length of the measured period, at whose end the faults without a duration end.
     duration: Duration,
-    /// Network faults that are on: all must be told again to a node that was started anew.
+    /// Active network faults, which must be sent again to a restarted node.
     network: Vec<Fault>,
-    /// Nodes that stand still or are killed. They are told the network faults that are on when they are back.
+    /// Paused or killed nodes. They receive the active network faults when they come back.
     away: BTreeSet<String>,
-    /// Those of somebody else that are killed: they have lost what they were told before.
+    /// Killed remote nodes. They have lost their earlier fault commands.
     killed: BTreeMap<String, Killed>,
 }
 
@@ -86,7 +90,7 @@ impl Hands {
         Self { client, local, duration, network: Vec::new(), away: BTreeSet::new(), killed: BTreeMap::new() }
     }
 
-    /// Does every node take orders that is to be hurt? Nodes of our own do.
+    /// Checks that every node named in the schedule accepts fault commands. Local nodes always do.
     pub async fn check_nodes(&self, schedule: &Schedule) -> Outcome<()> {
         let mut takes_orders = BTreeMap::new();
         if self.local.is_none() {
@@ -94,7 +98,7 @@ impl Hands {
                 if !takes_orders.contains_key(node.as_str()) {
                     let status = self.client.status(self.id(node)?).await;
                     let status =
-                        status.map_err(|error| format!("{node} is to be hurt, and does not answer: {error}"))?;
+                        status.map_err(|error| format!("{node} is named in a fault but does not answer: {error}"))?;
                     takes_orders.insert(node.as_str(), status.faults.is_some());
                 }
             }
@@ -106,7 +110,7 @@ impl Hands {
         self.local.as_ref()
     }
 
-    /// Leaves the files of our own nodes where they are, and says where.
+    /// Keeps the local cluster's files after the run and returns their directory.
     pub fn keep(&mut self) -> Option<PathBuf> {
         self.local.as_mut().map(Cluster::keep)
     }
@@ -119,7 +123,7 @@ impl Hands {
         names.iter().map(|name| self.id(name)).collect()
     }
 
-    /// What each node is told for a network fault.
+    /// Returns the command that each node needs for a network fault.
     fn orders(&self, action: &Action) -> Outcome<Vec<Order>> {
         let mut orders = Vec::new();
         match action {
@@ -142,64 +146,66 @@ impl Hands {
         Ok(orders)
     }
 
-    /// Tells a network fault to its nodes, or only to one. All must obey who are not away, unless their peers do it for them.
-    async fn hurt(&mut self, fault: &Fault, only: Option<&str>) -> Outcome<()> {
-        let for_ms = told_ms(fault, self.duration);
-        let mut told = BTreeSet::new();
+    /// Sends a network fault to its nodes, or to `only` one of them. Fails if a running node does not accept it, unless
+    /// its peers can produce the same effect.
+    async fn inject(&mut self, fault: &Fault, only: Option<&str>) -> Outcome<()> {
+        let for_ms = command_duration_ms(fault, self.duration);
+        let mut applied = BTreeSet::new();
         let mut failed = Vec::new();
         for (node, peers, faults) in self.orders(&fault.action)? {
             if only.is_some_and(|only| only != node) {
                 continue;
             }
             let order = FaultOrder::network(peers.clone(), faults.clone(), Some(for_ms));
-            match self.tell_open(&node, order).await {
+            match self.send_if_running(&node, order).await {
                 Ok(()) => {
-                    told.insert(self.id(&node)?);
+                    applied.insert(self.id(&node)?);
                 }
                 Err(error) => failed.push((peers, faults, error)),
             }
         }
-        match failed.into_iter().find(|(peers, faults, _)| !is_done_by_peers(peers, faults, &told)) {
+        match failed.into_iter().find(|(peers, faults, _)| !is_done_by_peers(peers, faults, &applied)) {
             Some((_, _, error)) => Err(error),
             None => Ok(()),
         }
     }
 
-    /// Tells a node unless it is away. One of our own may just be starting.
-    async fn tell_open(&mut self, node: &str, order: FaultOrder) -> Outcome<()> {
+    /// Sends a command to a node unless the node is paused or killed. Waits for a local node that is still starting.
+    async fn send_if_running(&mut self, node: &str, order: FaultOrder) -> Outcome<()> {
         if self.away.contains(node) {
             return Ok(());
         }
-        let told = self.tell_one(node, order.clone()).await;
+        let applied = self.send(node, order.clone()).await;
         match &self.local {
-            Some(local) if told.is_err() => {
-                local.until_open(place(local, node)?).await?;
-                self.tell_one(node, order).await
+            Some(local) if applied.is_err() => {
+                local.until_open(index_of(local, node)?).await?;
+                self.send(node, order).await
             }
-            _ => told,
+            _ => applied,
         }
     }
 
     async fn start(&mut self, nodes: &[String]) -> Outcome<()> {
         let Some(local) = &mut self.local else { return Ok(()) };
         for node in nodes {
-            local.spawn(place(local, node)?)?;
+            local.spawn(index_of(local, node)?)?;
         }
-        self.welcome(nodes).await
+        self.reapply_faults(nodes).await
     }
 
-    /// Tells nodes that are back the network faults that are on.
-    async fn welcome(&mut self, nodes: &[String]) -> Outcome<()> {
+    /// Sends the active network faults to nodes that have come back.
+    async fn reapply_faults(&mut self, nodes: &[String]) -> Outcome<()> {
         for node in nodes {
             self.away.remove(node);
             for fault in self.network.clone() {
-                self.hurt(&fault, Some(node)).await?;
+                self.inject(&fault, Some(node)).await?;
             }
         }
         Ok(())
     }
 
-    /// Has somebody else started the node again, if it was killed? Asks it once more.
+    /// Returns true unless the remote node was killed and has not been restarted. Polls the node once more if
+    /// necessary.
     async fn is_back(&self, node: &str) -> Outcome<bool> {
         Ok(match self.killed.get(node) {
             Some(killed) => killed.back.is_finished() || is_younger(&self.client, self.id(node)?, killed.since).await,
@@ -207,23 +213,23 @@ impl Hands {
         })
     }
 
-    async fn tell(&mut self, nodes: &[String], order: impl Fn() -> FaultOrder) -> Outcome<()> {
+    async fn send_to_all(&mut self, nodes: &[String], order: impl Fn() -> FaultOrder) -> Outcome<()> {
         for node in nodes {
-            self.tell_one(node, order()).await?;
+            self.send(node, order()).await?;
         }
         Ok(())
     }
 
-    async fn tell_one(&mut self, node: &str, order: FaultOrder) -> Outcome<()> {
+    async fn send(&mut self, node: &str, order: FaultOrder) -> Outcome<()> {
         let id = self.id(node)?;
         let kills = matches!(order, FaultOrder::Kill | FaultOrder::Wipe);
         self.client.fault(id, order).await.map_err(|error| format!("{node}: {error}"))?;
         if kills {
             let (client, since) = (self.client.clone(), Instant::now());
-            // Faults that are due meanwhile do not wait for it.
+            // Poll in the background, so that other faults start on time.
             let back = tokio::spawn(async move {
                 while !is_younger(&client, id, since).await {
-                    sleep(LOOK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             });
             self.killed.insert(node.to_owned(), Killed { since, back });
@@ -231,14 +237,14 @@ impl Hands {
         Ok(())
     }
 
-    /// Tells each node that something has ended. `is_due`: as for [`Surgeon::end`].
-    async fn relieve(&mut self, orders: Vec<(String, FaultOrder)>, is_due: bool) -> Outcome<()> {
+    /// Sends commands that end a fault. See [`Injector::end`] for `is_due`.
+    async fn send_heal(&mut self, orders: Vec<(String, FaultOrder)>, is_due: bool) -> Outcome<()> {
         try_each(orders, async |(node, order)| {
             if self.killed.contains_key(&node) {
                 return Ok(());
             }
-            let told = self.tell_one(&node, order).await;
-            if is_due { Ok(()) } else { told }
+            let applied = self.send(&node, order).await;
+            if is_due { Ok(()) } else { applied }
         })
         .await
     }
@@ -255,48 +261,48 @@ impl Surgeon for Hands {
         }
         match &fault.action {
             Action::Network { .. } | Action::OneWay { .. } => {
-                self.hurt(fault, None).await?;
+                self.inject(fault, None).await?;
                 self.network.push(fault.clone());
             }
             Action::Clock { nodes, offset_ms } => {
-                let for_ms = told_ms(fault, self.duration);
-                self.tell(nodes, || FaultOrder::Clock { offset_ms: *offset_ms, for_ms: Some(for_ms) }).await?;
+                let for_ms = command_duration_ms(fault, self.duration);
+                self.send_to_all(nodes, || FaultOrder::Clock { offset_ms: *offset_ms, for_ms: Some(for_ms) }).await?;
             }
             Action::Pause { nodes } => match &self.local {
                 Some(local) => {
                     for node in nodes {
-                        local.signal(place(local, node)?, libc::SIGSTOP)?;
+                        local.signal(index_of(local, node)?, libc::SIGSTOP)?;
                     }
                 }
                 None => {
                     let for_ms = fault.lasts.unwrap_or(PAUSE_MAX).as_millis() as u64;
-                    self.tell(nodes, || FaultOrder::Pause { for_ms }).await?;
+                    self.send_to_all(nodes, || FaultOrder::Pause { for_ms }).await?;
                 }
             },
             Action::Kill { nodes } => match &mut self.local {
                 Some(local) => {
                     for node in nodes {
-                        let at = place(local, node)?;
+                        let at = index_of(local, node)?;
                         local.kill(at)?;
                     }
                 }
-                None => self.tell(nodes, || FaultOrder::Kill).await?,
+                None => self.send_to_all(nodes, || FaultOrder::Kill).await?,
             },
             Action::Wipe { nodes } => match &mut self.local {
                 Some(local) => {
                     for node in nodes {
-                        let at = place(local, node)?;
+                        let at = index_of(local, node)?;
                         local.kill(at)?;
                         fs::remove_dir_all(&local.nodes[at].store)?;
                     }
                 }
-                None => self.tell(nodes, || FaultOrder::Wipe).await?,
+                None => self.send_to_all(nodes, || FaultOrder::Wipe).await?,
             },
             Action::Restart { nodes } => {
                 let local =
-                    self.local.as_mut().ok_or("nodes that somebody else started cannot be restarted from here")?;
+                    self.local.as_mut().ok_or("nodes of a remote cluster cannot be restarted by the benchmark")?;
                 for node in nodes {
-                    let at = place(local, node)?;
+                    let at = index_of(local, node)?;
                     local.stop_gently(at).await?;
                 }
                 self.start(nodes).await?;
@@ -309,7 +315,7 @@ impl Surgeon for Hands {
         for node in fault.nodes() {
             match self.killed.get(node) {
                 Some(killed) if killed.back.is_finished() => {}
-                Some(killed) if killed.since.elapsed() > BACK_WITHIN => return Err(not_back(node).into()),
+                Some(killed) if killed.since.elapsed() > RESTART_TIMEOUT => return Err(not_back(node).into()),
                 Some(_) => return Ok(false),
                 None => {}
             }
@@ -323,26 +329,26 @@ impl Surgeon for Hands {
                 if let Some(at) = self.network.iter().position(|known| known == fault) {
                     self.network.remove(at);
                 }
-                let hurt = self.orders(&fault.action)?.into_iter();
-                let orders = hurt.map(|(node, peers, _)| (node, FaultOrder::HealPeers { peers })).collect();
-                let relieved = self.relieve(orders, is_due).await;
-                // Others between the same nodes have ended with it.
+                let inject = self.orders(&fault.action)?.into_iter();
+                let orders = inject.map(|(node, peers, _)| (node, FaultOrder::HealPeers { peers })).collect();
+                let healed = self.send_heal(orders, is_due).await;
+                // Healing also cleared the other faults between the same nodes, so send them again.
                 for fault in self.network.clone() {
-                    self.hurt(&fault, None).await?;
+                    self.inject(&fault, None).await?;
                 }
-                relieved?;
+                healed?;
             }
             Action::Clock { nodes, .. } => {
                 let order = FaultOrder::Clock { offset_ms: 0, for_ms: None };
-                self.relieve(nodes.iter().map(|node| (node.clone(), order.clone())).collect(), is_due).await?;
+                self.send_heal(nodes.iter().map(|node| (node.clone(), order.clone())).collect(), is_due).await?;
             }
             Action::Pause { nodes } => {
                 if let Some(local) = &self.local {
                     for node in nodes {
-                        local.signal(place(local, node)?, libc::SIGCONT)?;
+                        local.signal(index_of(local, node)?, libc::SIGCONT)?;
                     }
                 }
-                self.welcome(nodes).await?;
+                self.reapply_faults(nodes).await?;
             }
             Action::Kill { nodes } | Action::Wipe { nodes } if self.local.is_some() => self.start(nodes).await?,
             Action::Kill { nodes } | Action::Wipe { nodes } => {
@@ -352,7 +358,7 @@ impl Surgeon for Hands {
                     }
                     self.killed.remove(node);
                 }
-                self.welcome(nodes).await?;
+                self.reapply_faults(nodes).await?;
             }
             Action::Restart { .. } => {}
         }
@@ -360,29 +366,31 @@ impl Surgeon for Hands {
     }
 }
 
-/// It still answers for a moment after it was told to die: only a process that is younger is a new one.
+/// Returns true if the node's process started after `killed`. A reply alone proves nothing, because a node still
+/// replies briefly after a kill command.
 async fn is_younger(client: &Client, node: NodeId, killed: Instant) -> bool {
     let since_ms = killed.elapsed().as_millis() as u64;
     client.status(node).await.is_ok_and(|status| status.uptime_ms < since_ms)
 }
 
 fn not_back(node: &str) -> String {
-    format!("{node} was killed, and nobody has started it again")
+    format!("{node} was killed and has not been restarted")
 }
 
-/// Refuses to hurt nodes that take no orders. Of each: does it?
+/// Fails if any node does not accept fault commands. The map holds that flag for each node.
 fn check_orders(takes_orders: &BTreeMap<&str, bool>) -> Result<(), String> {
-    let deaf: Vec<&str> = takes_orders.iter().filter(|(_, takes)| !**takes).map(|(node, _)| *node).collect();
-    if deaf.is_empty() {
+    let refusing: Vec<&str> = takes_orders.iter().filter(|(_, takes)| !**takes).map(|(node, _)| *node).collect();
+    if refusing.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "the timetable has faults for nodes that take no orders for any: {}. Start them with --allow-faults, or leave the faults out",
-        deaf.join(", ")
+        "these nodes do not accept fault commands: {}. Start them with --allow-faults, or remove the faults",
+        refusing.join(", ")
     ))
 }
 
-/// What a node is told for this. Nothing that is 0: by that it would end what another fault does to the same peers.
+/// Converts an effect to node commands. Zero values are omitted, because they would cancel another fault on the same
+/// peers.
 fn network_faults(effect: &Effect) -> Vec<NetworkFault> {
     match effect {
         Effect::Cut => vec![NetworkFault::CutOut, NetworkFault::CutIn],
@@ -396,40 +404,41 @@ fn network_faults(effect: &Effect) -> Vec<NetworkFault> {
     }
 }
 
-/// Is it as if a node had obeyed that did not? Its peers can cut it off, both ways. Everything else hits what the node itself sends.
-fn is_done_by_peers(peers: &[NodeId], faults: &[NetworkFault], told: &BTreeSet<NodeId>) -> bool {
+/// Returns true if the peers in `applied` reproduce a fault that a node failed to apply. Peers can cut a link in both
+/// directions, but every other fault acts on the node's own outgoing packets.
+fn is_done_by_peers(peers: &[NodeId], faults: &[NetworkFault], applied: &BTreeSet<NodeId>) -> bool {
     let cuts = |fault: &NetworkFault| matches!(fault, NetworkFault::CutOut | NetworkFault::CutIn);
-    faults.iter().all(cuts) && peers.iter().all(|peer| told.contains(peer))
+    faults.iter().all(cuts) && peers.iter().all(|peer| applied.contains(peer))
 }
 
-/// Why a fault cannot be done in a run of this `duration`. `is_ours`: we started the nodes.
+/// Checks that a fault can be injected in a run of this `duration`. `is_ours` is true for a local cluster.
 fn check(fault: &Fault, duration: Duration, is_ours: bool) -> Result<(), String> {
     let length = length(fault, duration);
     let why = match &fault.action {
-        Action::Restart { .. } if !is_ours => "nodes that somebody else started cannot be restarted from here",
+        Action::Restart { .. } if !is_ours => "nodes of a remote cluster cannot be restarted by the benchmark",
         Action::Pause { .. } if !is_ours && fault.lasts.is_none_or(|lasts| lasts > PAUSE_MAX) => {
-            "a node that is asked to stand still does so for 10m at most: say for how long"
+            "a remote node can pause for 10m at most; give a duration with `for`"
         }
         Action::Network { .. } | Action::OneWay { .. } | Action::Clock { .. } if length > FAULT_MAX => {
-            "a node suffers this for 24h at most: end it sooner, with `for`"
+            "this fault can last 24h at most; shorten it with `for`"
         }
         _ => return Ok(()),
     };
     Err(format!("'{}': {why}", fault.text))
 }
 
-/// Without `for` it is on for what is left of the run.
+/// Returns the fault's duration. Without `for`, the fault lasts for the rest of the run.
 fn length(fault: &Fault, duration: Duration) -> Duration {
     fault.lasts.unwrap_or_else(|| duration.saturating_sub(fault.at))
 }
 
-/// For how long nodes are told to suffer it.
-fn told_ms(fault: &Fault, duration: Duration) -> u64 {
-    (length(fault, duration) + BY_ITSELF).min(FAULT_MAX).as_millis() as u64
+/// Returns the duration sent to the nodes, after which they end the fault by themselves.
+fn command_duration_ms(fault: &Fault, duration: Duration) -> u64 {
+    (length(fault, duration) + EXPIRY_MARGIN).min(FAULT_MAX).as_millis() as u64
 }
 
-/// The place of `n3`.
-fn place(local: &Cluster, node: &str) -> Outcome<usize> {
+/// Returns the index of the named node in the local cluster.
+fn index_of(local: &Cluster, node: &str) -> Outcome<usize> {
     let found = local.nodes.iter().position(|known| known.name == node);
     found.ok_or_else(|| format!("there is no node {node}").into())
 }
@@ -448,8 +457,8 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_do_not_do_is_refused_before_the_run() {
-        for (line, lasts, is_ours, told) in [
+    fn unsupported_faults_are_rejected_before_the_run() {
+        for (line, lasts, is_ours, applied) in [
             ("at 1h clock n1 +1h for 24h", 48, true, None),
             ("at 1h clock n1 +1h for 25h", 48, true, Some("24h at most")),
             ("at 1h partition n1 | n2", 25, false, None),
@@ -460,23 +469,25 @@ mod tests {
             ("at 1h pause n1", 48, false, Some("10m at most")),
         ] {
             let checked = check(&one(line), hours(lasts), is_ours);
-            match told {
+            match applied {
                 None => assert_eq!(checked, Ok(()), "{line}"),
-                Some(told) => assert!(checked.as_ref().is_err_and(|error| error.contains(told)), "{line}: {checked:?}"),
+                Some(applied) => {
+                    assert!(checked.as_ref().is_err_and(|error| error.contains(applied)), "{line}: {checked:?}")
+                }
             }
         }
     }
 
     #[test]
-    fn nodes_are_told_to_suffer_a_fault_until_it_is_ended() {
-        let told = |line: &str, lasts| Duration::from_millis(told_ms(&one(line), hours(lasts)));
-        assert_eq!(told("at 1h cut n1 -> n2", 20), hours(19) + BY_ITSELF);
-        assert_eq!(told("at 1h cut n1 -> n2 for 2h", 20), hours(2) + BY_ITSELF);
-        assert_eq!(told("at 1h cut n1 -> n2 for 24h", 48), hours(24), "nodes refuse more");
+    fn fault_commands_outlast_the_scheduled_end() {
+        let applied = |line: &str, lasts| Duration::from_millis(command_duration_ms(&one(line), hours(lasts)));
+        assert_eq!(applied("at 1h cut n1 -> n2", 20), hours(19) + EXPIRY_MARGIN);
+        assert_eq!(applied("at 1h cut n1 -> n2 for 2h", 20), hours(2) + EXPIRY_MARGIN);
+        assert_eq!(applied("at 1h cut n1 -> n2 for 24h", 48), hours(24), "nodes refuse more");
     }
 
     #[test]
-    fn nodes_that_take_no_orders_are_named_before_the_run() {
+    fn nodes_without_allow_faults_are_named() {
         assert_eq!(check_orders(&BTreeMap::from([("n1", true)])), Ok(()));
         let error =
             check_orders(&BTreeMap::from([("n1", false), ("n2", true), ("n3", false)])).expect_err("two do not");
@@ -484,36 +495,36 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_and_packets_that_overtake_each_other_leave_each_other_on() {
-        let told = |line: &str| match one(line).action {
+    fn delay_and_reorder_do_not_cancel_each_other() {
+        let applied = |line: &str| match one(line).action {
             Action::Network { effect, .. } => network_faults(&effect),
             other => panic!("{line}: {other:?}"),
         };
         let (delay, jitter) = (NetworkFault::Delay { us: 9_000 }, NetworkFault::Jitter { us: 20_000 });
-        assert_eq!(told("at 1s delay n1 | n2 9ms"), [delay]);
-        assert_eq!(told("at 1s reorder n1 | n2"), [jitter]);
-        assert_eq!(told("at 1s delay n1 | n2 9ms jitter 20ms"), [delay, jitter]);
+        assert_eq!(applied("at 1s delay n1 | n2 9ms"), [delay]);
+        assert_eq!(applied("at 1s reorder n1 | n2"), [jitter]);
+        assert_eq!(applied("at 1s delay n1 | n2 9ms jitter 20ms"), [delay, jitter]);
     }
 
     #[test]
     fn only_a_cut_can_be_made_by_the_other_side() {
-        let told = BTreeSet::from([NodeId(2), NodeId(3)]);
+        let applied = BTreeSet::from([NodeId(2), NodeId(3)]);
         let cut = [NetworkFault::CutOut, NetworkFault::CutIn];
-        assert!(is_done_by_peers(&[NodeId(2), NodeId(3)], &cut, &told));
-        assert!(!is_done_by_peers(&[NodeId(2), NodeId(4)], &cut, &told), "4 still hears it");
+        assert!(is_done_by_peers(&[NodeId(2), NodeId(3)], &cut, &applied));
+        assert!(!is_done_by_peers(&[NodeId(2), NodeId(4)], &cut, &applied), "4 still hears it");
         for sent in [NetworkFault::Loss { ppm: 9 }, NetworkFault::Delay { us: 9 }, NetworkFault::Duplicate { ppm: 9 }] {
-            assert!(!is_done_by_peers(&[NodeId(2)], &[sent], &told), "{sent:?}");
+            assert!(!is_done_by_peers(&[NodeId(2)], &[sent], &applied), "{sent:?}");
         }
     }
 
     #[tokio::test]
-    async fn all_are_told_before_it_is_said_who_could_not_be() {
-        let mut told = Vec::new();
+    async fn try_each_visits_every_item_and_joins_the_errors() {
+        let mut applied = Vec::new();
         let done = try_each(["n1", "n2", "n3"], async |node| -> Outcome<()> {
-            told.push(node);
+            applied.push(node);
             if node == "n2" { Ok(()) } else { Err(format!("{node}: no answer").into()) }
         });
         assert_eq!(done.await.expect_err("two do not hear it").to_string(), "n1: no answer; n3: no answer");
-        assert_eq!(told, ["n1", "n2", "n3"]);
+        assert_eq!(applied, ["n1", "n2", "n3"]);
     }
 }

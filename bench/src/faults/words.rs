@@ -1,24 +1,24 @@
-//! A scenario's line as words with their places, and what a word may be: a time, nodes, a share, how wrong a clock is.
+//! Splits a scenario line into tokens and parses times, node lists, percentages and clock offsets.
 
 use std::time::Duration;
 
 use super::schedule::ScheduleError;
 
 const TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Delays and jitter that a node can make.
+/// Largest delay or jitter that a node can inject.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 const CLOCK_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// The words of a line, without its comment; `->` and `|` are words of their own.
-pub struct Words<'a> {
+/// A cursor over the tokens of one line, without its comment. `|` is a token even without surrounding spaces.
+pub struct Tokens<'a> {
     line: usize,
     words: Vec<(usize, &'a str)>,
     at: usize,
-    /// One past the last character.
+    /// The column after the last character.
     end: usize,
 }
 
-impl<'a> Words<'a> {
+impl<'a> Tokens<'a> {
     pub fn of(text: &'a str, line: usize) -> Self {
         let text = text.split('#').next().unwrap_or_default();
         let mut words = Vec::new();
@@ -59,7 +59,7 @@ impl<'a> Words<'a> {
         ScheduleError { line: self.line, column: self.column(), message: message.into() }
     }
 
-    /// The words from this column up to here.
+    /// Returns the tokens from `column` up to the cursor, joined by spaces.
     pub fn since(&self, column: usize) -> String {
         let words = self.words[..self.at].iter().filter(|(at, _)| *at >= column);
         words.map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
@@ -68,7 +68,7 @@ impl<'a> Words<'a> {
     pub fn wanted(&self, what: &str) -> ScheduleError {
         self.here(match self.peek() {
             Some(word) => format!("'{word}' is not {what}"),
-            None => format!("here is wanted: {what}"),
+            None => format!("expected {what}"),
         })
     }
 
@@ -101,13 +101,13 @@ impl<'a> Words<'a> {
         let time = self.time(what)?;
         let message = match time {
             time if time > DELAY_MAX => format!("a packet can be held for {} s at most", DELAY_MAX.as_secs()),
-            time if time.as_micros() == 0 => "a packet that is held for no time suffers nothing: leave it out".into(),
+            time if time.as_micros() == 0 => "a delay must be greater than zero".into(),
             time => return Ok(time),
         };
         Err(ScheduleError { line: self.line, column, message })
     }
 
-    /// `n1` or `n1,n2`, also with blanks after the commas.
+    /// Parses `n1` or `n1,n2`. Spaces after the commas are allowed.
     pub fn nodes(&mut self) -> Result<Vec<String>, ScheduleError> {
         let mut nodes: Vec<String> = Vec::new();
         loop {
@@ -133,7 +133,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// At least two lists of nodes with `|` between.
+    /// Parses two or more node lists separated by `|`.
     pub fn sides(&mut self) -> Result<Vec<Vec<String>>, ScheduleError> {
         let mut sides = vec![self.nodes()?];
         while self.peek() == Some("|") {
@@ -152,7 +152,7 @@ impl<'a> Words<'a> {
         Ok(sides)
     }
 
-    /// `5%` or `0.5%`, in parts of a million.
+    /// Parses `5%` or `0.5%` into parts per million.
     pub fn share(&mut self) -> Result<u32, ScheduleError> {
         let percent = self.peek().and_then(|word| word.strip_suffix('%')?.parse::<f64>().ok());
         match percent {
@@ -164,9 +164,9 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// `+1h` or `-500ms`.
+    /// Parses `+1h` or `-500ms` into milliseconds.
     pub fn offset(&mut self) -> Result<i64, ScheduleError> {
-        let what = "how wrong the clock is, as +1h or -500ms, up to a day";
+        let what = "a clock offset, as +1h or -500ms, up to a day";
         let word = self.peek().ok_or_else(|| self.wanted(what))?;
         let (sign, rest) = match word.split_at_checked(1) {
             Some(("+", rest)) => (1, rest),

@@ -1,4 +1,4 @@
-//! Threads with workers on them. All go through the same stages: fill the keys, run, read every key once more.
+//! The pool of load threads and their workers. All workers pass through the same stages: preload, run and final check.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
@@ -24,19 +24,19 @@ use crate::target::resp::{Manner, Resp};
 use crate::target::slots::Shared;
 use crate::target::{Call, Target, Told, Verb};
 
-/// A key that cannot be filled is tried again so often, with a pause between.
+/// Number of attempts to preload a key, with a pause between attempts.
 const FILL_TRIES: u32 = 10;
 const FILL_PAUSE: Duration = Duration::from_millis(200);
-/// Files that are open beside the sockets of the load: its threads', and those of whoever looks at the servers meanwhile.
+/// File descriptors reserved for uses other than the workers' sockets, such as runtimes and status polling.
 const OTHER_FILES: u64 = 256;
 const RAISE: &str = "raise the hard limit (`ulimit -Hn` as root, LimitNOFILE= in a unit)";
-/// Keys of one worker that are filled at once.
+/// Number of keys that a worker preloads at once.
 const FILL_BATCH: usize = 16;
 
-/// How targets are made.
+/// The settings from which each worker's [`Target`] is created.
 #[derive(Clone)]
 pub enum Door {
-    /// `clients`: over how many the workers are spread. Each thread has one at least.
+    /// The workers share `clients` native clients. Each thread has at least one.
     Native {
         options: Box<ClientOptions>,
         consistency: Consistency,
@@ -46,7 +46,7 @@ pub enum Door {
 }
 
 impl Door {
-    /// Can all sockets of so many callers be open at once, in a process that may open so many files?
+    /// Checks that the sockets of `callers` workers fit into a limit of `files` open files.
     pub fn check_files(&self, callers: u32, files: u64) -> Result<(), String> {
         match self {
             Self::Native { clients, .. } if *clients as u64 + OTHER_FILES > files => Err(format!(
@@ -64,7 +64,7 @@ fn check_connections(callers: u32, nodes: u64, files: u64) -> Result<(), String>
         return Ok(());
     }
     Err(format!(
-        "--connections {callers}: each caller has a connection to each of {nodes} nodes, and this process may open {files} files: {RAISE}, or \
+        "--connections {callers}: each worker has a connection to each of {nodes} nodes, and this process may open {files} files: {RAISE}, or \
          ask for {most} at most"
     ))
 }
@@ -74,12 +74,12 @@ pub enum Stage {
     Wait,
     Fill,
     Run,
-    /// Every key whose number this divides.
+    /// The final check, which reads every n-th key.
     Last(u32),
     Over,
 }
 
-/// The threads. Dropping it ends them once they have done what they are at.
+/// The load threads. Dropping the pool lets them finish their current requests and joins them.
 pub struct Crew {
     world: Arc<World>,
     stage: watch::Sender<Stage>,
@@ -92,17 +92,17 @@ pub struct Crew {
 impl Crew {
     pub fn start(world: &Arc<World>, door: &Door, threads: usize) -> Outcome<Self> {
         let (stage, _) = watch::channel(Stage::Wait);
-        let (tell, done) = mpsc::channel(world.workers.max(1));
+        let (done_sender, done) = mpsc::channel(world.workers.max(1));
         let threads = threads.clamp(1, world.workers);
         let recorders: Vec<_> = (0..threads).map(|_| Arc::new(Mutex::new(Recorder::default()))).collect();
         let mut handles = Vec::new();
         for (number, recorder) in recorders.iter().enumerate() {
-            let part = Part {
+            let part = LoadThread {
                 world: world.clone(),
                 place: (number, threads),
                 recorder: recorder.clone(),
                 stage: stage.subscribe(),
-                tell: tell.clone(),
+                done_sender: done_sender.clone(),
             };
             let door = door.clone();
             handles.push(thread::Builder::new().name(format!("load-{number}")).spawn(move || part.work(door))?);
@@ -110,7 +110,7 @@ impl Crew {
         Ok(Self { world: world.clone(), stage, done, recorders, workers: world.workers, threads: handles })
     }
 
-    /// Lets all workers do something, and waits until they have done it or one of them cannot.
+    /// Starts `stage` on all workers and waits until all finish or one fails.
     pub async fn go(&mut self, stage: Stage) -> Outcome<()> {
         self.begin(stage);
         self.end().await
@@ -122,7 +122,7 @@ impl Crew {
 
     pub async fn end(&mut self) -> Outcome<()> {
         for _ in 0..self.workers {
-            self.done.recv().await.ok_or("a thread of the load has ended")??;
+            self.done.recv().await.ok_or("a load thread exited unexpectedly")??;
         }
         Ok(())
     }
@@ -135,19 +135,19 @@ impl Crew {
         self.recorders.iter().map(|recorder| recorder.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// Answers before the measured part, so far.
+    /// Number of successful replies during the warm-up so far.
     pub fn warm_up(&self) -> u64 {
         self.each().map(|recorder| recorder.warm_up).sum()
     }
 
-    /// What the last second was.
+    /// Takes and resets the statistics for the current second.
     pub fn second(&self) -> Second {
         let mut sum = Second::new();
         self.each().for_each(|mut recorder| sum.take(&mut recorder.second));
         sum
     }
 
-    /// Everything so far.
+    /// Returns the merged statistics of all threads.
     pub fn sum(&self) -> Recorder {
         let mut sum = Recorder::default();
         self.each().for_each(|recorder| sum.add(&recorder));
@@ -159,7 +159,7 @@ impl Drop for Crew {
     fn drop(&mut self) {
         self.stage.send_replace(Stage::Over);
         self.world.stopped.store(true, std::sync::atomic::Ordering::Relaxed);
-        // Whoever waits to tell is not waited for.
+        // Closing the channel unblocks workers that are waiting to report.
         self.done.close();
         for thread in self.threads.drain(..) {
             let _ = thread.join();
@@ -167,22 +167,23 @@ impl Drop for Crew {
     }
 }
 
-/// One thread's part.
-struct Part {
+/// The state of one load thread.
+struct LoadThread {
     world: Arc<World>,
-    /// Its number, and how many there are.
+    /// (This thread's index, number of threads).
     place: (usize, usize),
     recorder: Arc<Mutex<Recorder>>,
     stage: watch::Receiver<Stage>,
-    tell: mpsc::Sender<Result<(), String>>,
+    done_sender: mpsc::Sender<Result<(), String>>,
 }
 
-impl Part {
+impl LoadThread {
     fn work(self, door: Door) {
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                let _ = self.tell.blocking_send(Err(format!("no runtime for the load: {error}")));
+                let _ =
+                    self.done_sender.blocking_send(Err(format!("cannot create a runtime for a load thread: {error}")));
                 return;
             }
         };
@@ -191,20 +192,20 @@ impl Part {
                 Door::Native { options, consistency, clients } => match self.connect(&options, clients).await {
                     Ok(clients) => {
                         let client = |number| &clients[client_of(number, self.place.1, clients.len())];
-                        self.employ(|number| Native::new(client(number), consistency)).await;
+                        self.run_workers(|number| Native::new(client(number), consistency)).await;
                     }
                     Err(error) => {
-                        let _ = self.tell.send(Err(error.to_string())).await;
+                        let _ = self.done_sender.send(Err(error.to_string())).await;
                     }
                 },
                 Door::Resp(shared, manner) => {
-                    self.employ(|number| Resp::new(shared.clone(), manner.clone(), number)).await;
+                    self.run_workers(|number| Resp::new(shared.clone(), manner.clone(), number)).await;
                 }
             }
         });
     }
 
-    /// Makes this thread's share of so many clients.
+    /// Connects this thread's share of `clients` native clients.
     async fn connect(&self, options: &ClientOptions, clients: usize) -> Result<Vec<Client>, ClientError> {
         let mut connected = Vec::new();
         for _ in share(self.place, clients.max(self.place.1)) {
@@ -213,26 +214,26 @@ impl Part {
         Ok(connected)
     }
 
-    async fn employ<T: Target + 'static>(&self, target: impl Fn(usize) -> T) {
+    async fn run_workers<T: Target + 'static>(&self, target: impl Fn(usize) -> T) {
         let mut tasks = Vec::new();
         for number in share(self.place, self.world.workers) {
             let worker = Worker::new(self.world.clone(), target(number), number, self.recorder.clone());
-            tasks.push(tokio::task::spawn_local(stages(worker, self.stage.clone(), self.tell.clone())));
+            tasks.push(tokio::task::spawn_local(stages(worker, self.stage.clone(), self.done_sender.clone())));
         }
         for task in tasks {
             if let Err(error) = task.await {
-                let _ = self.tell.send(Err(format!("a worker of the load has ended: {error}"))).await;
+                let _ = self.done_sender.send(Err(format!("a worker failed: {error}"))).await;
             }
         }
     }
 }
 
-/// What of `all` is the share of one of several threads.
+/// Returns the indices in `0..all` that belong to one thread.
 fn share((thread, threads): (usize, usize), all: usize) -> impl Iterator<Item = usize> {
     (thread..all).step_by(threads)
 }
 
-/// Which of its thread's clients a worker uses.
+/// Returns the index, among its thread's clients, of the client that a worker uses.
 fn client_of(worker: usize, threads: usize, clients: usize) -> usize {
     worker / threads % clients
 }
@@ -240,14 +241,14 @@ fn client_of(worker: usize, threads: usize, clients: usize) -> usize {
 async fn stages<T: Target>(
     mut worker: Worker<T>,
     mut stage: watch::Receiver<Stage>,
-    tell: mpsc::Sender<Result<(), String>>,
+    done_sender: mpsc::Sender<Result<(), String>>,
 ) {
     loop {
         let now = *stage.borrow_and_update();
         let done = match now {
             Stage::Wait => None,
             Stage::Fill => Some(fill(&mut worker).await),
-            Stage::Run => Some(worker.run().await.map_err(|error| format!("a timer of the load: {error}"))),
+            Stage::Run => Some(worker.run().await.map_err(|error| format!("the load's timer failed: {error}"))),
             Stage::Last(step) => {
                 last::look(&mut worker, step, last::PATIENCE).await;
                 Some(Ok(()))
@@ -255,7 +256,7 @@ async fn stages<T: Target>(
             Stage::Over => return,
         };
         if let Some(done) = done
-            && tell.send(done).await.is_err()
+            && done_sender.send(done).await.is_err()
         {
             return;
         }
@@ -265,7 +266,7 @@ async fn stages<T: Target>(
     }
 }
 
-/// Writes this worker's share of the keys for the first time.
+/// Preloads this worker's share of the keys.
 async fn fill<T: Target>(worker: &mut Worker<T>) -> Result<(), String> {
     use rand::SeedableRng;
     let world = worker.world.clone();
@@ -299,7 +300,7 @@ async fn fill<T: Target>(worker: &mut Worker<T>) -> Result<(), String> {
             }
             let Some(why) = failed else { break };
             if tried == FILL_TRIES {
-                return Err(format!("the keys could not be filled: {why}, {tried} times over"));
+                return Err(format!("preloading the keys failed after {tried} attempts: {why}"));
             }
             calls = again;
             sleep(FILL_PAUSE).await;
@@ -318,7 +319,7 @@ fn first_call(world: &World, key: u32, part: u32, verb: Verb, random: &mut rand:
             0
         }
         Verb::Add => {
-            // Nobody else writes it yet, so that one can be begun.
+            // No other worker writes this set yet, so `begin` succeeds.
             part = ledger.members(key).begin(true).map_or(0, |change| change.member);
             0
         }
@@ -349,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_connections_than_files_are_refused_with_what_can_be_had() {
+    fn too_many_connections_error_names_the_maximum() {
         assert_eq!(check_connections(256, 3, 1_024), Ok(()));
         let refused = check_connections(257, 3, 1_024).expect_err("too many");
         assert!(refused.contains("may open 1024 files") && refused.contains("ask for 256 at most"), "{refused}");

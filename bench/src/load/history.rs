@@ -1,14 +1,14 @@
-//! How the cluster was, and when: what was due at a time is told with how it was then, however late the answer came.
+//! The cluster's health over time. A request is attributed to the state at its due time, however late the reply comes.
 
 use std::ops::Range;
 use std::sync::{PoisonError, RwLock};
 
 use crate::results::Health;
 
-/// Told by whoever hurts and watches the cluster, asked by all workers.
+/// A timeline of health states, written by the fault player and read by all workers.
 #[derive(Debug)]
 pub struct History {
-    /// Each state with the microsecond in which it began. Never empty; the first has always been.
+    /// Each state with its start time in microseconds. Never empty; the first state starts at 0.
     states: RwLock<Vec<(u64, Health)>>,
 }
 
@@ -19,7 +19,7 @@ impl Default for History {
 }
 
 impl History {
-    /// From now on it is so.
+    /// Records that the cluster is in state `health` from `now_us` on.
     pub fn note(&self, now_us: u64, health: Health) {
         let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
         if states.last().is_none_or(|(_, last)| *last != health) {
@@ -36,7 +36,7 @@ impl History {
         states.iter().rfind(|(from_us, _)| *from_us <= at_us).map_or(Health::Calm, |(_, health)| *health)
     }
 
-    /// The worst from then until now.
+    /// Returns the worst state from `at_us` until now.
     pub fn worst_since(&self, at_us: u64) -> Health {
         let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
         let since = states.iter().rev().take_while(|(from_us, _)| *from_us > at_us).count();
@@ -44,7 +44,7 @@ impl History {
         states[first..].iter().map(|(_, health)| *health).max().unwrap_or(Health::Calm)
     }
 
-    /// Each state with its part of this time.
+    /// Splits `time` into intervals with one state each.
     pub fn within(&self, time: Range<u64>) -> Vec<(Health, Range<u64>)> {
         let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
         let ends = states.iter().skip(1).map(|(from_us, _)| *from_us).chain([u64::MAX]);
@@ -62,7 +62,7 @@ mod tests {
     use Health::{Calm, Healing, Hurt};
 
     #[test]
-    fn a_time_is_told_with_how_it_was_then() {
+    fn times_map_to_the_state_at_that_time() {
         let history = History::default();
         assert_eq!((history.now(), history.worst_since(0)), (Calm, Calm));
         for (at_us, health) in [(10, Hurt), (15, Hurt), (20, Healing), (30, Calm)] {

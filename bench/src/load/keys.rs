@@ -1,4 +1,4 @@
-//! Which key is asked for next: uniformly, by Zipf's law, or mostly the latest.
+//! Key distributions: uniform, Zipfian and latest.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,18 +7,18 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution as _, Zipf};
 
-/// Ranks are spread over the keys by multiplying with this prime, so that popular keys are not neighbours and none is left out.
+/// Ranks are multiplied by this prime, which scatters the popular keys and still reaches every key.
 const SPREAD: u64 = 2_654_435_761;
-/// Zipf's law is set up anew when the keys have become more by this share: it changes little by less.
+/// The Zipf sampler is rebuilt when the key count has grown by this fraction. Smaller growth barely changes it.
 const GROWN_BY: f64 = 0.01;
 
-/// How keys are drawn.
+/// The distribution from which keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Distribution {
     Uniform,
     /// The k-th most popular key is drawn with a weight of 1 / k^exponent.
     Zipfian(f64),
-    /// As Zipfian with 0.99, and the newest key is the most popular.
+    /// Zipfian with exponent 0.99, where the newest key is the most popular.
     Latest,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Distribution {
     }
 }
 
-/// Draws keys for one worker.
+/// Chooses keys for one worker.
 #[derive(Clone, Debug)]
 pub struct Chooser {
     distribution: Distribution,
@@ -63,7 +63,7 @@ impl Chooser {
         Self { distribution, zipf: None }
     }
 
-    /// One of the keys `0..count`; `count` must not be 0.
+    /// Returns a key in `0..count`. `count` must not be 0.
     pub fn choose(&mut self, count: u32, random: &mut SmallRng) -> u32 {
         match self.distribution {
             Distribution::Uniform => random.random_range(0..count),
@@ -75,7 +75,7 @@ impl Chooser {
         }
     }
 
-    /// From 0; the most popular first.
+    /// Samples a popularity rank, where 0 is the most popular.
     fn rank(&mut self, count: u32, exponent: f64, random: &mut SmallRng) -> u32 {
         let fits = |made: u32| made <= count && f64::from(count - made) <= f64::from(made) * GROWN_BY;
         let zipf = match &self.zipf {

@@ -1,14 +1,16 @@
-//! THE LOAD: what is asked, how fast, and how long it took.
+//! The load generator: it chooses requests, sends them and records their latency.
 //!
 //! ```text
-//!   crew       threads with workers on them; stages: fill, run, last look
-//!   worker     draws an operation and a key, asks, has the answer judged and its time taken
-//!   keys, workload, values      what is drawn (pure)        pace      when (closed loop, or by the clock)
-//!   recorder   histograms per kind, per second and per state of the cluster        history   how that was, and when
+//!   pool                     threads and their workers; stages: preload, run, final check
+//!   worker                   chooses an operation and a key, sends the request, checks and times the reply
+//!   keys, workload, values   key distributions, operation mixes and self-describing values (pure)
+//!   pace                     the open-loop schedule
+//!   recorder                 histograms per operation kind, per second and per cluster state
+//!   history, world           the cluster's health over time, and the other state that workers share
 //! ```
 //!
-//! Frugal by design: few threads, each with a runtime of its own and its own histograms; a worker's requests reuse their room. In an open
-//! loop latency counts from when a request should have been sent, so that a server that stalls is charged for all who waited.
+//! The generator must cost less than the servers, so each thread has its own runtime and histograms and workers reuse
+//! their buffers. In an open loop, latency counts from a request's due time, which avoids coordinated omission.
 
 pub mod crew;
 pub mod history;

@@ -1,4 +1,4 @@
-//! When the next request is due. A closed loop sends when it has been answered; an open loop by the clock, whatever happens.
+//! The open-loop schedule. An open loop sends requests at fixed times, whereas a closed loop sends after each reply.
 
 use std::io;
 use std::ops::Range;
@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use tokio::io::unix::AsyncFd;
 
-/// How much an open loop asks for.
+/// The request rate of an open loop.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Rate {
     /// Requests per second.
     Fixed(f64),
-    /// A part of the highest rate at which the cluster is seen to answer.
+    /// A fraction of the peak rate measured during the warm-up.
     Share(f64),
 }
 
-/// Moments at a fixed distance. Whoever is idle takes the next one, on whatever thread, so that no request waits for a caller who is
-/// still at the one before.
+/// Evenly spaced, numbered send slots. Any idle worker on any thread takes the next slot, so a request never waits for
+/// one busy worker.
 #[derive(Debug)]
 pub struct Pace {
     from_us: u64,
-    /// Moments per second.
+    /// Slots per second.
     pub rate: f64,
-    /// So many, counted from the first, have been taken or given up.
+    /// Number of slots that have been taken or abandoned.
     taken: AtomicU64,
 }
 
@@ -33,12 +33,13 @@ impl Pace {
         Self { from_us, rate, taken: AtomicU64::new(0) }
     }
 
-    /// The number of the next moment, which is nobody else's from now on.
+    /// Claims the next slot and returns its number.
     pub fn take(&self) -> u64 {
         self.taken.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Gives up the moments before this time that nobody has taken. They are told to one caller only.
+    /// Abandons the unclaimed slots that were due before `before_us` and returns their numbers. Each slot is returned
+    /// to only one caller.
     pub fn give_up(&self, before_us: u64) -> Range<u64> {
         let end = self.count_before(before_us);
         self.taken.fetch_max(end, Ordering::Relaxed)..end
@@ -48,7 +49,7 @@ impl Pace {
         self.from_us + (number as f64 * 1e6 / self.rate) as u64
     }
 
-    /// How many of these moments are within this time.
+    /// Returns how many of the slots in `numbers` are due within `time`.
     pub fn count(&self, numbers: &Range<u64>, time: &Range<u64>) -> u64 {
         let from = numbers.start.max(self.count_before(time.start));
         numbers.end.min(self.count_before(time.end)).saturating_sub(from)
@@ -59,21 +60,21 @@ impl Pace {
     }
 }
 
-/// Wakes at a moment, to some 50 microseconds: the runtime's own timer counts in milliseconds.
+/// A timer accurate to about 50 microseconds. Tokio's own timer has millisecond resolution.
 pub struct Alarm {
     timer: AsyncFd<OwnedFd>,
 }
 
 impl Alarm {
     pub fn new() -> io::Result<Self> {
-        // SAFETY: takes two integers and gives a descriptor or -1.
+        // SAFETY: the call takes two integers and returns a descriptor or -1.
         let fd = unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC) };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: it was just made and belongs to nobody else.
+        // SAFETY: the descriptor was just created and has no other owner.
         let timer = unsafe { OwnedFd::from_raw_fd(fd) };
-        // SAFETY: `timer` is moved in and never replaced, so that it stays open for as long as it is registered.
+        // SAFETY: `timer` is moved in and never replaced, so it stays open while it is registered.
         Ok(Self { timer: unsafe { AsyncFd::register(timer)? } })
     }
 
@@ -82,7 +83,7 @@ impl Alarm {
         let nanos = longest.as_nanos().clamp(1, i64::MAX as u128) as i64;
         let value = libc::timespec { tv_sec: nanos / 1_000_000_000, tv_nsec: nanos % 1_000_000_000 };
         let once = libc::itimerspec { it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
-        // SAFETY: the descriptor is open, `once` is whole, and the old setting is not asked for.
+        // SAFETY: the descriptor is open, `once` is initialized, and the pointer for the old value may be null.
         if unsafe { libc::timerfd_settime(self.timer.as_raw_fd(), 0, &once, std::ptr::null_mut()) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -104,14 +105,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_idle_takes_the_next_moment() {
+    fn slots_are_taken_in_order() {
         let pace = Pace::new(1_000, 1_000.0);
         let due: Vec<u64> = (0..4).map(|_| pace.due_us(pace.take())).collect();
         assert_eq!(due, [1_000, 2_000, 3_000, 4_000], "one caller alone takes them all");
     }
 
     #[test]
-    fn callers_on_many_threads_take_or_give_up_each_moment_once() {
+    fn each_slot_is_taken_or_abandoned_exactly_once() {
         const MOMENTS: u64 = 30_000;
         let pace = Pace::new(0, 1e6);
         let work = |caller: u64| {
@@ -136,17 +137,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_late_is_given_up_once_and_the_rest_is_charged_for_its_waiting() {
+    fn overdue_slots_are_abandoned_and_the_rest_keep_their_due_time() {
         let pace = Pace::new(0, 1_000.0);
         assert_eq!(pace.give_up(5_500), 0..6);
-        assert!(pace.give_up(5_500).is_empty(), "another caller is told nothing");
+        assert!(pace.give_up(5_500).is_empty(), "a second caller gets no slots");
         assert_eq!([pace.take(), pace.take()].map(|number| pace.due_us(number)), [6_000, 7_000]);
         assert_eq!(pace.give_up(20_000), 8..20);
         assert!(pace.give_up(3_000).is_empty());
     }
 
     #[test]
-    fn moments_are_counted_by_when_they_were_due() {
+    fn slots_are_counted_by_due_time() {
         let pace = Pace::new(500, 1_000.0);
         let counted = |numbers, time| pace.count(&numbers, &time);
         assert_eq!((counted(0..6, 0..9_000), counted(0..6, 4_000..9_000), counted(0..6, 9_000..9_900)), (6, 2, 0));

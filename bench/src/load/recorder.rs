@@ -1,4 +1,4 @@
-//! What a thread of the load has measured. One second is taken out at a time, the rest stays until the end.
+//! Per-thread statistics. The current second is drained once a second; the totals are kept until the end of the run.
 
 use hdrhistogram::Histogram;
 
@@ -7,19 +7,19 @@ use crate::check::tally::Tally;
 use crate::results::{Health, HealthFigures, Latency, Operation, Receipts, Slice};
 use crate::target::Backing;
 
-/// Latencies above this are told as this.
+/// Longer latencies are recorded as this value.
 const LONGEST_US: u64 = 120_000_000;
-/// Owners and stand-ins beyond this are counted as this.
+/// Receipts are counted for 0 to `PARTS - 1` owners and fallback nodes; larger numbers go into the last slot.
 const PARTS: usize = 8;
-/// Points of a curve per halving of what is left to the end.
+/// CDF points per halving of the distance to 100 %.
 const POINTS: u32 = 8;
 
-/// Three digits are kept.
+/// Creates a latency histogram with three significant digits.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LONGEST_US, 3).expect("these bounds are allowed")
 }
 
-/// One second of one thread.
+/// Statistics for one second.
 pub struct Second {
     pub histogram: Histogram<u64>,
     pub done: u64,
@@ -38,7 +38,7 @@ impl Second {
         self.histogram.saturating_record(took_us.max(1));
     }
 
-    /// Moves what `other` has here.
+    /// Adds the statistics of `other` to this second and resets `other`.
     pub fn take(&mut self, other: &mut Self) {
         self.histogram.add(&other.histogram).expect("the same bounds");
         other.histogram.reset();
@@ -81,7 +81,7 @@ struct PerKind {
     receipts: [[u64; PARTS]; PARTS],
 }
 
-/// What was due while the cluster was in one state.
+/// Statistics for the requests that were due in one cluster state.
 struct PerHealth {
     histogram: Histogram<u64>,
     errors: u64,
@@ -93,9 +93,9 @@ impl Default for PerHealth {
     }
 }
 
-/// Everything of one thread.
+/// All statistics of one load thread.
 pub struct Recorder {
-    /// Answers before the measured part.
+    /// Successful replies before the measured period.
     pub warm_up: u64,
     pub second: Second,
     pub tally: Tally,
@@ -122,7 +122,7 @@ impl Recorder {
         })
     }
 
-    /// `health`: as it was when the request was due.
+    /// Records a successful request. `health` is the cluster's state at the request's due time.
     pub fn done(&mut self, kind: Kind, health: Health, took_us: u64, receipt: Option<Backing>) {
         self.second.answered(took_us);
         self.by_health[health as usize].histogram.saturating_record(took_us.max(1));
@@ -166,9 +166,9 @@ impl Recorder {
     }
 
     pub fn operations(&self, level: impl Fn(Kind) -> String) -> Vec<Operation> {
-        let told =
+        let rows =
             Kind::ALL.into_iter().zip(&self.kinds).filter_map(|(kind, per_kind)| Some((kind, per_kind.as_ref()?)));
-        told.map(|(kind, per_kind)| {
+        rows.map(|(kind, per_kind)| {
             let mut errors: Vec<(String, u64)> =
                 per_kind.errors.iter().map(|(why, times)| ((*why).to_owned(), *times)).collect();
             errors.sort_by(|left, right| right.1.cmp(&left.1).then_with(|| left.0.cmp(&right.0)));
@@ -177,23 +177,23 @@ impl Recorder {
         .collect()
     }
 
-    /// Those in which anything was due.
+    /// Returns statistics for each cluster state in which a request was due.
     pub fn by_health(&self) -> Vec<HealthFigures> {
-        let told = Health::ALL.into_iter().zip(&self.by_health).map(|(health, per_health)| HealthFigures {
+        let rows = Health::ALL.into_iter().zip(&self.by_health).map(|(health, per_health)| HealthFigures {
             health,
             latency: latency(&per_health.histogram),
             errors: per_health.errors,
         });
-        told.filter(|one| one.latency.count + one.errors > 0).collect()
+        rows.filter(|one| one.latency.count + one.errors > 0).collect()
     }
 
     pub fn receipts(&self, level: impl Fn(Kind) -> String) -> Vec<Receipts> {
-        let mut told = Vec::new();
+        let mut rows = Vec::new();
         for (kind, per_kind) in Kind::ALL.into_iter().zip(&self.kinds) {
             let Some(per_kind) = per_kind else { continue };
             for (owners, row) in per_kind.receipts.iter().enumerate() {
                 for (stand_ins, count) in row.iter().enumerate().filter(|(_, count)| **count > 0) {
-                    told.push(Receipts {
+                    rows.push(Receipts {
                         operation: kind.name().into(),
                         level: level(kind),
                         owners: owners as u32,
@@ -203,7 +203,7 @@ impl Recorder {
                 }
             }
         }
-        told
+        rows
     }
 }
 
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies_are_told_with_a_curve_that_rises_to_one() {
+    fn latency_cdf_rises_to_one() {
         let mut recorder = Recorder::default();
         for us in 1..=10_000 {
             recorder.done(

@@ -1,20 +1,20 @@
-//! Names and values that say what they are: a read can be judged from what it brought and a few numbers per key.
+//! Self-describing keys and values, which let the checker verify a read with only a few numbers per key.
 //!
-//! A value is `run | item | sequence | length` (four little-endian numbers of 32 bits), then filler that does not compress. The run is
-//! drawn anew for each run and is in the key's name too, so that what an earlier run left in the same cluster is never taken for ours.
+//! A value is `run | item | sequence | length` (four little-endian `u32`s) followed by incompressible filler. The run
+//! ID is also part of every key name, so data from an earlier run on the same cluster is never mistaken for this run's.
 
 use std::sync::OnceLock;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// The least that a value may have: its header.
+/// Size of a value's header, and therefore the minimum value size.
 pub const HEADER_BYTES: usize = 16;
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
-/// Filler is cut from a pool of this size, each value at another place.
+/// Size of the random pool from which filler is copied, at a different offset for each value.
 const POOL_BYTES: usize = 1 << 16;
 
-/// A key's name, without an allocation.
+/// A key name stored inline, without allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
     bytes: [u8; 24],
@@ -22,7 +22,7 @@ pub struct Name {
 }
 
 impl Name {
-    /// `b` and the run in hexadecimal, a colon, and the number.
+    /// Builds the name `b<run in hexadecimal>:<key>`.
     pub fn of(run: u32, key: u32) -> Self {
         let mut bytes = [0; 24];
         bytes[0] = b'b';
@@ -38,7 +38,7 @@ impl Name {
         &self.bytes[..usize::from(self.length)]
     }
 
-    /// The number of a key of this run; `None`: another's key.
+    /// Returns the key number, or `None` if the name does not belong to this run.
     pub fn parse(run: u32, name: &[u8]) -> Option<u32> {
         let number = std::str::from_utf8(name.get(10..)?).ok()?.parse().ok()?;
         (Self::of(run, number).as_bytes() == name).then_some(number)
@@ -51,7 +51,7 @@ impl AsRef<[u8]> for Name {
     }
 }
 
-/// A number as decimal text, and how long it is.
+/// Writes `number` in decimal to `out` and returns the number of digits.
 pub fn write_number(out: &mut [u8], mut number: u32) -> usize {
     let mut digits = [0; 10];
     let mut at = digits.len();
@@ -68,18 +68,18 @@ pub fn write_number(out: &mut [u8], mut number: u32) -> usize {
     length
 }
 
-/// What is written: the header's numbers and how long the whole is.
+/// A value's header, from which the whole value can be generated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Value {
     pub run: u32,
-    /// The key, or the field of a key: whatever has sequence numbers of its own.
+    /// Identifies the register: a key, or one field of a map.
     pub item: u32,
     pub sequence: u32,
     pub length: u32,
 }
 
 impl Value {
-    /// Appends all of it.
+    /// Appends the header and the filler to `out`.
     pub fn write(self, out: &mut Vec<u8>) {
         for number in [self.run, self.item, self.sequence, self.length] {
             out.extend_from_slice(&number.to_le_bytes());
@@ -87,7 +87,7 @@ impl Value {
         self.filler().for_each(|part| out.extend_from_slice(part));
     }
 
-    /// What follows the header, in parts of the pool.
+    /// Yields the bytes after the header, as slices of the pool.
     fn filler(self) -> impl Iterator<Item = &'static [u8]> {
         let mut left = (self.length as usize).saturating_sub(HEADER_BYTES);
         let mut from = self.sequence.wrapping_mul(0x9e37_79b1).wrapping_add(self.item) as usize % POOL_BYTES;
@@ -99,7 +99,7 @@ impl Value {
         })
     }
 
-    /// What a read brought, judged by itself: is it one that this run wrote for this item?
+    /// Checks that `bytes` is an intact value that this run generated for `item`, and returns its sequence number.
     pub fn parse(run: u32, item: u32, bytes: &[u8]) -> Seen {
         let number =
             |at: usize| bytes.get(at..at + 4).map(|part| u32::from_le_bytes([part[0], part[1], part[2], part[3]]));
@@ -121,13 +121,13 @@ impl Value {
     }
 }
 
-/// What a read found under an item.
+/// The content that a read returned for an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     Nothing,
     /// The value that was written with this sequence number.
     Sequence(u32),
-    /// Nothing that was ever written there.
+    /// Bytes that this run never wrote to the item.
     Foreign,
 }
 
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn values_say_what_they_are() {
+    fn values_are_self_describing() {
         for length in [HEADER_BYTES as u32, 17, 100, 200_000] {
             let value = Value { run: 5, item: 77, sequence: 3, length };
             let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! One caller: draws what to do, asks, has the answer judged, takes the time.
+//! A worker: it chooses an operation, sends it, passes the reply to the checker and records the latency.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -20,27 +20,28 @@ use crate::check::register::{Before, End, Verdict};
 use crate::check::tally::Circumstances;
 use crate::target::{Answer, Backing, Call, Refusal, Target, Told, Verb};
 
-/// A closed loop waits for so long after a request that failed, since who refuses at once would be asked without end.
+/// Pause after a failed request in a closed loop, so that immediate rejections do not cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);
-/// In an open loop a request that could not be sent for so long counts as an error and is not sent any more.
-const PATIENCE_US: u64 = 2_000_000;
-/// What was due so shortly before the end and has not begun is no error: the caller was at the request before, whose latency tells of it.
+/// In an open loop, a request that is this far overdue is not sent and counts as an error.
+const OVERDUE_US: u64 = 2_000_000;
+/// An unsent request that was due this close to the end is not an error. The worker was busy with an earlier request,
+/// whose latency already shows the delay.
 const LAST_US: u64 = 100_000;
-/// Nobody sleeps longer at once: the end may be moved meanwhile.
-const NAP_US: u64 = 200_000;
-/// Keys drawn for a write before the next free one is taken.
+/// Longest single sleep, because the end of the load may be moved forward meanwhile.
+const SLEEP_MAX_US: u64 = 200_000;
+/// Random attempts to find a key with no write in flight, before falling back to a linear search.
 const DRAWS: u32 = 8;
-/// Keys that a scan asks for at most.
+/// Maximum number of keys that a scan requests.
 const SCAN_MOST: u32 = 100;
-/// Values that are written side by side as siblings.
+/// Number of siblings written concurrently by one operation.
 const RIVALS: usize = 2;
-/// A node that passes a request on asks another owner when the first is silent for 300 ms. What was answered sooner was done once.
+/// A forwarding node retries at another owner after 300 ms, so a request answered sooner was applied exactly once.
 const DONE_ONCE_US: u64 = 300_000;
 const NO_KEY: Refusal = Refusal { why: "every key was being written", may_have_happened: false };
 
-/// What was owed when a request was sent.
+/// The checker state saved when a request is sent, and needed to process its reply.
 #[derive(Clone, Copy, Debug)]
-enum Owed {
+enum Expected {
     Nothing,
     Read(Before),
     Members(MembersBefore),
@@ -53,7 +54,7 @@ enum Owed {
 
 struct Pending {
     kind: Kind,
-    owed: Owed,
+    expected: Expected,
     began_us: u64,
 }
 
@@ -81,7 +82,7 @@ impl<T: Target> Worker<T> {
         self.recorder.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Asks until the time is up.
+    /// Sends requests until the load ends.
     pub async fn run(&mut self) -> std::io::Result<()> {
         let world = self.world.clone();
         let alarm = world.rate.map(|_| Alarm::new()).transpose()?;
@@ -105,9 +106,9 @@ impl<T: Target> Worker<T> {
         Ok(())
     }
 
-    /// Takes the next moment and waits for it. `None`: the load has ended before.
+    /// Claims the next slot, waits for it and returns its due time. Returns `None` if the load ends first.
     async fn next_due(&mut self, pace: &Pace, alarm: &Alarm) -> std::io::Result<Option<u64>> {
-        self.miss(pace, pace.give_up(self.world.now_us().saturating_sub(PATIENCE_US)));
+        self.miss(pace, pace.give_up(self.world.now_us().saturating_sub(OVERDUE_US)));
         let number = pace.take();
         let due_us = pace.due_us(number);
         loop {
@@ -119,11 +120,11 @@ impl<T: Target> Worker<T> {
             if now_us >= due_us {
                 return Ok(Some(due_us));
             }
-            alarm.sleep(Duration::from_micros((due_us - now_us).min(left_us).min(NAP_US))).await?;
+            alarm.sleep(Duration::from_micros((due_us - now_us).min(left_us).min(SLEEP_MAX_US))).await?;
         }
     }
 
-    /// Counts those of these moments as errors that were due in the measured part, and not just before its end.
+    /// Counts these unsent slots as errors if they were due in the measured period, except just before its end.
     fn miss(&mut self, pace: &Pace, numbers: Range<u64>) {
         if numbers.is_empty() {
             return;
@@ -139,7 +140,7 @@ impl<T: Target> Worker<T> {
         }
     }
 
-    /// One operation, or a pipeline of them. False: something failed.
+    /// Runs one operation or one pipeline. Returns false if any request failed.
     async fn operate(&mut self, intended_us: u64) -> bool {
         self.calls.clear();
         self.pending.clear();
@@ -160,20 +161,23 @@ impl<T: Target> Worker<T> {
         self.answers.clear();
         self.target.call(&self.calls, &mut self.answers).await;
         let now = self.world.now_us();
-        let mut well = true;
+        let mut all_succeeded = true;
         let mut answers = std::mem::take(&mut self.answers);
         for (at, answer) in answers.drain(..).enumerate() {
             let receipt = answer.receipt;
-            let told = self.settle(at, answer, now);
-            well &= told.is_ok();
+            let told = self.process_reply(at, answer, now);
+            all_succeeded &= told.is_ok();
             self.record(self.pending[at].kind, intended_us, now, told.map(|_| ()), receipt);
         }
         self.answers = answers;
-        well
+        all_succeeded
     }
 
-    /// A second counts what was answered in it, whenever that was due: it stands beside what the servers used in it. Kinds of operations
-    /// and states of the cluster count what was due in the measured part. In an overloaded open loop these are far apart.
+    /// Records the result of one operation.
+    ///
+    /// Per-second statistics count it at its reply time, to match the servers' CPU samples. Per-kind and per-state
+    /// statistics count it only if it was due in the measured period. In an overloaded open loop the two times are far
+    /// apart.
     fn record(&self, kind: Kind, intended_us: u64, now_us: u64, told: Result<(), Refusal>, receipt: Option<Backing>) {
         let measured_from = self.world.measured_from_us.load(Ordering::Relaxed);
         let mut recorder = self.recorder();
@@ -192,41 +196,42 @@ impl<T: Target> Worker<T> {
         }
     }
 
-    /// The first call reads, and what it brings is judged; the second writes.
+    /// Runs a read-modify-write: a checked read, then the prepared write.
     async fn read_then_write(&mut self, intended_us: u64) -> bool {
         let write = self.calls[0].clone();
-        let owed = self.pending[0].owed;
+        let expected = self.pending[0].expected;
         let before = self.world.ledger.register(write.value.item).before();
         self.calls[0].verb = Verb::Get;
-        self.pending[0].owed = Owed::Read(before);
+        self.pending[0].expected = Expected::Read(before);
         self.answers.clear();
         self.target.call(&self.calls, &mut self.answers).await;
         let answer = self.answers.pop().expect("as many answers as calls");
-        let told = self.settle(0, answer, self.world.now_us());
-        self.pending[0].owed = owed;
+        let told = self.process_reply(0, answer, self.world.now_us());
+        self.pending[0].expected = expected;
         let (answer, now) = match told {
             Ok(_) => {
                 self.calls[0] = write;
                 self.target.call(&self.calls, &mut self.answers).await;
                 (self.answers.pop().expect("as many answers as calls"), self.world.now_us())
             }
-            // Nothing was written.
+            // The read failed, so the write was never sent.
             Err(refusal) => (Answer::plain(Err(Refusal { may_have_happened: false, ..refusal })), self.world.now_us()),
         };
         let receipt = answer.receipt;
-        let told = self.settle(0, answer, now).map(|_| ());
+        let told = self.process_reply(0, answer, now).map(|_| ());
         self.record(Kind::ReadModifyWrite, intended_us, now, told, receipt);
         told.is_ok()
     }
 
-    /// Reads, then writes values side by side that all replace what was read: none of them had read another, so that all must stand.
+    /// Reads a key's siblings, then writes concurrent values that each replace them. The new values have not seen each
+    /// other, so all must survive.
     async fn replace_siblings(&mut self, intended_us: u64) -> bool {
         let world = self.world.clone();
         self.answers.clear();
         self.target.call(&self.calls, &mut self.answers).await;
         let answer = self.answers.pop().expect("as many answers as calls");
         let now = world.now_us();
-        let (read, context) = match self.settle(0, answer, now) {
+        let (read, context) = match self.process_reply(0, answer, now) {
             Ok(Told::Siblings(each, context)) => (sequences(&each), (!context.is_empty()).then_some(context)),
             told => {
                 self.record(Kind::WriteSiblings, intended_us, now, told.map(|_| ()), None);
@@ -239,8 +244,8 @@ impl<T: Target> Worker<T> {
             let Some(sequence) = world.ledger.siblings(first.number).begin(&read) else { break };
             let value = Value { sequence, length: world.length(&mut self.random), ..first.value };
             self.calls.push(Call { verb: Verb::PutSibling, value, context: context.clone(), ..first });
-            let owed = Owed::Sibling { sequence };
-            self.pending.push(Pending { kind: Kind::WriteSiblings, owed, began_us: world.now_us() });
+            let expected = Expected::Sibling { sequence };
+            self.pending.push(Pending { kind: Kind::WriteSiblings, expected, began_us: world.now_us() });
         }
         self.target.call(&self.calls, &mut self.answers).await;
         let now = world.now_us();
@@ -248,77 +253,79 @@ impl<T: Target> Worker<T> {
         let mut answers = std::mem::take(&mut self.answers);
         for (at, answer) in answers.drain(..).enumerate() {
             receipt = answer.receipt;
-            told = told.and(self.settle(at, answer, now).map(|_| ()));
+            told = told.and(self.process_reply(at, answer, now).map(|_| ()));
         }
         self.answers = answers;
         self.record(Kind::WriteSiblings, intended_us, now, told, receipt);
         told.is_ok()
     }
 
-    /// Draws a key and puts a call for it. Nothing is put when every key is being written.
+    /// Chooses a key and queues a call for it. Queues nothing if every key has a write in flight.
     fn prepare(&mut self, kind: Kind) {
         let world = self.world.clone();
         let ledger = &world.ledger;
         let began_us = world.now_us();
-        let read = |item| Owed::Read(ledger.register(item).before());
+        let read = |item| Expected::Read(ledger.register(item).before());
         let key = self.chooser.choose(ledger.count(), &mut self.random);
         let field = self.random.random_range(0..FIELDS);
-        let (verb, key, item, part, owed) = match kind {
+        let (verb, key, item, part, expected) = match kind {
             Kind::Read => (Verb::Get, key, key, 0, read(key)),
-            // Who writes reads first.
+            // A sibling write starts with a read.
             Kind::ReadSiblings | Kind::WriteSiblings => {
-                (Verb::Siblings, key, key, 0, Owed::Siblings(ledger.siblings(key).before()))
+                (Verb::Siblings, key, key, 0, Expected::Siblings(ledger.siblings(key).before()))
             }
             Kind::GetField => {
-                // One in five reads asks for the counter.
+                // One in five reads is of the map's counter field.
                 if self.random.random_range(0..=FIELDS) == FIELDS {
-                    (Verb::GetFieldCounter, key, key, FIELDS, Owed::Read(ledger.counter(key).before()))
+                    (Verb::GetFieldCounter, key, key, FIELDS, Expected::Read(ledger.counter(key).before()))
                 } else {
                     (Verb::GetField, key, key * FIELDS + field, field, read(key * FIELDS + field))
                 }
             }
-            Kind::ReadCounter => (Verb::GetCounter, key, key, 0, Owed::Read(ledger.counter(key).before())),
-            Kind::Members => (Verb::Members, key, key, 0, Owed::Members(ledger.members(key).before())),
+            Kind::ReadCounter => (Verb::GetCounter, key, key, 0, Expected::Read(ledger.counter(key).before())),
+            Kind::Members => (Verb::Members, key, key, 0, Expected::Members(ledger.members(key).before())),
             Kind::Contains => {
                 let members = ledger.members(key);
                 let member = members.pick(self.random.random());
-                (Verb::Contains, key, key, member, Owed::Members(members.before()))
+                (Verb::Contains, key, key, member, Expected::Members(members.before()))
             }
-            Kind::Scan => (Verb::Scan, self.random.random(), 0, self.random.random_range(1..=SCAN_MOST), Owed::Nothing),
+            Kind::Scan => {
+                (Verb::Scan, self.random.random(), 0, self.random.random_range(1..=SCAN_MOST), Expected::Nothing)
+            }
             Kind::Increment | Kind::IncrementField => {
                 ledger.counter(key).begin();
                 let verb = if kind == Kind::Increment { Verb::Increment } else { Verb::IncrementField };
-                (verb, key, key, FIELDS, Owed::Count)
+                (verb, key, key, FIELDS, Expected::Count)
             }
             Kind::AddMember | Kind::RemoveMember => {
                 let adds = kind == Kind::AddMember;
                 let Some((key, change)) = self.claim(key, |key| ledger.members(key).begin(adds)) else { return };
                 let verb = if change.adds { Verb::Add } else { Verb::Remove };
-                (verb, key, key, change.member, Owed::Change(change))
+                (verb, key, key, change.member, Expected::Change(change))
             }
             Kind::Insert => {
-                // When there is no more room it is an update.
+                // At the key limit, an insert becomes an update.
                 let claimed = ledger.claim().and_then(|key| Some((key, ledger.register(key).begin(false)?)));
                 let key = claimed.or_else(|| self.claim(key, |key| ledger.register(key).begin(false)));
                 let Some((key, sequence)) = key else { return };
-                (Verb::Set, key, key, 0, Owed::Write { sequence, deletes: false })
+                (Verb::Set, key, key, 0, Expected::Write { sequence, deletes: false })
             }
             Kind::Update | Kind::Delete | Kind::ReadModifyWrite => {
                 let deletes = kind == Kind::Delete;
                 let Some((key, sequence)) = self.claim(key, |key| ledger.register(key).begin(deletes)) else { return };
                 let verb = if deletes { Verb::Delete } else { Verb::Set };
-                (verb, key, key, 0, Owed::Write { sequence, deletes })
+                (verb, key, key, 0, Expected::Write { sequence, deletes })
             }
             Kind::SetField => {
                 let begin = |key: u32| ledger.register(key * FIELDS + field).begin(false);
                 let Some((key, sequence)) = self.claim(key, begin) else { return };
-                (Verb::SetField, key, key * FIELDS + field, field, Owed::Write { sequence, deletes: false })
+                (Verb::SetField, key, key * FIELDS + field, field, Expected::Write { sequence, deletes: false })
             }
         };
-        let sequence = if let Owed::Write { sequence, .. } = owed { sequence } else { 0 };
-        let kind = match owed {
-            // What a set needs goes before what was drawn.
-            Owed::Change(change) => {
+        let sequence = if let Expected::Write { sequence, .. } = expected { sequence } else { 0 };
+        let kind = match expected {
+            // The set's model may have turned an addition into a removal, or the reverse.
+            Expected::Change(change) => {
                 if change.adds {
                     Kind::AddMember
                 } else {
@@ -328,11 +335,12 @@ impl<T: Target> Worker<T> {
             _ => kind,
         };
         let value = Value { run: ledger.run, item, sequence, length: world.length(&mut self.random) };
-        self.pending.push(Pending { kind, owed, began_us });
+        self.pending.push(Pending { kind, expected, began_us });
         self.calls.push(Call { verb, key: Name::of(ledger.run, key), number: key, part, value, context: None });
     }
 
-    /// A key that nobody is writing: the first if it is free, others drawn the same way, then the next free one.
+    /// Starts a write on a key with no write in flight. Tries `first`, then random keys, then the following keys in
+    /// order.
     fn claim<B>(&mut self, first: u32, begin: impl Fn(u32) -> Option<B>) -> Option<(u32, B)> {
         let count = self.world.ledger.count();
         let mut key = first;
@@ -348,28 +356,28 @@ impl<T: Target> Worker<T> {
         })
     }
 
-    /// Ends what was begun and judges what came.
-    fn settle(&mut self, at: usize, answer: Answer, now_us: u64) -> Result<Told, Refusal> {
+    /// Records the outcome of the write at index `at` in the ledger, or checks the reply if it is a read.
+    fn process_reply(&mut self, at: usize, answer: Answer, now_us: u64) -> Result<Told, Refusal> {
         let world = self.world.clone();
         let (pending, call) = (&self.pending[at], &self.calls[at]);
         let end = answer.end(now_us, world.owners_unseen(pending.began_us));
         let done_once = answer.sent_once && now_us < pending.began_us + DONE_ONCE_US;
         let ledger = &world.ledger;
-        match pending.owed {
-            Owed::Write { sequence, deletes } => {
+        match pending.expected {
+            Expected::Write { sequence, deletes } => {
                 ledger.register(call.value.item).end(sequence, deletes, end);
                 if pending.kind == Kind::Insert {
                     ledger.inserted(call.number);
                 }
             }
-            Owed::Count => ledger.counter(call.number).end(end),
-            Owed::Change(change) => {
-                // No member is added again: one that a removal saw is gone, however often that was sent.
+            Expected::Count => ledger.counter(call.number).end(end),
+            Expected::Change(change) => {
+                // Members are never added again, so a removal that found its member is final even if it was retried.
                 let certain = if change.adds { done_once } else { matches!(answer.told, Ok(Told::There(true))) };
                 ledger.members(call.number).end(change, end, certain);
             }
-            Owed::Sibling { sequence } => ledger.siblings(call.number).end(sequence, end, done_once),
-            Owed::Nothing | Owed::Read(_) | Owed::Members(_) | Owed::Siblings(_) => {}
+            Expected::Sibling { sequence } => ledger.siblings(call.number).end(sequence, end, done_once),
+            Expected::Nothing | Expected::Read(_) | Expected::Members(_) | Expected::Siblings(_) => {}
         }
         let is_read = call.verb.is_read();
         if end == End::Unknown && !is_read {
@@ -384,14 +392,14 @@ impl<T: Target> Worker<T> {
     fn judge(&self, at: usize, told: &Told, backing: Option<Backing>, now_us: u64) {
         let (world, pending, call) = (&self.world, &self.pending[at], &self.calls[at]);
         let ledger = &world.ledger;
-        let (verdict, before, known) = match (&pending.owed, told) {
-            (Owed::Read(before), Told::Value(Seen::Foreign)) => (Verdict::Invented, *before, None),
-            (Owed::Read(before), Told::Value(seen)) => {
+        let (verdict, before, known) = match (&pending.expected, told) {
+            (Expected::Read(before), Told::Value(Seen::Foreign)) => (Verdict::Invented, *before, None),
+            (Expected::Read(before), Told::Value(seen)) => {
                 let register = ledger.register(call.value.item);
                 let verdict = register.judge(*before, sequence(*seen));
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| register.told()))
             }
-            (Owed::Siblings(before), Told::Siblings(each, _)) => {
+            (Expected::Siblings(before), Told::Siblings(each, _)) => {
                 let siblings = ledger.siblings(call.number);
                 let verdict = match each.contains(&Seen::Foreign) {
                     true => Verdict::Invented,
@@ -399,7 +407,7 @@ impl<T: Target> Worker<T> {
                 };
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| siblings.told()))
             }
-            (Owed::Read(before), Told::Sum(sum)) => {
+            (Expected::Read(before), Told::Sum(sum)) => {
                 let counter = ledger.counter(call.number);
                 let doubted = backing.map_or(0, |backing| backing.doubted);
                 let verdict = counter.judge(*before, *sum, doubted);
@@ -408,17 +416,17 @@ impl<T: Target> Worker<T> {
                 }
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| counter.told()))
             }
-            (Owed::Members(before), Told::Members(members, foreign)) => {
+            (Expected::Members(before), Told::Members(members, foreign)) => {
                 let set = ledger.members(call.number);
                 let verdict = if *foreign { Verdict::Invented } else { set.judge(*before, members) };
                 (verdict, before.before, (verdict != Verdict::Fresh).then(|| set.told()))
             }
-            (Owed::Members(before), Told::There(there)) => {
+            (Expected::Members(before), Told::There(there)) => {
                 let set = ledger.members(call.number);
                 let verdict = set.judge_one(*before, call.part, *there);
                 (verdict, before.before, (verdict != Verdict::Fresh).then(|| set.told()))
             }
-            (Owed::Nothing, Told::Keys(keys)) => {
+            (Expected::Nothing, Told::Keys(keys)) => {
                 let invented = keys.iter().any(|key| !ledger.is_written(*key));
                 let verdict = if invented { Verdict::Invented } else { Verdict::Fresh };
                 (verdict, Before::default(), None)
@@ -431,7 +439,7 @@ impl<T: Target> Worker<T> {
         let stand_ins = backing.is_some_and(|backing| backing.stand_ins > 0);
         let circumstances = Circumstances { intersecting: world.intersecting, stand_ins, health, measured };
         let mut recorder = self.recorder();
-        // A second has what was answered in it.
+        // Per-second statistics go by reply time.
         if now_us >= measured_from {
             recorder.second.judged += u64::from(verdict != Verdict::Open);
             recorder.second.stale += u64::from(verdict == Verdict::Stale);
@@ -453,12 +461,12 @@ impl<T: Target> Worker<T> {
     }
 }
 
-/// What was brought, for examples.
+/// Formats a reply for a violation report.
 pub fn brief(told: &Told) -> String {
     let mut text = match told {
         Told::Value(Seen::Sequence(sequence)) => format!("number {sequence}"),
         Told::Value(Seen::Nothing) => "nothing".into(),
-        Told::Value(Seen::Foreign) => "a value that nobody wrote there".into(),
+        Told::Value(Seen::Foreign) => "a value that was never written to this key".into(),
         other => format!("{other:?}"),
     };
     if text.len() > 500 {
@@ -478,7 +486,7 @@ pub fn sequences(each: &[Seen]) -> Vec<u32> {
     each.iter().filter_map(|seen| sequence(*seen)).collect()
 }
 
-/// What a key is filled with.
+/// Returns the writes that preload one key.
 pub fn fill_kinds(model: Model) -> &'static [Verb] {
     match model {
         Model::Strings => &[Verb::Set],
@@ -496,20 +504,20 @@ mod tests {
     use crate::load::workload::Workload;
     use crate::results::Health;
 
-    struct Nobody;
+    struct NullTarget;
 
-    impl Target for Nobody {
+    impl Target for NullTarget {
         async fn call(&mut self, _: &[Call], _: &mut Vec<Answer>) {}
 
         async fn call_all(&mut self, _: &[Call], _: &mut Vec<Answer>) {}
     }
 
     #[test]
-    fn seconds_count_what_was_answered_in_them_and_kinds_what_was_due() {
+    fn seconds_count_by_reply_time_and_kinds_by_due_time() {
         let world = World::sample(Workload::named("c", None, 0.0).expect("a workload"), 1);
         world.measured_from_us.store(1_000, Ordering::Relaxed);
         let recorder = Arc::new(Mutex::new(Recorder::default()));
-        let worker = Worker::new(Arc::new(world), Nobody, 0, recorder);
+        let worker = Worker::new(Arc::new(world), NullTarget, 0, recorder);
         let refusal = Refusal { why: "timeout", may_have_happened: false };
         for (intended_us, now_us) in [(0, 900), (0, 1_100), (1_000, 1_300)] {
             worker.record(Kind::Read, intended_us, now_us, Ok(()), None);
@@ -522,26 +530,26 @@ mod tests {
     }
 
     #[test]
-    fn a_request_counts_for_how_the_cluster_was_when_it_was_due() {
+    fn request_counts_for_the_state_at_its_due_time() {
         let world = World::sample(Workload::named("c", None, 0.0).expect("a workload"), 1);
         world.until_us.store(1_000_000, Ordering::Relaxed);
         world.health.note(1_000, Health::Hurt);
         world.health.note(2_000, Health::Healing);
-        let mut worker = Worker::new(Arc::new(world), Nobody, 0, Arc::new(Mutex::new(Recorder::default())));
+        let mut worker = Worker::new(Arc::new(world), NullTarget, 0, Arc::new(Mutex::new(Recorder::default())));
         worker.record(Kind::Read, 1_500, 900_000, Ok(()), None);
         let pace = Pace::new(0, 2_000.0);
         worker.miss(&pace, 0..5);
         worker.miss(&pace, 1_799..1_900);
         let counted: Vec<(Health, u64, u64)> =
             worker.recorder().by_health().iter().map(|one| (one.health, one.latency.count, one.errors)).collect();
-        // Of the last, all but one were due just before the end.
+        // All but one slot of the last range were due just before the end.
         assert_eq!(counted, [(Health::Calm, 0, 2), (Health::Healing, 0, 2), (Health::Hurt, 1, 2)]);
     }
 
     #[test]
-    fn a_member_is_owed_though_its_change_was_sent_again() {
+    fn retried_set_changes_are_still_checked() {
         let world = Arc::new(World::sample(Workload::named("set", None, 0.0).expect("a workload"), 1));
-        let mut worker = Worker::new(world.clone(), Nobody, 0, Arc::new(Mutex::new(Recorder::default())));
+        let mut worker = Worker::new(world.clone(), NullTarget, 0, Arc::new(Mutex::new(Recorder::default())));
         let changes = [
             (Kind::AddMember, Told::Done, true, &[][..], Wrong::Lost),
             (Kind::RemoveMember, Told::There(true), false, &[0], Wrong::Resurrected),
@@ -550,7 +558,7 @@ mod tests {
         for (at, (kind, told, sent_once, got, wrong)) in changes.into_iter().enumerate() {
             worker.prepare(kind);
             let answer = Answer { told: Ok(told), receipt: None, sent_once };
-            worker.settle(at, answer, world.now_us()).expect("it was done");
+            worker.process_reply(at, answer, world.now_us()).expect("it was done");
             let judged = world.ledger.members(0).judge_last(got);
             assert_eq!(judged.map(|(wrong, _)| wrong), Some(wrong), "{kind:?}");
         }

@@ -1,14 +1,14 @@
-//! What is done, in which shares: YCSB's A to F in spirit, and one workload for each kind of value that merges.
+//! Operation mixes: approximations of YCSB A to F, and one workload per CRDT type.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::keys::Distribution;
 
-/// Fields of a map that have a value each; one more is a counter.
+/// Number of register fields in a map. Each map also has one counter field.
 pub const FIELDS: u32 = 4;
 
-/// One operation as it is reported.
+/// An operation kind, as listed in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Read,
@@ -78,13 +78,13 @@ impl Kind {
         matches!(self, Read | Scan | ReadCounter | Members | Contains | GetField | ReadSiblings)
     }
 
-    /// Is it one request? The others read before they write.
+    /// Returns true if the operation is a single request, and false if it reads before it writes.
     pub fn is_single(self) -> bool {
         !matches!(self, Kind::ReadModifyWrite | Kind::WriteSiblings)
     }
 }
 
-/// What the keys hold.
+/// The data type stored under the workload's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Model {
     Strings,
@@ -94,23 +94,24 @@ pub enum Model {
     Siblings,
 }
 
-/// Kinds of operations with their shares.
+/// A weighted mix of operation kinds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workload {
-    /// As it is told: "YCSB A (read 50 %, update 50 %)".
+    /// Description for the report, such as "YCSB A (read 50 %, update 50 %)".
     pub text: String,
     pub model: Model,
     /// Shares that add up to 1.
     shares: Vec<(Kind, f64)>,
-    /// Unless another is asked for.
+    /// The default key distribution.
     pub distribution: Distribution,
 }
 
-/// Names that `--workload` takes.
+/// The names that `--workload` accepts.
 pub const NAMES: [&str; 11] = ["a", "b", "c", "d", "e", "f", "mix", "counter", "set", "map", "siblings"];
 
 impl Workload {
-    /// `read_share`: of all operations; `delete_share`: of the writes of strings.
+    /// Builds the named workload. `read_share` is a fraction of all operations, and `delete_share` a fraction of the
+    /// string updates.
     pub fn named(name: &str, read_share: Option<f64>, delete_share: f64) -> Result<Self, String> {
         use Kind::*;
         let lower = name.to_ascii_lowercase();
@@ -158,10 +159,10 @@ impl Workload {
             shares[at].1 = updates * (1.0 - delete_share);
             shares.insert(at + 1, (Delete, updates * delete_share));
         }
-        let told: Vec<String> =
+        let parts: Vec<String> =
             shares.iter().map(|(kind, share)| format!("{} {} %", kind.name(), Rounded(share * 100.0))).collect();
         let title = if fixed { format!("YCSB {}", name.to_uppercase()) } else { lower };
-        Ok(Self { text: format!("{title} ({})", told.join(", ")), model, shares, distribution })
+        Ok(Self { text: format!("{title} ({})", parts.join(", ")), model, shares, distribution })
     }
 
     pub fn choose(&self, random: &mut SmallRng) -> Kind {
@@ -172,11 +173,11 @@ impl Workload {
             }
             at -= share;
         }
-        // Shares add up to 1 but for rounding.
+        // Reached only through rounding errors.
         self.shares.last().expect("a workload has operations").0
     }
 
-    /// Are there scans? They ask for no key that is drawn.
+    /// Returns true if the workload has scans, which do not use the key distribution.
     pub fn scans(&self) -> bool {
         self.kinds().any(|kind| kind == Kind::Scan)
     }
@@ -186,7 +187,7 @@ impl Workload {
     }
 }
 
-/// A number without zeros at its end.
+/// Displays a number with up to two decimals and no trailing zeros.
 struct Rounded(f64);
 
 impl std::fmt::Display for Rounded {
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mix_is_told_as_it_was_asked_for() {
+    fn description_lists_the_shares() {
         let mix = Workload::named("mix", Some(0.9), 0.1).expect("a mix");
         assert_eq!(mix.text, "mix (read 90 %, update 9 %, delete 1 %)");
         assert_eq!(Workload::named("mix", Some(1.0), 0.0).expect("reads").text, "mix (read 100 %)");
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_workload_options_are_rejected() {
         assert!(Workload::named("g", None, 0.0).expect_err("g").contains("use one of a, b"));
         assert!(Workload::named("b", Some(0.5), 0.0).expect_err("b").contains("--workload mix"));
         assert!(Workload::named("counter", None, 0.1).expect_err("counter").contains("has none"));

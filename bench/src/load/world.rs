@@ -1,4 +1,4 @@
-//! What all workers share, whatever thread they are on.
+//! The state shared by all workers on all threads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -14,37 +14,37 @@ use super::workload::Workload;
 use crate::check::ledger::Ledger;
 use crate::results::Health;
 
-/// What all workers share.
+/// The run's parameters, clock and checker ledger, shared by all workers.
 pub struct World {
     pub began: Instant,
     pub ledger: Ledger,
     pub workload: Workload,
     pub distribution: Distribution,
-    /// The least and the most bytes of a value.
+    /// Minimum and maximum value size in bytes.
     pub sizes: (u32, u32),
-    /// Requests of a worker under way at once.
+    /// Requests that each worker has in flight.
     pub pipeline: usize,
-    /// Of all workers together; `None`: a closed loop.
+    /// Total rate of all workers, or `None` for a closed loop.
     pub rate: Option<Rate>,
-    /// The moments at which is asked. Until it is set the loop is closed.
+    /// The open-loop schedule. The loop is closed until this is set.
     pub pace: OnceLock<Pace>,
     pub workers: usize,
-    /// Names of the members in the layout's order; none where there is no layout.
+    /// Member names in layout order. Empty if the layout is unknown.
     pub members: Vec<String>,
-    /// Reads are owed what was acknowledged before them, unless a receipt tells of stand-ins.
+    /// Read and write quorums intersect, unless a receipt shows a fallback node.
     pub intersecting: bool,
-    /// What is acknowledged without a receipt is with a majority of the owners while the cluster is no worse than this. `None`: it may
-    /// always be with fewer.
+    /// The worst cluster state in which a write acknowledged without a receipt is certain to be on a majority of its
+    /// owners. `None` if that is never certain.
     pub majority_while: Option<Health>,
-    /// Microseconds after `began`; set when the run begins.
+    /// Start of the measured period in microseconds after `began`. Set when the load starts.
     pub measured_from_us: AtomicU64,
     pub until_us: AtomicU64,
     pub health: History,
-    /// What is on now, for examples.
+    /// The active faults, for violation reports.
     pub faults_text: Mutex<String>,
-    /// Keys that the last look is done with.
+    /// Number of keys that the final check has processed.
     pub looked_at: AtomicU64,
-    /// It is over before its time.
+    /// Set to make all workers stop early.
     pub stopped: AtomicBool,
 }
 
@@ -57,28 +57,28 @@ impl World {
         self.began.elapsed().as_micros() as u64
     }
 
-    /// Seconds since the measured part began; below 0 in the warm-up.
+    /// Converts `at_us` to seconds since the start of the measured period. Negative during the warm-up.
     pub fn at_s(&self, at_us: u64) -> f64 {
         (at_us as f64 - self.measured_from_us.load(Ordering::Relaxed) as f64) / 1e6
     }
 
-    /// Until the load ends; 0: it has.
+    /// Microseconds until the load ends, or 0 if it has ended.
     pub fn left_us(&self) -> u64 {
         if self.is_stopped() { 0 } else { self.until_us.load(Ordering::Relaxed).saturating_sub(self.now_us()) }
     }
 
-    /// From now on the load goes by the clock: so many requests per second.
+    /// Switches to an open loop at `rate` requests per second.
     pub fn go_by_the_clock(&self, rate: f64) {
         self.pace.get_or_init(|| Pace::new(self.now_us(), rate));
     }
 
-    /// Seconds of warm-up, of which there were to be so many, and of the measured part: up to where the load ended.
+    /// Returns the actual seconds of warm-up and of measurement, given the planned `warm_up`.
     pub fn lasted_s(&self, warm_up: Duration) -> (f64, f64) {
         let ended_s = self.at_s(self.until_us.load(Ordering::Relaxed));
         (warm_up.as_secs_f64() + ended_s.min(0.0), ended_s.max(0.0))
     }
 
-    /// The load ends now, unless it has ended.
+    /// Ends the load now, unless it has already ended.
     pub fn end_now(&self) {
         self.until_us.fetch_min(self.now_us(), Ordering::Relaxed);
     }
@@ -86,21 +86,21 @@ impl World {
     pub fn faults_text(&self) -> String {
         let text = self.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         match self.health.now() {
-            Health::Calm => "no fault was on".into(),
-            Health::Healing => "no fault was on any more, but not all was level again".into(),
+            Health::Calm => "no fault was active".into(),
+            Health::Healing => "the faults had ended, but the replicas had not converged".into(),
             Health::Hurt => format!("while: {text}"),
         }
     }
 
-    /// The members of these bits, for examples.
+    /// Lists the members in the bit set `nodes`, for violation reports.
     pub fn names(&self, nodes: u64) -> String {
         let names = self.members.iter().take(64).enumerate().filter(|(at, _)| nodes & 1 << at != 0);
         let names: Vec<&str> = names.map(|(_, name)| name.as_str()).collect();
-        if names.is_empty() { "nodes that are not known".into() } else { names.join(" and ") }
+        if names.is_empty() { "unknown nodes".into() } else { names.join(" and ") }
     }
 
-    /// The owners that have what is acknowledged without a receipt, and was begun then: all stand for a majority that is not known by
-    /// name, since two of these always share one. 0: there may be no majority.
+    /// Returns the owner bit set to assume for a write that began at `began_us` and has no receipt. All bits represent
+    /// an unnamed majority, because any two majorities intersect. 0 means that there may be no majority.
     pub fn owners_unseen(&self, began_us: u64) -> u64 {
         if self.majority_while.is_some_and(|worst| self.health.worst_since(began_us) <= worst) { u64::MAX } else { 0 }
     }
@@ -113,7 +113,7 @@ impl World {
 
 #[cfg(test)]
 impl World {
-    /// One worker, measured from the beginning and without an end.
+    /// A world with one worker, measured from time 0 and without an end.
     pub fn sample(workload: Workload, keys: u32) -> Self {
         Self {
             began: Instant::now(),

@@ -1,4 +1,4 @@
-//! Earlier runs against each other, from what they left behind.
+//! Builds one report from the stored results of earlier runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,22 +8,22 @@ use serde::Deserialize;
 use super::{RUNS_MOST, Written, write};
 use crate::results::{FORMAT, Results};
 
-/// A file of results is not larger; a run of a day has a tenth of it.
+/// Size limit for a results file. A one-day run needs about a tenth of it.
 const FILE_BYTES_MOST: u64 = 256 << 20;
 
-/// Reads results (files, or folders with a `results.json`) and writes one report of them into `out`. The first is what the others are compared
-/// with; one by itself gets its page again.
+/// Reads results (files, or directories with a `results.json`) and writes one report into `out`. The first run is the
+/// baseline. With a single run, this rebuilds that run's report.
 pub fn compare(paths: &[PathBuf], out: &Path) -> Result<Written, String> {
     if paths.is_empty() || paths.len() > RUNS_MOST {
         return Err(format!(
-            "a report is of 1 to {RUNS_MOST} runs, {} given: name their folders or their results.json",
+            "a report takes 1 to {RUNS_MOST} runs, {} given; pass their directories or results.json files",
             paths.len()
         ));
     }
     for path in paths {
         if same(folder_of(path), out) {
             return Err(format!(
-                "{}: it would replace the report of this run: choose another folder for it",
+                "{}: this would overwrite an input run's report; choose another directory",
                 out.display()
             ));
         }
@@ -32,23 +32,23 @@ pub fn compare(paths: &[PathBuf], out: &Path) -> Result<Written, String> {
     write(&results, out).map_err(|error| format!("cannot write the report: {error}"))
 }
 
-/// Reads the results of one run: a file, or a folder with a `results.json`.
+/// Reads one run's results from a file, or from a directory with a `results.json`.
 pub fn read(path: &Path) -> Result<Results, String> {
     let path = if path.is_dir() { path.join("results.json") } else { path.to_owned() };
     let shown = path.display();
     let length =
-        fs::metadata(&path).map_err(|error| format!("{shown}: {error}: name a folder that a run has written"))?.len();
+        fs::metadata(&path).map_err(|error| format!("{shown}: {error}: pass the output directory of a run"))?.len();
     if length > FILE_BYTES_MOST {
-        return Err(format!("{shown}: {length} bytes, more than {FILE_BYTES_MOST}: these are no results of a run"));
+        return Err(format!("{shown}: {length} bytes, more than {FILE_BYTES_MOST}: not a results file"));
     }
     let text = fs::read_to_string(&path).map_err(|error| format!("{shown}: {error}"))?;
-    // The format first: what another version wrote is not to be blamed on a missing field.
+    // Check the format first, so that another version's file is not reported as missing a field.
     #[derive(Deserialize)]
     struct Head {
         format: u32,
     }
     let Head { format } = serde_json::from_str(&text)
-        .map_err(|error| format!("{shown}: these are no results of a run ({error}): name the results.json of one"))?;
+        .map_err(|error| format!("{shown}: not a results file ({error}); pass a run's results.json"))?;
     if format != FORMAT {
         return Err(format!(
             "{shown}: results of format {format}, this version reads format {FORMAT}: measure again, or use the version \
@@ -62,7 +62,7 @@ fn folder_of(path: &Path) -> &Path {
     if path.is_dir() { path } else { path.parent().unwrap_or(path) }
 }
 
-/// The same folder, however it is named. One that is not there yet is no other's.
+/// Returns true if both paths exist and resolve to the same directory.
 fn same(one: &Path, other: &Path) -> bool {
     let one = if one.as_os_str().is_empty() { Path::new(".") } else { one };
     matches!((fs::canonicalize(one), fs::canonicalize(other)), (Ok(one), Ok(other)) if one == other)

@@ -1,26 +1,26 @@
-//! WHAT THE RESULTS AMOUNT TO: the single numbers that the page, the summary and the comparison say.
+//! Derives the summary figures that the HTML report, the terminal summary and comparisons show.
 
 use super::matching::distinct;
 use super::words;
 use crate::results::{FaultSpan, Health, HealthFigures, Operation, Results, Setting, Slice, Staleness};
 
-/// No more letters of a title in legends and tables.
+/// Maximum length of a run's title in legends and tables.
 const LABEL_LETTERS: usize = 48;
-/// From this share of its threads' time on, the load itself may be what was measured.
+/// At this CPU utilization of its threads, the load generator may be the bottleneck.
 const BUSY_SHARE: f64 = 0.8;
-/// What is meant where a cluster is called level after a fault: under load something is always behind.
-pub const LEVEL: &str = "Level: no more is behind than before the first fault.";
+/// Footnote that defines convergence under load, where the backlog is never zero.
+pub const CONVERGED_NOTE: &str = "Converged: the replication backlog is no larger than before the first fault.";
 
-/// A number of each run.
+/// One summary figure, with a value for each run and a formatter.
 pub struct Fact {
     pub name: String,
-    /// Of each run, in their order; nothing where it was not measured.
+    /// The value for each run, or `None` where it was not measured.
     pub values: Vec<Option<f64>>,
     pub say: fn(f64) -> String,
 }
 
 impl Fact {
-    /// How a run's value compares with the first run's.
+    /// Formats the ratio of a run's value to the first run's.
     pub fn ratio(&self, run: usize) -> String {
         match (self.values.first().copied().flatten(), self.values.get(run).copied().flatten()) {
             (Some(first), Some(value)) => words::ratio(first, value),
@@ -33,7 +33,7 @@ impl Fact {
     }
 }
 
-/// A short name for each run; no two are the same.
+/// Returns a short, unique label for each run.
 pub fn labels(results: &[Results]) -> Vec<String> {
     let mut labels: Vec<String> = Vec::with_capacity(results.len());
     for (at, run) in results.iter().enumerate() {
@@ -46,37 +46,37 @@ pub fn labels(results: &[Results]) -> Vec<String> {
     labels
 }
 
-/// What is to be said when the load used this share of its threads' time; nothing if they had time left.
+/// Returns a warning if the load generator's threads were busy enough to limit the result.
 pub fn load_warning(own_thread_share: f64) -> Option<String> {
     (own_thread_share >= BUSY_SHARE).then(|| {
         let share = words::percent(own_thread_share);
         format!(
-            "The load's threads were busy for {share} of the time, so that the servers may do more: give it more --threads, or a machine of \
+            "The load generator was busy for {share} of the time and may be the bottleneck: give it more --threads, or a machine of \
              its own."
         )
     })
 }
 
-/// "64 callers", what they share, and how much each asks at once.
+/// Describes the workers, their clients and the pipeline depth.
 pub fn callers(setting: &Setting) -> String {
-    let mut told = words::plural(u64::from(setting.connections), "caller", "callers");
+    let mut text = words::plural(u64::from(setting.connections), "worker", "workers");
     if let Some(clients) = setting.clients {
-        told += &format!(" over {}", words::plural(u64::from(clients), "client", "clients"));
+        text += &format!(" over {}", words::plural(u64::from(clients), "client", "clients"));
     }
     if let Some(requests) = setting.pipeline {
-        told += &format!(", {requests} requests at once each");
+        text += &format!(", pipeline depth {requests}");
     }
-    told
+    text
 }
 
-/// What was asked for per second.
+/// Describes the offered rate.
 pub fn offered(setting: &Setting) -> String {
     match (setting.offered_rate, setting.highest_rate) {
-        (None, _) => "each sends when it has been answered".to_owned(),
+        (None, _) => "closed loop".to_owned(),
         (Some(rate), None) => words::rate(rate),
         (Some(rate), Some(highest)) => {
             format!(
-                "{}, {} of the highest rate, {}",
+                "{}, {} of the peak rate of {}",
                 words::rate(rate),
                 words::percent(rate / highest),
                 words::rate(highest)
@@ -85,52 +85,53 @@ pub fn offered(setting: &Setting) -> String {
     }
 }
 
-/// From when to when latency is counted in these runs.
+/// Returns a note that explains how latency was measured in these runs.
 pub fn latency_counted(results: &[Results]) -> &'static str {
     let by_the_clock = results.iter().filter(|run| run.setting.offered_rate.is_some()).count();
     if by_the_clock == results.len() {
-        "Latency is counted from when a request was due by the clock to its answer, errors left out."
+        "Latency runs from a request's scheduled time to its reply and excludes errors."
     } else if by_the_clock == 0 {
-        "Latency is counted from when a request was sent to its answer, errors left out. Each caller asks nothing while it waits, so that a \
-         stall is in few figures."
+        "Latency runs from sending a request to its reply and excludes errors. In a closed loop a waiting worker sends nothing, so a \
+         stall affects few samples."
     } else {
-        "Latency is counted to the answer, errors left out: from when a request was due where a rate was offered, and from when it was sent \
-         where each caller sends when it has been answered."
+        "Latency excludes errors. It runs from a request's scheduled time in open-loop runs, and from sending it \
+         in closed-loop runs."
     }
 }
 
-/// What was due while the cluster was so; nothing where no fault was, since that says what the operations say.
+/// Returns the figures for one cluster state. `None` for a run without faults, where they would repeat the
+/// per-operation figures.
 pub fn by_health(run: &Results, health: Health) -> Option<&HealthFigures> {
     run.by_health.iter().find(|one| one.health == health && !run.faults.is_empty())
 }
 
-/// How long the measured part was.
+/// Returns the length of the measured period.
 pub fn length_s(run: &Results) -> f64 {
     let seen = run.slices.last().map_or(0.0, |slice| slice.at_s + 1.0);
     if seen > 0.0 { seen } else { run.setting.measured_s }
 }
 
-/// When a fault began and ended, within the measured part; nothing if it was not on then.
+/// Returns a fault's start and end, clipped to the measured period, or `None` if it lies outside.
 pub fn span(fault: &FaultSpan, length_s: f64) -> Option<(f64, f64)> {
     let from = fault.from_s.max(0.0);
     let to = fault.to_s.unwrap_or(length_s).min(length_s);
     (from <= to && from < length_s).then_some((from, to))
 }
 
-/// How the cluster was in this second, at its worst.
+/// Returns the worst state of the cluster during this second.
 pub fn health(run: &Results, slice: &Slice) -> Health {
     let (begins, ends) = (slice.at_s, slice.at_s + 1.0);
     if run.faults.iter().any(|fault| fault.from_s < ends && fault.to_s.is_none_or(|to| to > begins)) {
         return Health::Hurt;
     }
-    // One that a fault broke off was never seen to end: the one after that fault goes on for it.
+    // Use the latest recovery: one interrupted by another fault has no end, and the next one continues it.
     let last = run.healings.iter().rfind(|healing| healing.healed_at_s < ends);
     let heals = last.is_some_and(|last| last.level_after_s.is_none_or(|after| last.healed_at_s + after > begins));
     if heals { Health::Healing } else { Health::Calm }
 }
 
-/// Did all runs have the same faults at the same times, to a second?
-pub fn are_hurt_alike(results: &[Results]) -> bool {
+/// Returns true if all runs had the same faults at the same times, to within a second.
+pub fn have_same_faults(results: &[Results]) -> bool {
     let alike = |one: &FaultSpan, other: &FaultSpan| {
         let ends = match (one.to_s, other.to_s) {
             (Some(one), Some(other)) => (one - other).abs() <= 1.0,
@@ -144,17 +145,17 @@ pub fn are_hurt_alike(results: &[Results]) -> bool {
     })
 }
 
-/// Of the whole run, as errors are.
+/// Total successful requests of the run.
 pub fn done(run: &Results) -> u64 {
     run.operations.iter().map(|operation| operation.latency.count).sum()
 }
 
-/// Those too that no second has: what had still not been sent when the last of them ended.
+/// Total failed requests, including those still unsent at the end, which no slice counts.
 pub fn errors(run: &Results) -> u64 {
     run.operations.iter().map(operation_errors).sum()
 }
 
-/// Answers per second over these; nothing over none.
+/// Mean replies per second over these slices, or `None` if there are none.
 fn mean<'a>(slices: impl Iterator<Item = &'a Slice>) -> Option<f64> {
     let (mut done, mut seconds) = (0, 0_u64);
     for slice in slices {
@@ -168,7 +169,7 @@ pub fn rate(run: &Results) -> Option<f64> {
     mean(run.slices.iter())
 }
 
-/// In the seconds in which the cluster was so.
+/// Mean replies per second while the cluster was in this state.
 pub fn rate_while(run: &Results, wanted: Health) -> Option<f64> {
     mean(run.slices.iter().filter(|slice| health(run, slice) == wanted))
 }
@@ -181,7 +182,7 @@ pub fn silent_seconds(run: &Results) -> u64 {
     run.slices.iter().filter(|slice| slice.done == 0).count() as u64
 }
 
-/// Reads that could be judged while the cluster was so, and the stale ones among them.
+/// Returns (checked reads, stale reads) for one cluster state.
 pub fn stale(staleness: &Staleness, health: Health) -> (u64, u64) {
     let each = staleness.buckets.iter().map(|bucket| bucket.of(health));
     each.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
@@ -191,7 +192,7 @@ pub fn operation_errors(operation: &Operation) -> u64 {
     operation.errors.iter().map(|(_, number)| number).sum()
 }
 
-/// What was said how often over all operations, the most frequent first.
+/// Returns error counts by cause over all operations, most frequent first.
 pub fn error_kinds(run: &Results) -> Vec<(String, u64)> {
     let mut kinds: std::collections::BTreeMap<&str, u64> = std::collections::BTreeMap::new();
     for (said, number) in run.operations.iter().flat_map(|operation| &operation.errors) {
@@ -202,7 +203,7 @@ pub fn error_kinds(run: &Results) -> Vec<(String, u64)> {
     kinds
 }
 
-/// Operations and levels of all receipts, those of an operation one after the other.
+/// Returns the distinct (operation, level) pairs that have receipts, grouped by operation.
 pub fn receipt_pairs(results: &[Results]) -> Vec<(&str, &str)> {
     let receipts = || results.iter().flat_map(|run| &run.receipts);
     let operations = distinct(receipts().map(|one| one.operation.as_str()));
@@ -211,7 +212,7 @@ pub fn receipt_pairs(results: &[Results]) -> Vec<(&str, &str)> {
     pairs
 }
 
-/// "read at quorum"; the level is left out where there is none.
+/// Formats "read at quorum", or just "read" if the level is empty.
 pub fn pair_name(pair: (&str, &str)) -> String {
     if pair.1.is_empty() { pair.0.to_owned() } else { format!("{} at {}", pair.0, pair.1) }
 }
@@ -228,7 +229,7 @@ fn bytes(number: f64) -> String {
     words::bytes(number as u64)
 }
 
-/// The numbers that a run is judged by, of all runs side by side. What no run has is left out.
+/// Returns the summary figures of all runs, omitting figures that no run has.
 pub fn all(results: &[Results]) -> Vec<Fact> {
     let mut facts = Vec::new();
     let mut add = |name: &str, say: fn(f64) -> String, of: &dyn Fn(&Results) -> Option<f64>| {
@@ -238,7 +239,7 @@ pub fn all(results: &[Results]) -> Vec<Fact> {
         }
     };
     let asked = |done: u64, errors: u64| (done + errors > 0).then(|| errors as f64 / (done + errors) as f64);
-    add("highest rate, in the warm-up", words::rate, &|run| run.setting.highest_rate);
+    add("peak rate, in the warm-up", words::rate, &|run| run.setting.highest_rate);
     add("rate offered", words::rate, &|run| run.setting.offered_rate);
     add("throughput, mean", words::rate, &rate);
     if results.iter().any(|run| !run.faults.is_empty()) {
@@ -250,10 +251,10 @@ pub fn all(results: &[Results]) -> Vec<Fact> {
     add("seconds without an answer", whole, &|run| (!run.slices.is_empty()).then(|| silent_seconds(run) as f64));
     add("errors, share of all requests", percent, &|run| asked(done(run), errors(run)));
     let stale_share = |(stale, judged): (u64, u64)| (judged > 0).then(|| stale as f64 / judged as f64);
-    add("stale reads, of those judged", percent, &|run| {
+    add("stale reads, of those checked", percent, &|run| {
         stale_share(run.slices.iter().fold((0, 0), |sum, slice| (sum.0 + slice.stale, sum.1 + slice.judged)))
     });
-    add("level again after healing, longest", words::seconds, &|run| {
+    add("time to converge, longest", words::seconds, &|run| {
         let times: Option<Vec<f64>> = run.healings.iter().map(|healing| healing.level_after_s).collect();
         times.filter(|times| !times.is_empty()).map(|times| times.into_iter().fold(0.0, f64::max))
     });

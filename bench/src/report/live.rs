@@ -1,5 +1,5 @@
-//! A RUN WHILE IT GOES ON, once a second: a few lines drawn in place on a terminal, one plain line where nobody
-//! watches. Always on the standard error.
+//! The live progress display on standard error, updated once a second. A terminal gets a few lines redrawn in place;
+//! any other output gets one plain line per update.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};
@@ -9,55 +9,55 @@ use console::{Style, Term};
 use super::words;
 use crate::results::Slice;
 
-/// Seconds in the curves.
+/// Number of seconds shown in the sparklines.
 const HISTORY: usize = 60;
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// The bar of how far the run is.
+/// Width of the progress bar.
 const BAR_WIDTH: usize = 24;
-/// What stands left of a curve.
+/// Width of the label and value to the left of a sparkline.
 const LEFT_WIDTH: usize = 24;
-/// Below this a curve says nothing.
+/// Narrower sparklines are omitted.
 const CURVE_LEAST: usize = 8;
 
-/// The last second, and how far the run is.
+/// The data for one update: the latest second and the totals so far.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Live {
-    /// Seconds since the measured part began; below 0 while it warms up.
+    /// Seconds since the start of the measured period. Negative during the warm-up.
     pub at_s: f64,
-    /// How long the measured part is.
+    /// Planned length of the measured period.
     pub total_s: f64,
     pub slice: Slice,
-    /// All since the measured part began: of each kind of operation what was answered.
+    /// Replies per operation kind since the start of the measured period.
     pub operations: Vec<(String, u64)>,
     pub errors: u64,
     pub stale: u64,
     pub judged: u64,
-    /// What is on now, as in a scenario.
+    /// The active faults, in scenario syntax.
     pub faults: Vec<String>,
 }
 
-/// How it is drawn.
+/// The output style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// In place, at most so wide and so high.
+    /// Redraw in place within this width and height.
     Terminal { width: usize, height: usize, colors: bool },
-    /// A line for each second.
+    /// Print one line per second.
     Lines,
 }
 
-/// Draws what it is shown.
+/// Renders progress updates to a writer.
 pub struct View<W: Write> {
     out: W,
     look: Look,
-    /// Ask the terminal for its size each time: windows are resized.
+    /// If set, the terminal's size is queried on every update, because the window may be resized.
     term: Option<Term>,
     history: VecDeque<Slice>,
-    /// Lines that are to be drawn over.
+    /// Number of lines that the next update overwrites.
     drawn: usize,
 }
 
 impl View<Term> {
-    /// On the standard error. `NO_COLOR` is heeded.
+    /// Creates a view on standard error. Respects `NO_COLOR`.
     pub fn stderr() -> Self {
         let term = Term::buffered_stderr();
         if !io::stderr().is_terminal() {
@@ -74,7 +74,7 @@ impl<W: Write> View<W> {
         Self { out, look, term: None, history: VecDeque::with_capacity(HISTORY), drawn: 0 }
     }
 
-    /// Draws the last second. That nobody can be shown it is no reason to end a run: the error may be ignored.
+    /// Draws one update. Callers may ignore the error, because a broken display need not end a run.
     pub fn show(&mut self, live: &Live) -> io::Result<()> {
         if self.history.len() == HISTORY {
             self.history.pop_front();
@@ -87,7 +87,7 @@ impl<W: Write> View<W> {
         match self.look {
             Look::Terminal { width, height, colors } => {
                 let mut lines = lines(live, &self.history, width, colors);
-                // Where it does not fit, what is most important is on top.
+                // The most important lines come first, so a short terminal drops the last ones.
                 lines.truncate(height.saturating_sub(1).max(1));
                 self.draw(&lines)
             }
@@ -98,7 +98,7 @@ impl<W: Write> View<W> {
         }
     }
 
-    /// Prints a line that stays, above what is drawn.
+    /// Prints a permanent line above the redrawn area.
     pub fn say(&mut self, line: &str) -> io::Result<()> {
         if let Look::Terminal { .. } = self.look {
             let up = self.up();
@@ -109,7 +109,7 @@ impl<W: Write> View<W> {
         self.out.flush()
     }
 
-    /// Takes away what is drawn in place.
+    /// Erases the redrawn area.
     pub fn finish(&mut self) -> io::Result<()> {
         if let Look::Terminal { .. } = self.look {
             let up = self.up();
@@ -123,7 +123,7 @@ impl<W: Write> View<W> {
         if self.drawn > 0 { format!("\x1b[{}A\r", self.drawn) } else { String::new() }
     }
 
-    /// In one piece, each line cleared behind its end: nothing flickers.
+    /// Writes all lines at once and clears only to the end of each line, which avoids flicker.
     fn draw(&mut self, lines: &[String]) -> io::Result<()> {
         let mut text = self.up();
         for line in lines {
@@ -137,7 +137,7 @@ impl<W: Write> View<W> {
     }
 }
 
-/// How far the run is: "82 s of 150 s", "warm-up, 3 s left".
+/// Formats the progress, as in "82 s of 90 s" or "warm-up, 3 s left".
 fn progress(live: &Live) -> String {
     if live.at_s < 0.0 {
         return format!("warm-up, {} left", words::seconds((-live.at_s).ceil()));
@@ -160,7 +160,7 @@ fn plain(live: &Live) -> String {
         line += &format!("  stale {}", words::share(slice.stale, slice.judged));
     }
     if let Some(behind) = slice.behind {
-        line += &format!("  behind {}", words::count(behind));
+        line += &format!("  backlog {}", words::count(behind));
     }
     for fault in &live.faults {
         line += &format!("  [{fault}]");
@@ -172,7 +172,7 @@ fn lines(live: &Live, history: &VecDeque<Slice>, width: usize, colors: bool) -> 
     let paint = |style: Style, text: &str| style.force_styling(colors).apply_to(text).to_string();
     let quiet = |text: &str| paint(Style::new().dim(), text);
     let slice = &live.slice;
-    // The last column stays empty: some terminals wrap when it is written.
+    // Leave the last column empty, because some terminals wrap when it is written.
     let width = width.saturating_sub(1).max(1);
     let curve_width = width.saturating_sub(LEFT_WIDTH + 26).min(HISTORY);
     let curve = |values: Vec<f64>, top: f64, style: Style| match curve_width {
@@ -180,13 +180,13 @@ fn lines(live: &Live, history: &VecDeque<Slice>, width: usize, colors: bool) -> 
         most => format!("{}  ", paint(style, &sparkline(&values, top, most))),
     };
     let rates = history.iter().map(|slice| slice.done as f64).collect();
-    // Latency by its size, from the least on: 1 ms to 1 s would be all or nothing otherwise. Less than tenfold is no
-    // peak.
+    // Use a log scale starting at the minimum, because latency can span 1 ms to 1 s. The scale covers at least a factor
+    // of ten.
     let least = history.iter().map(|slice| slice.p99_us).filter(|us| *us > 0).min().unwrap_or(1) as f64;
     let tails = history.iter().map(|slice| (slice.p99_us as f64 / least).max(1.0).log10()).collect();
 
     let faults = match live.faults.is_empty() {
-        true => quiet("no fault on"),
+        true => quiet("no fault active"),
         false => paint(Style::new().yellow().bold(), &live.faults.join(" · ")),
     };
     let errors = words::plural(slice.errors, "error", "errors");
@@ -219,9 +219,9 @@ fn lines(live: &Live, history: &VecDeque<Slice>, width: usize, colors: bool) -> 
         ),
     ];
     let mut state = match live.judged {
-        0 => "no read judged yet".to_owned(),
+        0 => "no read checked yet".to_owned(),
         judged => {
-            format!("stale: {} of {} judged", words::share(live.stale, judged), words::plural(judged, "read", "reads"))
+            format!("stale: {} of {} checked", words::share(live.stale, judged), words::plural(judged, "read", "reads"))
         }
     };
     if let Some(behind) = slice.behind {
@@ -240,7 +240,7 @@ fn bar(live: &Live) -> String {
     format!("{}{}", "━".repeat(full), "╌".repeat(BAR_WIDTH - full))
 }
 
-/// The last values, from 0 to the largest of them, or to `top` if that is larger.
+/// Draws the last `most` values on a scale from 0 to their maximum, or to `top` if that is larger.
 fn sparkline(values: &[f64], top: f64, most: usize) -> String {
     let values = &values[values.len().saturating_sub(most)..];
     let top = values.iter().copied().fold(top, f64::max);
@@ -292,7 +292,7 @@ mod tests {
         view.finish().expect("written");
         assert_eq!(
             shown(view),
-            "82 s of 2 min 30 s  9,812/s  p50 410 µs  p99 3.2 ms  p99.9 12 ms  errors 3  stale 0.2 %  behind 212  \
+            "82 s of 2 min 30 s  9,812/s  p50 410 µs  p99 3.2 ms  p99.9 12 ms  errors 3  stale 0.2 %  backlog 212  \
              [partition n1 | n2,n3]\nhealed\n"
         );
     }

@@ -1,25 +1,26 @@
-//! WHAT IS COMPARED WITH WHAT: of each run the same, though one asked it at another level, or of another system, than the others.
+//! Pairs up the corresponding operations of several runs, even if the runs used different consistency levels or
+//! systems.
 
 use super::facts;
 use crate::results::{Operation, Results, Staleness};
 
-/// The same of each run, to be laid over each other.
+/// Corresponding items of several runs, to be drawn in one plot.
 pub struct Match<'a, T> {
-    /// "read".
+    /// The operation's name, such as "read".
     what: &'a str,
-    /// With its level; nothing for runs that have none of it.
+    /// Each run's consistency level and item, or `None` if the run has no such item.
     pub runs: Vec<Option<(String, &'a T)>>,
 }
 
 impl<T> Match<'_, T> {
-    /// The level, if it is that of all runs.
+    /// Returns the consistency level if all runs share it.
     pub fn level(&self) -> Option<&str> {
         let mut levels = self.runs.iter().flatten().map(|(level, _)| level.as_str());
         let first = levels.next()?;
         levels.all(|level| level == first).then_some(first)
     }
 
-    /// "read at quorum"; "read" where the levels differ.
+    /// Returns "read at quorum", or just "read" if the levels differ.
     pub fn name(&self) -> String {
         facts::pair_name((self.what, self.level().unwrap_or_default()))
     }
@@ -33,7 +34,7 @@ pub fn staleness(results: &[Results]) -> Vec<Match<'_, Staleness>> {
     matches(results, |run| &run.staleness, |one| ("", format!("write {}, read {}", one.write_level, one.read_level)))
 }
 
-/// Whatever the level where no run has a thing at several; else level by level.
+/// Matches items by name, or by name and level if some run has the same name at several levels.
 fn matches<T>(results: &[Results], of: fn(&Results) -> &[T], name: fn(&T) -> (&str, String)) -> Vec<Match<'_, T>> {
     let mut matches = Vec::new();
     for what in distinct(results.iter().flat_map(of).map(|one| name(one).0)) {
@@ -51,7 +52,7 @@ fn matches<T>(results: &[Results], of: fn(&Results) -> &[T], name: fn(&T) -> (&s
     matches
 }
 
-/// The runs' names for a legend, with the levels of what is laid over something at another level.
+/// Returns the runs' legend entries, adding each run's levels where they differ between runs.
 pub fn names<T>(labels: &[String], matches: &[Match<T>]) -> Vec<String> {
     let name = |(run, label): (usize, &String)| {
         let mixed = matches.iter().filter(|one| one.level().is_none());
@@ -69,7 +70,7 @@ pub fn names<T>(labels: &[String], matches: &[Match<T>]) -> Vec<String> {
     labels.iter().enumerate().map(name).collect()
 }
 
-/// Each once, in the order in which they are met first.
+/// Removes duplicates, keeping the order of first appearance.
 pub fn distinct<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
     for one in all {

@@ -1,12 +1,10 @@
-//! READING RESULTS: what a run left behind becomes a page, tables for other programs, and lines in a terminal.
+//! Presents [`Results`] as an HTML page, CSV files and terminal output. No code here measures anything.
 //!
-//! - `write`: a folder with `report.html` (whole in itself, no script), `results.json` and the CSV files; of one run,
-//!   or of several over each other
-//! - `compare`: the same from the `results.json` of earlier runs
-//! - `summary`: the end of a run, in the terminal
-//! - `live`: a run while it goes on
-//!
-//! Nothing here measures; `crate::results` is all that is known of a run.
+//! - `write`: writes `report.html` (self-contained, without scripts), `results.json` and the CSV files for one or
+//!   several runs
+//! - `compare`: does the same from the `results.json` files of earlier runs
+//! - `summary`: the terminal summary at the end of a run
+//! - `live`: the progress display during a run
 
 mod compare;
 mod facts;
@@ -33,37 +31,36 @@ pub use verdict::{State, Verdict};
 
 use crate::results::Results;
 
-/// Runs in one report: more could not be told apart.
+/// Maximum number of runs in one report. More would be hard to distinguish.
 pub const RUNS_MOST: usize = 6;
 
-/// What has been written.
+/// The files of a written report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The file to open.
+    /// The HTML page.
     pub page: PathBuf,
     /// All files, the page first.
     pub files: Vec<PathBuf>,
 }
 
-/// Writes the report of one run, or of several compared, into a folder, which is made if it is missing. Files of an
-/// earlier report there are replaced.
+/// Writes the report of one or several runs into `folder`, creating it if necessary and replacing an earlier report.
 pub fn write(results: &[Results], folder: &Path) -> io::Result<Written> {
     if results.is_empty() || results.len() > RUNS_MOST {
-        let said = format!("a report is of 1 to {RUNS_MOST} runs, not of {}: leave some out", results.len());
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, said));
+        let message = format!("a report takes 1 to {RUNS_MOST} runs, {} given", results.len());
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
-    fs::create_dir_all(folder).map_err(|error| told(error, folder))?;
+    fs::create_dir_all(folder).map_err(|error| with_path(error, folder))?;
     let labels = facts::labels(results);
     let mut files = Vec::new();
     let mut put = |name: &str, content: &[u8]| {
         let path = folder.join(name);
-        fs::write(&path, content).map_err(|error| told(error, &path))?;
+        fs::write(&path, content).map_err(|error| with_path(error, &path))?;
         files.push(path);
         Ok::<(), io::Error>(())
     };
     put("report.html", page::page(results, &labels).as_bytes())?;
     for (at, run) in results.iter().enumerate() {
-        // Of several runs each is kept beside the comparison, so that the folder can be carried away alone.
+        // Copy every run's results, so that the directory is self-contained.
         let name = if results.len() == 1 { "results.json".to_owned() } else { format!("results-{}.json", at + 1) };
         put(&name, &serde_json::to_vec_pretty(run)?)?;
     }
@@ -73,7 +70,7 @@ pub fn write(results: &[Results], folder: &Path) -> io::Result<Written> {
     Ok(Written { page: folder.join("report.html"), files })
 }
 
-/// The error with the path that it is about.
-fn told(error: io::Error, path: &Path) -> io::Error {
+/// Adds the path to an I/O error.
+fn with_path(error: io::Error, path: &Path) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

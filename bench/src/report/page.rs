@@ -1,4 +1,4 @@
-//! THE PAGE: one HTML file that needs nothing else and no script. Every text of a run is escaped by the template.
+//! The HTML report: one self-contained file without scripts. The template escapes all text from a run.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -11,11 +11,11 @@ use super::words;
 use crate::results::{Health, Latency, Operation, Results};
 
 const STYLE: &str = include_str!("style.css");
-const NOT_HEALED: &str = "No fault ended in this run, or nobody could be asked who lags.";
-/// A longer table, or one of more columns, does not stand beside a drawing.
+const NOT_HEALED: &str = "No fault ended in this run, or the nodes' status was not available.";
+/// A table with more bytes of markup or more columns than these limits goes below its plot instead of beside it.
 const BESIDE_MOST: usize = 3_000;
 const BESIDE_COLUMNS_MOST: usize = 6;
-/// Rows of a table; the CSV files have all.
+/// Maximum rows per table. The CSV files have all rows.
 const ROWS_MOST: usize = 60;
 
 pub fn page(results: &[Results], labels: &[String]) -> String {
@@ -38,17 +38,17 @@ pub fn page(results: &[Results], labels: &[String]) -> String {
                             (verdict(run, (results.len() > 1).then_some(label)))
                         }
                     }
-                    section { h2 { "In numbers" } (numbers(results, labels)) }
+                    section { h2 { "Summary" } (numbers(results, labels)) }
                     @for (name, figure, table, nothing) in parts(results, labels) { (part(name, figure, table, nothing)) }
                     section {
-                        h2 { "What answers had behind them" }
+                        h2 { "Replicas per reply" }
                         @match figures::receipts(results, labels) {
                             Some(drawn) => (drawn),
                             None => p class="quiet" { "The target gives no receipts." },
                         }
                     }
                     (errors(results, labels))
-                    section { h2 { "How it was made" } (made(results, labels)) }
+                    section { h2 { "Setup" } (made(results, labels)) }
                 }
             }
         }
@@ -58,15 +58,15 @@ pub fn page(results: &[Results], labels: &[String]) -> String {
 
 type Part = (&'static str, Option<Figure>, Markup, &'static str);
 
-/// What is drawn: under which name, the drawing, a table of the same, what to say if there is nothing to draw.
+/// Returns the plot sections as (heading, figure, table, text to show if there is no figure).
 fn parts(results: &[Results], labels: &[String]) -> [Part; 4] {
     let (over_time, latency) = (figures::over_time(results, labels), figures::latency(results, labels));
     let (stale, healing) = (figures::staleness(results, labels), figures::healing(results, labels));
     [
         ("Over time", over_time, faults(results, labels), "No second was measured."),
         ("Latency", latency, latencies(results, labels), "No operation was answered."),
-        ("Staleness", stale, staleness(results, labels), "No read could be judged."),
-        ("Coming level again", healing, healings(results, labels), NOT_HEALED),
+        ("Staleness", stale, staleness(results, labels), "No read could be checked."),
+        ("Convergence", healing, healings(results, labels), NOT_HEALED),
     ]
 }
 
@@ -115,7 +115,7 @@ fn verdict(run: &Results, label: Option<&String>) -> Markup {
     }
 }
 
-/// A drawing and a table of the same, side by side where both are small.
+/// Renders a section with a figure and its table, side by side if both are small.
 fn part(name: &str, figure: Option<Figure>, table: Markup, nothing: &str) -> Markup {
     let is_small = table.0.len() < BESIDE_MOST && table.0.matches("scope=\"col\"").count() <= BESIDE_COLUMNS_MOST;
     html! {
@@ -130,7 +130,7 @@ fn part(name: &str, figure: Option<Figure>, table: Markup, nothing: &str) -> Mar
     }
 }
 
-/// The heads of the columns of several runs: each run, then what it is of the first.
+/// Renders a column header for each run, and a ratio column for each run after the first.
 fn run_heads(labels: &[String]) -> Markup {
     html! {
         @for (at, label) in labels.iter().enumerate() {
@@ -157,7 +157,7 @@ fn numbers(results: &[Results], labels: &[String]) -> Markup {
     if facts.is_empty() {
         return html! { p class="quiet" { "Nothing was measured." } };
     }
-    // Of one run there is room for two columns.
+    // A single run's figures are split into two columns.
     let column = if results.len() == 1 { facts.len().div_ceil(2) } else { facts.len() };
     html! {
         div class=(if results.len() == 1 { "drawings" } else { "scroll" }) {
@@ -176,7 +176,7 @@ fn numbers(results: &[Results], labels: &[String]) -> Markup {
     }
 }
 
-/// A table with its heads; the first `names` columns are words, the others numbers.
+/// Renders a table. The first `names` columns hold text and the rest hold numbers.
 fn table(heads: &[&str], names: usize, rows: &[Vec<String>]) -> Markup {
     let class = |at: usize| if at < names { "" } else { "number" };
     html! {
@@ -196,7 +196,7 @@ fn table(heads: &[&str], names: usize, rows: &[Vec<String>]) -> Markup {
     }
 }
 
-/// Puts the run in front where there are several.
+/// Prepends the run's label to a row if the report has several runs.
 fn with_run(labels: &[String], run: usize, cells: Vec<String>) -> Vec<String> {
     if labels.len() > 1 { std::iter::once(labels[run].clone()).chain(cells).collect() } else { cells }
 }
@@ -211,9 +211,9 @@ fn table_of_runs(labels: &[String], named: &[&str], names: usize, rows: Vec<Vec<
 }
 
 fn faults(results: &[Results], labels: &[String]) -> Markup {
-    // Told once if all had the same.
+    // List the faults once if all runs share them.
     let (results, labels) =
-        if facts::are_hurt_alike(results) { (&results[..1], &labels[..1]) } else { (results, labels) };
+        if facts::have_same_faults(results) { (&results[..1], &labels[..1]) } else { (results, labels) };
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         for fault in &run.faults {
@@ -237,11 +237,11 @@ fn latencies<'a>(results: &'a [Results], labels: &[String]) -> Markup {
     });
     html! {
         (latency_table(labels, "operation", operations.collect()))
-        (latency_table(labels, "all that was due while", states.collect()))
+        (latency_table(labels, "cluster state", states.collect()))
     }
 }
 
-/// Of something its name, latency and errors in each run; nothing in those that have none of it.
+/// One row's name, latency and error count in each run, or `None` for a run without that row.
 type Latencies<'a> = Vec<Option<(String, &'a Latency, u64)>>;
 
 fn latency_table(labels: &[String], head: &str, all: Vec<Latencies>) -> Markup {
@@ -297,7 +297,7 @@ fn staleness(results: &[Results], labels: &[String]) -> Markup {
             }
         }
     }
-    table_of_runs(labels, &["levels", "while", "reads", "stale", "share"], 2, rows)
+    table_of_runs(labels, &["levels", "state", "reads", "stale", "share"], 2, rows)
 }
 
 fn healings(results: &[Results], labels: &[String]) -> Markup {
@@ -314,8 +314,8 @@ fn healings(results: &[Results], labels: &[String]) -> Markup {
     }
     let has_rows = !rows.is_empty();
     html! {
-        (table_of_runs(labels, &["healed at", "level after", "mutations behind at most"], 0, rows))
-        @if has_rows { p class="note" { (facts::LEVEL) } }
+        (table_of_runs(labels, &["healed at", "converged after", "peak backlog"], 0, rows))
+        @if has_rows { p class="note" { (facts::CONVERGED_NOTE) } }
     }
 }
 
@@ -332,7 +332,7 @@ fn errors(results: &[Results], labels: &[String]) -> Markup {
         section {
             h2 { "Errors" }
             @if rows.is_empty() { p class="quiet" { "None." } }
-            (table_of_runs(labels, &["what was said", "times", "of all requests"], 1, rows))
+            (table_of_runs(labels, &["cause", "count", "of all requests"], 1, rows))
         }
     }
 }
@@ -342,8 +342,8 @@ fn made(results: &[Results], labels: &[String]) -> Markup {
     const LINES: [Line; 17] = [
         ("command", |run| run.made.command.clone()),
         ("servers", |run| run.made.servers.clone()),
-        ("load program", |run| run.made.version.clone()),
-        ("its commit", |run| run.made.commit.clone()),
+        ("benchmark version", |run| run.made.version.clone()),
+        ("benchmark commit", |run| run.made.commit.clone()),
         ("started", |run| run.made.started.clone()),
         ("machine", |run| {
             let machine = &run.made.machine;
@@ -374,7 +374,7 @@ fn made(results: &[Results], labels: &[String]) -> Markup {
                             @for one in &said {
                                 td {
                                     @if one.is_empty() { span class="quiet" { "not known" } }
-                                    @else if name == "command" || name == "its commit" { code { (one) } }
+                                    @else if name == "command" || name == "benchmark commit" { code { (one) } }
                                     @else { (one) }
                                 }
                             }
@@ -383,6 +383,6 @@ fn made(results: &[Results], labels: &[String]) -> Markup {
                 }
             }
         }
-        @if labels.len() > 1 { p class="note" { "Bold: what the runs do not have in common." } }
+        @if labels.len() > 1 { p class="note" { "Bold: settings that differ between the runs." } }
     }
 }

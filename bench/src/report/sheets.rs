@@ -1,5 +1,5 @@
-//! The numbers as CSV, for those who draw their own. Every sheet begins with the run, so that those of several can be
-//! put together. A field is empty where nothing was measured.
+//! The CSV exports. Every row starts with the run's label, so files from several runs can be concatenated. An empty
+//! field means "not measured".
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::results::Results;
 
 type Sheet = Writer<Vec<u8>>;
 
-/// All sheets: file name and content.
+/// Returns the name and content of each CSV file.
 pub fn all(results: &[Results], labels: &[String]) -> io::Result<Vec<(&'static str, Vec<u8>)>> {
     type Fill = fn(&mut Sheet, &str, &Results) -> csv::Result<()>;
     let sheets: [(&'static str, &[&str], Fill); 7] = [
@@ -155,7 +155,7 @@ fn staleness(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()>
 fn healing(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
     for (at, one) in results.healings.iter().enumerate() {
         let head = (run, at + 1, one.healed_at_s, one.level_after_s);
-        // One that was not watched is still told.
+        // A recovery without samples still gets a row.
         if one.behind.is_empty() {
             sheet.serialize((head, None::<f64>, None::<u64>))?;
         }

@@ -1,4 +1,4 @@
-//! The end of a run, in the terminal: what one wants to know before opening the page.
+//! The terminal summary printed at the end of a run.
 
 use std::fmt::Write;
 
@@ -6,10 +6,10 @@ use super::verdict::Verdict;
 use super::{facts, words};
 use crate::results::{Health, Latency, Results, Setting};
 
-/// Kinds of errors, healings and the like that are named; the page has all.
+/// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
 const LINES_MOST: usize = 8;
 
-/// What a run amounts to, as lines of text.
+/// Returns the summary of a run as lines of text.
 pub fn summary(results: &Results) -> String {
     let mut text = String::new();
     head(&mut text, results);
@@ -22,9 +22,9 @@ pub fn summary(results: &Results) -> String {
     text
 }
 
-/// A name in the left column and what belongs to it.
-fn line(text: &mut String, name: &str, said: &str) {
-    let _ = writeln!(text, "{}", format!("{name:<12}{said}").trim_end());
+/// Appends a line with `name` in the left column.
+fn line(text: &mut String, name: &str, value: &str) {
+    let _ = writeln!(text, "{}", format!("{name:<12}{value}").trim_end());
 }
 
 fn head(text: &mut String, results: &Results) {
@@ -35,11 +35,11 @@ fn head(text: &mut String, results: &Results) {
     let _ = writeln!(text, "{}\n", asked(setting));
 }
 
-/// The setting in one line; what is not known is left out.
+/// Describes the run's parameters in one line, omitting unknown ones.
 pub fn asked(setting: &Setting) -> String {
     let offered = if setting.offered_rate.is_some() { "offered " } else { "" };
     let offered = format!("{offered}{}", facts::offered(setting));
-    let known = |text: &str, said: String| if text.is_empty() { None } else { Some(said) };
+    let known = |text: &str, value: String| if text.is_empty() { None } else { Some(value) };
     let parts = [
         known(&setting.workload, setting.workload.clone()),
         (setting.keys > 0).then(|| words::plural(setting.keys, "key", "keys")),
@@ -47,7 +47,7 @@ pub fn asked(setting: &Setting) -> String {
         known(&setting.value_bytes, format!("values of {} bytes", setting.value_bytes)),
         (setting.connections > 0).then(|| format!("{}, {offered}", facts::callers(setting))),
         (setting.measured_s > 0.0).then(|| format!("{} measured", words::seconds(setting.measured_s))),
-        (setting.warm_up_s > 0.0).then(|| format!("{} of warm-up before", words::seconds(setting.warm_up_s))),
+        (setting.warm_up_s > 0.0).then(|| format!("{} of warm-up", words::seconds(setting.warm_up_s))),
     ];
     parts.into_iter().flatten().collect::<Vec<String>>().join("; ")
 }
@@ -72,18 +72,18 @@ fn throughput(text: &mut String, results: &Results) {
         line(text, "throughput", "no second was measured");
         return;
     };
-    let mut said = format!("{} mean", words::rate(rate));
+    let mut value = format!("{} mean", words::rate(rate));
     if !results.faults.is_empty() {
         for health in Health::ALL {
             if let Some(rate) = facts::rate_while(results, health) {
-                said += &format!("; {} ({})", words::rate(rate), health.name());
+                value += &format!("; {} ({})", words::rate(rate), health.name());
             }
         }
     }
     if let Some(least) = facts::least_rate(results) {
-        said += &format!("; {} in the slowest second", words::rate(least as f64));
+        value += &format!("; {} in the slowest second", words::rate(least as f64));
     }
-    line(text, "throughput", &said);
+    line(text, "throughput", &value);
     match facts::silent_seconds(results) {
         0 => {}
         silent => line(text, "", &format!("{} without any answer", words::plural(silent, "second", "seconds"))),
@@ -98,14 +98,14 @@ fn throughput(text: &mut String, results: &Results) {
     let all = errors + facts::done(results);
     line(text, "errors", &format!("{} ({} of all requests)", words::count(errors), words::share(errors, all)));
     let kinds = facts::error_kinds(results);
-    for (said, number) in kinds.iter().take(LINES_MOST) {
-        line(text, "", &format!("{:>9}  {}", words::count(*number), words::cut(said, 90)));
+    for (value, number) in kinds.iter().take(LINES_MOST) {
+        line(text, "", &format!("{:>9}  {}", words::count(*number), words::cut(value, 90)));
     }
     left(text, kinds.len());
     text.push('\n');
 }
 
-/// Says how many lines were left out.
+/// Appends the number of omitted entries, if any.
 fn left(text: &mut String, number: usize) {
     if number > LINES_MOST {
         line(text, "", &format!("and {} more, in report.html", number - LINES_MOST));
@@ -133,30 +133,30 @@ fn latency(text: &mut String, results: &Results) {
     }
 }
 
-/// Columns as wide as they have to be: the first two to the left, numbers to the right.
+/// Appends a table whose first two columns are left-aligned and whose other columns are right-aligned.
 fn table(text: &mut String, rows: &[Vec<String>]) {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width =
         |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
     for row in rows {
-        let mut said = String::new();
+        let mut value = String::new();
         for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let _ = if at < 2 { write!(said, "{cell:<width$}  ") } else { write!(said, "{cell:>width$}  ") };
+            let _ = if at < 2 { write!(value, "{cell:<width$}  ") } else { write!(value, "{cell:>width$}  ") };
         }
-        let _ = writeln!(text, "{}", said.trim_end());
+        let _ = writeln!(text, "{}", value.trim_end());
     }
 }
 
 fn staleness(text: &mut String, results: &Results) {
     for (at, one) in results.staleness.iter().enumerate().take(LINES_MOST) {
-        let said = Health::ALL.map(|health| {
+        let value = Health::ALL.map(|health| {
             let (reads, stale) = facts::stale(one, health);
             let share = if reads > 0 { words::share(stale, reads) } else { "none".to_owned() };
             format!("{share} of {} ({})", words::plural(reads, "read", "reads"), health.name())
         });
-        let said = format!("write {}, read {}: {}", one.write_level, one.read_level, said.join(", "));
-        line(text, if at == 0 { "stale" } else { "" }, &said);
+        let value = format!("write {}, read {}: {}", one.write_level, one.read_level, value.join(", "));
+        line(text, if at == 0 { "stale" } else { "" }, &value);
     }
     left(text, results.staleness.len());
 }
@@ -164,19 +164,19 @@ fn staleness(text: &mut String, results: &Results) {
 fn healing(text: &mut String, results: &Results) {
     for (at, one) in results.healings.iter().enumerate().take(LINES_MOST) {
         let level = one.level_after_s.map_or_else(
-            || "not seen level before the next fault or the end".to_owned(),
-            |level_s| format!("level after {}", words::seconds(level_s)),
+            || "not converged before the next fault or the end".to_owned(),
+            |level_s| format!("converged after {}", words::seconds(level_s)),
         );
         let behind = match one.behind.iter().map(|(_, behind)| *behind).max() {
-            Some(most) => format!(" ({} behind at most)", words::plural(most, "mutation", "mutations")),
+            Some(most) => format!(" (peak backlog {})", words::plural(most, "mutation", "mutations")),
             None => String::new(),
         };
-        let said = format!("at {}: {level}{behind}", words::seconds(one.healed_at_s));
-        line(text, if at == 0 { "healed" } else { "" }, &said);
+        let value = format!("at {}: {level}{behind}", words::seconds(one.healed_at_s));
+        line(text, if at == 0 { "healed" } else { "" }, &value);
     }
     left(text, results.healings.len());
     if !results.healings.is_empty() {
-        line(text, "", facts::LEVEL);
+        line(text, "", facts::CONVERGED_NOTE);
     }
 }
 
@@ -189,8 +189,9 @@ fn cost(text: &mut String, results: &Results) {
     }
     if cost.own_cpu_share > 0.0 {
         let share = words::percent(cost.own_cpu_share);
-        let said = format!("{} of CPU per operation, {share} of all cores", words::time(cost.own_cpu_us_per_operation));
-        line(text, "load", &said);
+        let value =
+            format!("{} of CPU per operation, {share} of all cores", words::time(cost.own_cpu_us_per_operation));
+        line(text, "load", &value);
         if let Some(warning) = facts::load_warning(cost.own_thread_share) {
             line(text, "", &warning);
         }

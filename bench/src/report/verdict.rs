@@ -1,18 +1,18 @@
-//! WHAT THE CHECKER FOUND, in words.
+//! Turns the checker's counts into a verdict and its explanation.
 
 use super::words::{count, plural};
 use crate::results::{Check, Results};
 
-/// So many of what is wrong are told in full.
+/// Maximum number of violations shown in full.
 const EXAMPLES_MOST: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// All that was promised was kept.
+    /// Passed: every guarantee was checked and held.
     Kept,
-    /// Something was not.
+    /// Failed: a guarantee was violated.
     Broken,
-    /// Nothing was compared, or not all that would have to be.
+    /// Inconclusive: no violation was found, but the check was incomplete.
     Open,
 }
 
@@ -20,24 +20,24 @@ pub enum State {
 pub struct Verdict {
     pub state: State,
     pub headline: String,
-    /// What it rests on, and what it does not say.
+    /// Sentences on the evidence for the verdict and on its limits.
     pub details: Vec<String>,
     pub examples: Vec<String>,
-    /// Examples that are not among them.
+    /// Number of recorded violations omitted from `examples`.
     pub examples_left: usize,
 }
 
 impl Verdict {
     pub fn of(results: &Results) -> Self {
         let check = &results.check;
-        let wrongs = wrongs(check);
-        let (state, headline) = if !wrongs.is_empty() {
-            (State::Broken, format!("Broken: {}.", wrongs.join(", ")))
+        let violations = violations(check);
+        let (state, headline) = if !violations.is_empty() {
+            (State::Broken, format!("Failed: {}.", violations.join(", ")))
         } else if !results.cut_short.is_empty() {
-            (State::Open, "Not known: the run ended before its time. Nothing wrong had been found by then.".to_owned())
+            (State::Open, "Inconclusive: the run ended early. No violation had been found by then.".to_owned())
         } else if check.not_level || check.unread > 0 {
             let headline =
-                "Not known: keys could not be read at the end, and a lost write there would not have been noticed.";
+                "Inconclusive: keys could not be read at the end, and a lost write there would not have been noticed.";
             (State::Open, headline.to_owned())
         } else if check.verified == 0 && check.keys_read_at_end == 0 {
             (State::Open, "Nothing was checked: this run says nothing about correctness.".to_owned())
@@ -46,20 +46,20 @@ impl Verdict {
                 "No wrong answer, but the keys were not read at the end: a lost write would not have been noticed.";
             (State::Open, headline.to_owned())
         } else if check.promise_unknown && check.stale > 0 {
-            let headline = "Not known: reads were stale, and whether their levels promise otherwise was not judged.";
+            let headline = "Inconclusive: reads were stale, and it is unknown whether their levels allow that.";
             (State::Open, headline.to_owned())
         } else {
             let (read, all) = (check.keys_read_at_end, check.keys);
             let sample = if read < all { format!(" in {} of {} keys", count(read), count(all)) } else { String::new() };
             let headline = format!(
-                "Kept{sample}: nothing lost, counted twice, resurrected or invented, and no read staler than its levels \
+                "Passed{sample}: nothing lost, counted twice, resurrected or invented, and no read staler than its levels \
                  promise."
             );
             (State::Kept, headline)
         };
         let mut details = details(check);
         if !results.cut_short.is_empty() {
-            details.insert(0, format!("Why it ended before its time: {}.", results.cut_short));
+            details.insert(0, format!("Reason for the early end: {}.", results.cut_short));
         }
         Self {
             state,
@@ -70,7 +70,7 @@ impl Verdict {
         }
     }
 
-    /// For those who do not see the colour.
+    /// Returns a symbol that shows the state without colour.
     pub fn sign(&self) -> &'static str {
         match self.state {
             State::Kept => "✓",
@@ -80,63 +80,67 @@ impl Verdict {
     }
 }
 
-fn wrongs(check: &Check) -> Vec<String> {
-    let told = [
+fn violations(check: &Check) -> Vec<String> {
+    let text = [
         (check.lost, "acknowledged write lost", "acknowledged writes lost"),
         (check.duplicated, "write counted more than once", "writes counted more than once"),
         (check.resurrected, "removed value came back", "removed values came back"),
-        (check.invented, "value that nobody wrote", "values that nobody wrote"),
-        (check.stale_against_promise, "read stale against its promise", "reads stale against their promise"),
+        (check.invented, "value that was never written", "values that were never written"),
+        (
+            check.stale_against_promise,
+            "stale read despite intersecting quorums",
+            "stale reads despite intersecting quorums",
+        ),
     ];
-    let wrong = told.into_iter().filter(|(number, _, _)| *number > 0);
+    let wrong = text.into_iter().filter(|(number, _, _)| *number > 0);
     wrong.map(|(number, one, many)| plural(number, one, many)).collect()
 }
 
 fn details(check: &Check) -> Vec<String> {
     let asked = if check.primaries_only { "their primaries" } else { "all owners" };
     let mut details = vec![format!(
-        "{} compared with what had been acknowledged; {} read from {asked} at the end.",
+        "{} checked against the acknowledged writes; {} read from {asked} at the end.",
         plural(check.verified, "answer was", "answers were"),
         plural(check.keys_read_at_end, "key was", "keys were")
     )];
     if check.not_level {
-        let said = "The nodes did not come level in time after the load, and were not asked for the keys: see which is away or behind, or \
+        let amount = "The replicas did not converge in time after the load, so the keys were not read back: check which node is down or lagging, or \
                     give them longer with --settle.";
-        details.push(said.to_owned());
+        details.push(amount.to_owned());
     } else if check.unread > 0 {
-        let said = plural(check.unread, "key", "keys");
-        details.push(format!("{said} could not be read from {asked}: see which node is away."));
+        let amount = plural(check.unread, "key", "keys");
+        details.push(format!("{amount} could not be read from {asked}: check which node is down."));
     }
     if check.repaired_at_end > 0 {
-        let said = plural(check.repaired_at_end, "answer", "answers");
-        details.push(format!("For {said} at the end an owner lacked something that others had, and was sent it."));
+        let amount = plural(check.repaired_at_end, "answer", "answers");
+        details.push(format!("For {amount} at the end an owner lacked data and was sent a read repair."));
     }
     let allowed = check.stale.saturating_sub(check.stale_against_promise);
     if allowed > 0 {
-        let said = plural(allowed, "read was", "reads were");
+        let amount = plural(allowed, "read was", "reads were");
         details.push(if check.promise_unknown {
             format!(
-                "{said} stale. Whether that is a fault was not judged: it is not known how many nodes there are, and stand-ins may have \
+                "{amount} stale. That may or may not be a violation: the number of nodes is unknown, so fallback nodes may have \
                  counted. Name the nodes with --quic and --tls-dir, or let only owners count with --owners-only."
             )
         } else {
-            format!("{said} stale where the levels asked for do not promise otherwise: no fault.")
+            format!("{amount} stale, which the requested levels allow.")
         });
     }
     if check.unknown > 0 {
-        let said = plural(check.unknown, "write has an unknown outcome", "writes have an unknown outcome");
-        details.push(format!("{said}: it may or may not be there, and neither counts as a fault."));
+        let amount = plural(check.unknown, "write has an unknown outcome", "writes have an unknown outcome");
+        details.push(format!("{amount}: such a write may be present or absent without violating a guarantee."));
     }
     if check.unproven > 0 {
-        let said = plural(check.unproven, "value proves", "values prove");
+        let amount = plural(check.unproven, "value proves", "values prove");
         details.push(format!(
-            "{said} nothing at the end: a write of unknown outcome may have come late, or no owner has seen both of two writes, so that \
-             either may stand. It is not among those compared."
+            "{amount} nothing at the end: a write of unknown outcome may have arrived late, or two writes share no owner, so \
+             either may win. Such values do not count as checked."
         ));
     }
     if check.doubted > 0 {
-        let said = plural(check.doubted, "counter was", "counters were");
-        details.push(format!("{said} read too high by no more than the receipt said might be counted twice."));
+        let amount = plural(check.doubted, "counter was", "counters were");
+        details.push(format!("{amount} read too high by no more than the receipt said might be counted twice."));
     }
     if check.unknown > check.verified && check.verified > 0 {
         details.push(format!("More outcomes are unknown than answers verified ({}).", count(check.verified)));
@@ -153,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_checked_is_not_called_good() {
+    fn unchecked_run_is_inconclusive() {
         assert_eq!(verdict(Check::default()).state, State::Open);
         let not_at_end = verdict(Check { verified: 5, ..Check::default() });
         assert_eq!(not_at_end.state, State::Open);
@@ -165,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn what_proves_nothing_is_told() {
+    fn unprovable_values_are_reported() {
         let check = Check { verified: 5, keys_read_at_end: 4, unknown: 9, unproven: 2, ..Check::default() };
-        let told = verdict(check).details.join(" ");
-        assert!(told.contains("2 values prove nothing"), "{told}");
+        let text = verdict(check).details.join(" ");
+        assert!(text.contains("2 values prove nothing"), "{text}");
     }
 
     #[test]
-    fn copies_that_were_missing_are_told() {
+    fn final_read_repairs_are_reported() {
         let check = Check { verified: 5, keys_read_at_end: 4, disagreed_at_end: 3, ..Check::default() };
         assert!(!verdict(check.clone()).details.join(" ").contains("an owner lacked"));
         let lacking = verdict(Check { repaired_at_end: 2, ..check });
@@ -181,22 +185,22 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_is_called_one() {
+    fn sampled_final_check_is_labelled() {
         let check = Check { verified: 5, keys: 10_000_000, keys_read_at_end: 200_000, ..Check::default() };
         let sample = verdict(check.clone());
         assert_eq!(sample.state, State::Kept);
-        assert!(sample.headline.starts_with("Kept in 200,000 of 10,000,000 keys: "), "{}", sample.headline);
+        assert!(sample.headline.starts_with("Passed in 200,000 of 10,000,000 keys: "), "{}", sample.headline);
         let all = verdict(Check { keys: 200_000, ..check });
-        assert!(all.headline.starts_with("Kept: "), "{}", all.headline);
+        assert!(all.headline.starts_with("Passed: "), "{}", all.headline);
     }
 
     #[test]
-    fn a_run_that_was_cut_short_has_kept_nothing_and_says_why() {
+    fn early_end_is_inconclusive_and_explained() {
         let check = Check { verified: 5, keys_read_at_end: 4, ..Check::default() };
         let cut_short = "'kill n2' at 10 s: no answer".to_owned();
         let cut = Verdict::of(&Results { check: check.clone(), cut_short: cut_short.clone(), ..Results::default() });
         assert_eq!(cut.state, State::Open);
-        assert!(cut.headline.contains("before its time") && cut.details[0].contains(&cut_short), "{cut:?}");
+        assert!(cut.headline.contains("ended early") && cut.details[0].contains(&cut_short), "{cut:?}");
         let check = Check { lost: 1, ..check };
         let broken = Verdict::of(&Results { check, cut_short, ..Results::default() });
         assert_eq!(broken.state, State::Broken);
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_is_not_called_kept() {
+    fn unread_keys_are_inconclusive() {
         let read = Check { verified: 5, keys_read_at_end: 4, ..Check::default() };
         let unread = verdict(Check { unread: 1, ..read.clone() });
         assert_eq!(unread.state, State::Open);
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_was_asked_at_the_end_is_named() {
+    fn details_name_the_replicas_that_were_read() {
         let read = Check { verified: 5, keys_read_at_end: 4, unread: 2, ..Check::default() };
         let all = verdict(read.clone()).details.join(" ");
         assert_eq!(all.matches("read from all owners").count(), 2, "{all}");
@@ -225,18 +229,21 @@ mod tests {
     }
 
     #[test]
-    fn staleness_that_was_not_judged_is_not_called_kept() {
+    fn undecidable_staleness_is_inconclusive() {
         let fresh = Check { verified: 5, keys_read_at_end: 4, promise_unknown: true, ..Check::default() };
-        assert_eq!(verdict(fresh.clone()).state, State::Kept, "nothing was stale, whatever was promised");
+        assert_eq!(verdict(fresh.clone()).state, State::Kept, "no read was stale");
         let stale = verdict(Check { stale: 3, ..fresh.clone() });
         assert_eq!(stale.state, State::Open);
-        let told = stale.details.join(" ");
-        assert!(told.contains("3 reads were stale") && told.contains("--quic") && !told.contains("no fault"), "{told}");
+        let text = stale.details.join(" ");
+        assert!(
+            text.contains("3 reads were stale") && text.contains("--quic") && !text.contains("levels allow"),
+            "{text}"
+        );
         assert_eq!(verdict(Check { stale: 3, lost: 1, ..fresh }).state, State::Broken);
     }
 
     #[test]
-    fn each_wrong_is_named() {
+    fn each_violation_is_named() {
         let check = Check {
             lost: 1,
             duplicated: 2,
@@ -250,8 +257,8 @@ mod tests {
         assert_eq!(verdict.state, State::Broken);
         assert_eq!(
             verdict.headline,
-            "Broken: 1 acknowledged write lost, 2 writes counted more than once, 3 removed values came back, \
-             4 values that nobody wrote, 5 reads stale against their promise."
+            "Failed: 1 acknowledged write lost, 2 writes counted more than once, 3 removed values came back, \
+             4 values that were never written, 5 stale reads despite intersecting quorums."
         );
         assert_eq!((verdict.examples.len(), verdict.examples_left), (10, 15));
     }

@@ -1,14 +1,14 @@
-//! NUMBERS IN WORDS: as the page, the summary and the live view say them. What is not a number is said as a dash.
+//! Number formatting for the report, the summary and the live display. NaN and infinity are shown as a dash.
 
-/// What stands where there is nothing to say.
+/// Placeholder for a missing value.
 pub const NONE: &str = "–";
 
-/// Microseconds in the unit that fits: "410 µs", "3.20 ms", "1.25 s".
+/// Formats microseconds in a suitable unit: "410 µs", "3.2 ms", "1.25 s".
 pub fn time(us: f64) -> String {
     if !us.is_finite() || us < 0.0 {
         return NONE.to_owned();
     }
-    // What would be rounded up to the next unit is said in it.
+    // A value that would round up to 1000 uses the next unit.
     match us {
         us if us < 999.5 => format!("{} µs", short(us)),
         us if us < 999_500.0 => format!("{} ms", short(us / 1e3)),
@@ -16,7 +16,7 @@ pub fn time(us: f64) -> String {
     }
 }
 
-/// Seconds up to two minutes, then minutes and hours.
+/// Formats seconds, switching to minutes at two minutes and to hours at two hours.
 pub fn seconds(s: f64) -> String {
     if !s.is_finite() {
         return NONE.to_owned();
@@ -29,7 +29,7 @@ pub fn seconds(s: f64) -> String {
     }
 }
 
-/// Three digits that count: "0.041", "4.1", "41.2", "412".
+/// Formats about three significant digits: "0.041", "4.1", "41.2", "412".
 pub fn short(number: f64) -> String {
     let size = number.abs();
     let digits = match size {
@@ -39,11 +39,11 @@ pub fn short(number: f64) -> String {
         _ => 3,
     };
     let text = format!("{number:.digits$}");
-    // 3.00 is said as 3, 0.500 as 0.5.
+    // Drop trailing zeros.
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
 }
 
-/// "1,234,567".
+/// Formats with thousands separators: "1,234,567".
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -56,7 +56,7 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// A large number for narrow places: "950", "12.3 k", "4.1 M".
+/// Formats compactly: "950", "12.3 k", "4.1 M".
 pub fn rough(number: f64) -> String {
     match number.abs() {
         size if size < 999.5 => short(number),
@@ -66,7 +66,7 @@ pub fn rough(number: f64) -> String {
     }
 }
 
-/// "9,812/s".
+/// Formats a rate: "9,812/s".
 pub fn rate(per_s: f64) -> String {
     match per_s {
         per_s if !per_s.is_finite() || per_s < 0.0 => NONE.to_owned(),
@@ -75,7 +75,7 @@ pub fn rate(per_s: f64) -> String {
     }
 }
 
-/// A part of a whole: "12.3 %", "0.0004 %", "0 %"; a dash of nothing.
+/// Formats `part / whole` as a percentage, or a dash if `whole` is 0.
 pub fn share(part: u64, whole: u64) -> String {
     if whole == 0 {
         return NONE.to_owned();
@@ -83,7 +83,7 @@ pub fn share(part: u64, whole: u64) -> String {
     percent(part as f64 / whole as f64)
 }
 
-/// A share from 0 to 1. What is not 0 is not said as 0, what is not all not as 100.
+/// Formats a fraction as a percentage, without rounding a nonzero value to 0 % or a partial one to 100 %.
 pub fn percent(share: f64) -> String {
     let percent = share * 100.0;
     match percent {
@@ -102,7 +102,7 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// "312 MiB".
+/// Formats a size in binary units: "312 MiB".
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut size = bytes as f64;
@@ -114,7 +114,7 @@ pub fn bytes(bytes: u64) -> String {
     format!("{} {}", short(size), UNITS[unit])
 }
 
-/// How many times the first the second is: "1.23×".
+/// Formats `second / first`: "1.23×".
 pub fn ratio(first: f64, second: f64) -> String {
     let ratio = second / first;
     match ratio {
@@ -125,12 +125,12 @@ pub fn ratio(first: f64, second: f64) -> String {
     }
 }
 
-/// "1 key", "2 keys".
+/// Formats a count with its noun: "1 key", "2 keys".
 pub fn plural(number: u64, one: &str, many: &str) -> String {
     format!("{} {}", count(number), if number == 1 { one } else { many })
 }
 
-/// No more than so many characters; what was cut shows.
+/// Truncates `text` to `most` characters, ending in an ellipsis if it was longer.
 pub fn cut(text: &str, most: usize) -> String {
     if text.chars().count() <= most {
         return text.to_owned();
@@ -144,23 +144,24 @@ mod tests {
 
     #[test]
     fn times_take_the_unit_that_fits() {
-        let said: Vec<String> = [0.0, 0.4, 410.0, 999.6, 3_204.0, 999_400.0, 1_250_000.0, 200e6, 8_000e6, f64::NAN]
-            .into_iter()
-            .map(time)
-            .collect();
+        let formatted: Vec<String> =
+            [0.0, 0.4, 410.0, 999.6, 3_204.0, 999_400.0, 1_250_000.0, 200e6, 8_000e6, f64::NAN]
+                .into_iter()
+                .map(time)
+                .collect();
         let expected =
             ["0 µs", "0.4 µs", "410 µs", "1 ms", "3.2 ms", "999 ms", "1.25 s", "3 min 20 s", "2 h 13 min", "–"];
-        assert_eq!(said, expected);
+        assert_eq!(formatted, expected);
     }
 
     #[test]
     fn shares_do_not_round_to_nothing_or_to_all() {
-        let said: Vec<String> =
+        let formatted: Vec<String> =
             [(0, 10), (1, 1_000_000), (3, 100_000_000), (1, 8), (999_999, 1_000_000), (5, 5), (1, 0)]
                 .into_iter()
                 .map(|(part, whole)| share(part, whole))
                 .collect();
-        assert_eq!(said, ["0 %", "0.0001 %", "below 0.0001 %", "12.5 %", "99.9999 %", "100 %", "–"]);
+        assert_eq!(formatted, ["0 %", "0.0001 %", "below 0.0001 %", "12.5 %", "99.9999 %", "100 %", "–"]);
         assert_eq!(share(47, 100_000), "0.047 %");
     }
 

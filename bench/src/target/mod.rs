@@ -1,4 +1,4 @@
-//! WHOM IT ASKS: one trait, and behind it the native client and Redis's protocol.
+//! The [`Target`] trait, through which workers send requests, and its native and RESP implementations.
 
 pub mod native;
 pub mod resp;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::check::register::End;
 use crate::load::values::{Name, Seen, Value};
 
-/// What a target is asked to do.
+/// The operation that a request performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Get,
@@ -44,61 +44,61 @@ pub struct Call {
     pub verb: Verb,
     pub key: Name,
     pub number: u32,
-    /// The member or field, or how many keys to scan.
+    /// The member number, the field number, or the number of keys to scan.
     pub part: u32,
     pub value: Value,
-    /// For siblings: what was seen.
+    /// For a sibling write, the causal context of the preceding read.
     pub context: Option<Bytes>,
 }
 
-/// What came back.
+/// The content of a successful reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Told {
     Done,
     Value(Seen),
     /// A counter's sum.
     Sum(i64),
-    /// Members, in any order, and whether there was one that is no number.
+    /// A set's members in any order, and whether any member was not a number.
     Members(Vec<u32>, bool),
-    /// It is, or was, there.
+    /// Whether the member is present, or was present before its removal.
     There(bool),
     Siblings(Vec<Seen>, Bytes),
-    /// Keys of this run.
+    /// The scanned keys that belong to this run.
     Keys(Vec<u32>),
 }
 
-/// Why nothing came back.
+/// The cause of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub why: &'static str,
-    /// A change may have been made nevertheless.
+    /// The write may have been applied despite the error.
     pub may_have_happened: bool,
 }
 
-/// What stood behind an answer.
+/// A summary of a reply's receipt. `stand_ins` counts fallback nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backing {
     pub owners: u8,
     pub stand_ins: u8,
-    /// One bit for each member of the layout, up to the 64th.
+    /// Bit set of the nodes that replied, in layout order, for the first 64 members.
     pub nodes: u64,
-    /// The owners among them.
+    /// Bit set of the owners among `nodes`.
     pub owner_nodes: u64,
-    /// Reads: the owners did not all hold the same.
+    /// For reads: the owners' replies differed.
     pub disagreed: bool,
-    /// Reads: an owner lacked something that others had.
+    /// For reads: an owner lacked data and was sent a read repair.
     pub repaired: bool,
-    /// Increments of the answer that it says it may count twice.
+    /// Number of increments that the reply may count twice.
     pub doubted: u32,
 }
 
-/// An answer with what stood behind it.
+/// A reply with its receipt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub told: Result<Told, Refusal>,
-    /// `None`: the target does not tell.
+    /// `None` if the protocol provides no receipts.
     pub receipt: Option<Backing>,
-    /// It took one try.
+    /// True if the request needed only one attempt.
     pub sent_once: bool,
 }
 
@@ -107,7 +107,8 @@ impl Answer {
         Self { told, receipt: None, sent_once: true }
     }
 
-    /// What became of the write that this answers at this time. `owners`: who has it if there is no receipt to tell.
+    /// Returns the outcome of the write that received this reply at `at_us`. `owners` is the owner bit set to assume
+    /// without a receipt.
     pub fn end(&self, at_us: u64, owners: u64) -> End {
         match &self.told {
             Ok(_) => End::Acknowledged {
@@ -122,12 +123,12 @@ impl Answer {
     }
 }
 
-/// Somebody who answers requests. Each worker has one of its own; it is used from one thread.
+/// A connection to the system under test. Each worker has its own and uses it from one thread.
 #[allow(async_fn_in_trait, reason = "workers are generic over it and stay on their thread")]
 pub trait Target {
-    /// Does these side by side or one after the other, and gives as many answers in their order.
+    /// Sends the calls, possibly concurrently, and appends one answer per call, in order.
     async fn call(&mut self, calls: &[Call], answers: &mut Vec<Answer>);
 
-    /// The same at the level all, for the last look.
+    /// Like [`Target::call`], but reads at level `all`, for the final check.
     async fn call_all(&mut self, calls: &[Call], answers: &mut Vec<Answer>);
 }

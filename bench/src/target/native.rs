@@ -1,4 +1,5 @@
-//! Tidewater's own client: QUIC, straight to an owner, tried again under the same operation id, a receipt with every answer.
+//! The target for Tidewater's native QUIC client, which routes to an owner, retries with the same operation ID and
+//! returns receipts.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -11,12 +12,12 @@ use tidewater::{Client, ClientError};
 use super::{Answer, Backing, Call, Refusal, Target, Told, Verb};
 use crate::load::values::{Name, Seen, Value, write_number};
 
-/// One caller. Callers of a thread share links.
+/// One worker's native target. Workers on the same thread may share a client's connections.
 pub struct Native {
     client: Client,
-    careful: Client,
+    read_all: Client,
     partitions: u16,
-    /// Members, in the layout's order.
+    /// Member IDs in layout order.
     members: Vec<NodeId>,
 }
 
@@ -26,7 +27,7 @@ impl Native {
         let layout = client.layout().0;
         let members = layout.members.iter().map(|member| member.id).collect();
         let partitions = layout.partitions.max(1);
-        Self { client: client.with(consistency), careful: client.with(all), partitions, members }
+        Self { client: client.with(consistency), read_all: client.with(all), partitions, members }
     }
 
     async fn ask_one(&self, call: &Call) -> Answer {
@@ -35,7 +36,7 @@ impl Native {
 
     async fn scan(&self, call: &Call) -> Answer {
         let partition = Partition((call.number % u32::from(self.partitions)) as u16);
-        // From a drawn place on, as in YCSB: the beginnings of the partitions alone would fit any cache.
+        // Start at a random position, as YCSB does. The partitions' first keys alone would fit in any cache.
         match self.client.scan_page(partition, Some(mix64(call.number.into())), call.part).await {
             Ok(page) => {
                 let keys = page.keys.iter().filter_map(|(key, _)| Name::parse(call.value.run, &key.bytes));
@@ -55,7 +56,7 @@ impl Target for Native {
     }
 
     async fn call_all(&mut self, calls: &[Call], answers: &mut Vec<Answer>) {
-        answers.extend(join_all(calls.iter().map(|call| ask(&self.careful, call, &self.members))).await);
+        answers.extend(join_all(calls.iter().map(|call| ask(&self.read_all, call, &self.members))).await);
     }
 }
 
@@ -136,12 +137,12 @@ fn told(call: &Call, reply: Reply) -> Result<Told, Refusal> {
     })
 }
 
-/// What the bytes under a string or field are.
+/// Identifies the value read from a string or a map field.
 pub(super) fn seen(call: &Call, bytes: Option<&[u8]>) -> Seen {
     bytes.map_or(Seen::Nothing, |bytes| Value::parse(call.value.run, call.value.item, bytes))
 }
 
-/// A counter's sum; nothing is 0, and what is no number is below every sum that there may be.
+/// Parses a counter's value. An absent counter is 0, and a non-numeric one is -1, which the checker rejects.
 pub(super) fn sum(bytes: Option<&[u8]>) -> i64 {
     let text = bytes.map_or(Ok("0"), std::str::from_utf8);
     text.ok().and_then(|text| text.parse().ok()).unwrap_or(-1)
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receipt_tells_who_is_an_owner_and_who_lacked_something() {
+    fn receipt_summary_identifies_owners_and_repairs() {
         let members = [3, 5, 7, 9].map(NodeId);
         let ack = |node, stand_in_for| Ack { node, zone: 0, stand_in_for, fsynced: false };
         let acks = vec![ack(members[0], None), ack(members[3], Some(members[1]))];

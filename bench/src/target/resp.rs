@@ -1,7 +1,8 @@
-//! A target that speaks Redis's protocol: one Redis, a Redis Cluster, or Tidewater's RESP door.
+//! The RESP target, for a single Redis server, a Redis Cluster or Tidewater.
 //!
-//! Each caller has a connection to each node that it needs. A batch of requests goes out in one write per node. In a cluster the slots
-//! say who is asked; `MOVED` and `ASK` are followed. Requests are sent once: what breaks on the way has an unknown outcome.
+//! Each worker has its own connection to every node it needs, and sends a batch in one write per node. In a cluster it
+//! routes by slot and follows `MOVED` and `ASK`. It never retries, so a write on a broken connection has an unknown
+//! outcome.
 
 use std::io;
 use std::sync::Arc;
@@ -17,9 +18,10 @@ use super::wire::{Wire, bulk, header};
 use super::{Answer, Call, Refusal, Target, Told, Verb};
 use crate::load::values::{Name, write_number};
 
-/// How often `MOVED` or `ASK` is followed for one request.
+/// Maximum number of `MOVED` or `ASK` redirections per request.
 const HOPS_MAX: usize = 5;
-/// Answers of servers that did nothing. Anything else may have happened.
+/// Error codes which mean that the command was not applied, each with its label in the report. After any other error, a
+/// write may have been applied.
 const NOT_DONE: [(&str, &str); 16] = [
     ("MOVED", "moved on and on"),
     ("ASK", "moved on and on"),
@@ -42,38 +44,38 @@ const NO_ANSWER: Refusal = Refusal { why: "no answer in time", may_have_happened
 const BROKEN: Refusal = Refusal { why: "disconnected", may_have_happened: true };
 const NOT_SENT: Refusal = Refusal { why: "cannot connect", may_have_happened: false };
 
-/// What every connection is opened with.
+/// Settings for every RESP connection.
 #[derive(Clone, Debug)]
 pub struct Manner {
     pub timeout: Duration,
-    /// Replicas that must have a write, by `WAIT`; 0: do not ask.
+    /// Number of replicas to `WAIT` for after each write. 0 disables `WAIT`.
     pub wait: u32,
     /// Sent on each new connection: `TW.CONSISTENCY ...`.
     pub greeting: Option<Vec<String>>,
-    /// The same for the last look.
+    /// Replaces `greeting` during the final check.
     pub greeting_all: Option<Vec<String>>,
 }
 
 impl Manner {
-    /// Does this in time. False: it failed, or it took too long.
+    /// Runs `work` with the timeout. Returns false if it failed or timed out.
     async fn within<T>(&self, work: impl Future<Output = io::Result<T>>) -> bool {
         matches!(timeout(self.timeout, work).await, Ok(Ok(_)))
     }
 }
 
-/// One caller.
+/// One worker's RESP connections.
 pub struct Resp {
     shared: Arc<Shared>,
     manner: Arc<Manner>,
     map: Arc<Map>,
     version: u32,
     wires: Vec<Option<Wire>>,
-    careful: bool,
-    /// Whom it asks when any node answers.
+    reads_all: bool,
+    /// The node to use for requests that any node can answer.
     home: usize,
-    /// Per call of the batch: which node, or why none.
+    /// For each call in the batch, the node it was sent to or the reason it was not sent.
     routes: Vec<Result<usize, Refusal>>,
-    /// Per place in the batch: the cursor with which its walk over all keys goes on; `None`: it has not begun.
+    /// The `SCAN` cursor for each position in the batch, or `None` before that position's first scan.
     cursors: Vec<Option<u64>>,
 }
 
@@ -83,7 +85,7 @@ impl Resp {
         let map = shared.newer(&mut version).unwrap_or_default();
         let home = number % map.nodes.len().max(1);
         let (wires, routes, cursors) = (Vec::new(), Vec::new(), Vec::new());
-        Self { shared, manner, map, version, wires, careful: false, home, routes, cursors }
+        Self { shared, manner, map, version, wires, reads_all: false, home, routes, cursors }
     }
 
     async fn batch(&mut self, calls: &[Call], answers: &mut Vec<Answer>) {
@@ -125,7 +127,7 @@ impl Resp {
             };
             answers.push(Answer::plain(told));
         }
-        // What has moved is asked again, one by one, after the batch.
+        // Follow redirections one by one after the batch.
         for (call, answer) in calls.iter().zip(&mut answers[first..]) {
             if let Err(Refusal { why: FOLLOW, .. }) = answer.told {
                 answer.told = self.follow(call).await;
@@ -141,7 +143,7 @@ impl Resp {
         owner.unwrap_or(self.home)
     }
 
-    /// Another node when this one is away, where any node answers.
+    /// Connects to another node in place of the unreachable node `away`, if the servers accept any key at any node.
     async fn elsewhere(&mut self, away: usize) -> Option<usize> {
         if !self.shared.any_answers && self.map.owner(0).is_some() {
             return None;
@@ -156,7 +158,7 @@ impl Resp {
         None
     }
 
-    /// Sees to it that there is a connection.
+    /// Opens a connection to `node` unless one exists.
     async fn wire(&mut self, node: usize) -> Result<(), Refusal> {
         if self.wires.len() <= node {
             self.wires.resize_with(node + 1, || None);
@@ -183,7 +185,7 @@ impl Resp {
 
     async fn open(&self, address: &str) -> io::Result<Wire> {
         let mut wire = Wire::open(address).await?;
-        let greeting = if self.careful { &self.manner.greeting_all } else { &self.manner.greeting };
+        let greeting = if self.reads_all { &self.manner.greeting_all } else { &self.manner.greeting };
         if let Some(words) = greeting {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
             if let RangeFrame::Error(range) = wire.ask(&words).await? {
@@ -198,9 +200,9 @@ impl Resp {
         self.shared.refresh().await;
     }
 
-    /// The reply to the call at this place of the batch.
+    /// Reads the reply to the call at position `at` in the batch.
     async fn take(&mut self, node: usize, at: usize, call: &Call) -> Result<Told, Refusal> {
-        // A connection that broke earlier in the batch took the replies of the others with it.
+        // The connection broke earlier in the batch, and its remaining replies are lost.
         let Some(wire) = &mut self.wires[node] else { return Err(BROKEN) };
         let waits = self.manner.wait > 0 && !call.verb.is_read();
         let cursor = &mut self.cursors[at];
@@ -227,7 +229,7 @@ impl Resp {
         Err(Refusal { may_have_happened: !call.verb.is_read(), ..failed })
     }
 
-    /// Asks where the answer before sent us.
+    /// Sends a redirected call again and follows further redirections.
     async fn follow(&mut self, call: &Call) -> Result<Told, Refusal> {
         let moved = Refusal { why: "moved on and on", may_have_happened: false };
         let mut to = self.route(call);
@@ -279,18 +281,18 @@ impl Target for Resp {
     }
 
     async fn call_all(&mut self, calls: &[Call], answers: &mut Vec<Answer>) {
-        if !self.careful {
-            self.careful = true;
+        if !self.reads_all {
+            self.reads_all = true;
             self.wires.clear();
         }
         self.batch(calls, answers).await;
     }
 }
 
-/// Marks an answer that says where to go.
+/// Internal error label that marks a `MOVED` or `ASK` reply.
 const FOLLOW: &str = "follow";
 
-/// Whether it is `ASK`, the slot and the address of `MOVED 7 host:port`.
+/// Parses `MOVED 7 host:port` or `ASK 7 host:port` into (is `ASK`, slot, address).
 fn redirection(text: &str) -> Option<(bool, u16, String)> {
     let mut words = text.split(' ');
     let is_ask = match words.next()? {
@@ -311,20 +313,21 @@ fn wait(out: &mut Vec<u8>, replicas: u32) {
     bulk_command(out, &[b"WAIT", &digits[..length], b"1000"]);
 }
 
-/// Where a walk begins: at a place that follows from the number that was drawn, so that not all callers walk side by side. Servers take any
-/// number for a place. These have 49 bits, which in Tidewater's cursors is anywhere in its usual 1,024 partitions; beyond the last one there
-/// is nothing, and the walk begins anew at 0.
+/// Derives a starting `SCAN` cursor from a random number, so that workers scan different ranges.
+///
+/// Servers accept any number as a cursor. 49 bits cover Tidewater's default 1,024 partitions; a cursor beyond the last
+/// partition returns nothing, and the scan restarts at 0.
 fn first(drawn: u32) -> u64 {
     u64::from(drawn).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 15
 }
 
-/// The cursor that came with a page.
+/// Extracts the next cursor from a `SCAN` reply.
 fn next(wire: &Wire, frame: &RangeFrame) -> Option<u64> {
     let RangeFrame::Array(parts) = frame else { return None };
     std::str::from_utf8(text(wire, parts.first()?)?).ok()?.parse().ok()
 }
 
-/// `cursor`: for scans.
+/// Appends `call` as a RESP command. Only scans use `cursor`.
 fn encode(out: &mut Vec<u8>, call: &Call, cursor: Option<u64>) {
     let mut digits = [0; 10];
     let length = write_number(&mut digits, call.part);
@@ -346,13 +349,13 @@ fn encode(out: &mut Vec<u8>, call: &Call, cursor: Option<u64>) {
         }
         Verb::Set => return with_value(out, call, &[b"SET", key]),
         Verb::SetField => return with_value(out, call, &[b"HSET", key, part]),
-        // Refused before the run begins: Redis has no words for it.
+        // Unreachable in practice: the sibling workload is rejected for RESP before the run.
         Verb::Siblings | Verb::PutSibling => &[b"PING"],
     };
     bulk_command(out, words);
 }
 
-/// The value is made where it is sent from.
+/// Appends a command whose last argument is the call's value, generated directly into the buffer.
 fn with_value(out: &mut Vec<u8>, call: &Call, words: &[&[u8]]) {
     header(out, b'*', words.len() + 1);
     for word in words {
@@ -427,7 +430,7 @@ mod tests {
     use super::*;
     use crate::load::values::Value;
 
-    /// The answer to a scan: a cursor, and one key.
+    /// A `SCAN` reply with a cursor and one key.
     const PAGE: &[u8] = b"*2\r\n$5\r\n12345\r\n*1\r\n$11\r\nb00000001:2\r\n";
 
     fn call(verb: Verb) -> Call {
@@ -465,14 +468,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_takes_nothing_is_given_up() {
+    async fn send_to_a_stalled_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let server = tokio::spawn(async move {
             let (mut first, _) = listener.accept().await.expect("a connection");
             assert!(first.read(&mut [0; 64]).await.expect("a command") > 0);
             first.write_all(b"-ERR there is no cluster\r\n").await.expect("a reader");
-            // Whoever comes next is let in, and never read from.
+            // Accept the next connection but never read from it.
             let second = listener.accept().await.expect("a connection");
             std::future::pending::<()>().await;
             drop(second);
@@ -481,7 +484,7 @@ mod tests {
         let manner = Manner { timeout: Duration::from_millis(200), wait: 0, greeting: None, greeting_all: None };
         let mut target = Resp::new(Arc::new(shared), Arc::new(manner), 0);
         let mut large = call(Verb::Set);
-        // More than the sockets of both sides hold.
+        // Larger than both socket buffers together.
         large.value.length = 64 << 20;
         let mut answers = Vec::new();
         timeout(Duration::from_secs(20), target.call(&[large], &mut answers)).await.expect("it gives up");

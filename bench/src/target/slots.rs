@@ -1,4 +1,4 @@
-//! Who owns which slot, by the servers' own word, shared by all connections. A server without slots answers every key.
+//! The slot map from `CLUSTER SLOTS`, shared by all RESP workers. A server without slots accepts every key.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,19 +12,19 @@ use tokio::time::timeout;
 use super::wire::Wire;
 
 const SLOTS: usize = 16_384;
-/// The slots are asked for anew at most this often.
+/// Minimum interval between refreshes of the slot map.
 const REFRESH_EVERY: Duration = Duration::from_millis(250);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that could not be reached is left alone for so long.
+/// An unreachable node is not dialled again for this long.
 const AWAY_FOR: Duration = Duration::from_millis(200);
-/// Nodes that are remembered; more than any cluster has.
+/// Maximum number of node addresses in the map.
 const NODES_MAX: usize = 1_000;
 
-/// Nodes and what they own. A node keeps its place once it has one.
+/// The known nodes and each slot's owner. A node's index never changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Map {
     pub nodes: Vec<String>,
-    /// A place in `nodes` per slot; empty: any node answers any key.
+    /// Index into `nodes` for each slot. Empty if any node accepts any key.
     owners: Vec<u16>,
 }
 
@@ -33,7 +33,7 @@ impl Map {
         self.owners.get(usize::from(slot)).map(|at| usize::from(*at))
     }
 
-    /// How many nodes own something; of servers without slots each caller needs one.
+    /// Number of nodes that own a slot, or 1 if the servers have no slots.
     fn owner_count(&self) -> usize {
         self.owners.iter().collect::<BTreeSet<_>>().len().max(1)
     }
@@ -50,20 +50,20 @@ impl Map {
     }
 }
 
-/// What all connections share.
+/// The routing state shared by all RESP workers.
 pub struct Shared {
     began: Instant,
     map: RwLock<Arc<Map>>,
     version: AtomicU32,
     refreshed_ms: AtomicU64,
-    /// Any node answers any key, so that another one is asked when the owner is away.
+    /// Any node accepts any key, so a worker can use another node while the owner is unreachable.
     pub any_answers: bool,
     away_until_ms: Vec<AtomicU64>,
 }
 
 impl Shared {
-    /// Asks the first of the addresses that answers. `any_answers`: see there. Servers that know nothing of each other are refused: what is
-    /// written to one would be missed at another.
+    /// Fetches the slot map from the first address that replies. Rejects several unclustered Redis servers, because a
+    /// write to one would be missing on the others.
     pub async fn open(addresses: &[String], any_answers: bool) -> io::Result<Self> {
         let map = Map { nodes: addresses.to_vec(), owners: Vec::new() };
         let shared = Self {
@@ -76,13 +76,13 @@ impl Shared {
         };
         shared.ask().await?;
         if !any_answers && addresses.len() > 1 && shared.read().owners.is_empty() {
-            let told = format!("{}: not a cluster: name one server", addresses.join(","));
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, told));
+            let message = format!("{}: not a cluster: name one server", addresses.join(","));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         Ok(shared)
     }
 
-    /// The map if it is another than that of `version`.
+    /// Returns the map and updates `version` if the map has changed since that version.
     pub fn newer(&self, version: &mut u32) -> Option<Arc<Map>> {
         let now = self.version.load(Ordering::Acquire);
         if now == *version {
@@ -92,7 +92,7 @@ impl Shared {
         Some(self.read())
     }
 
-    /// To how many nodes each caller has a connection.
+    /// Number of nodes to which each worker needs a connection.
     pub fn owner_count(&self) -> usize {
         self.read().owner_count()
     }
@@ -109,7 +109,7 @@ impl Shared {
         }
     }
 
-    /// By a server's word a slot has moved. Gives the owner's place.
+    /// Records a slot's new owner after a redirection, and returns that node's index.
     pub fn moved(&self, slot: u16, address: &str) -> usize {
         let mut map = (*self.read()).clone();
         let at = map.place(address.to_owned());
@@ -134,12 +134,12 @@ impl Shared {
         self.away_until_ms.get(node).is_some_and(|until| until.load(Ordering::Relaxed) > self.now_ms())
     }
 
-    /// Asks for the slots anew, unless somebody has just done so.
+    /// Fetches the slot map again, unless another worker has just done so.
     pub async fn refresh(&self) {
         let (now, last) = (self.now_ms(), self.refreshed_ms.load(Ordering::Relaxed));
         let due = now >= last + REFRESH_EVERY.as_millis() as u64;
         if due && self.refreshed_ms.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-            // When nobody answers the old map stays, and the next failure asks again.
+            // On failure the old map stays, and the next failed request triggers another refresh.
             let _ = self.ask().await;
         }
     }
@@ -168,19 +168,19 @@ impl Shared {
                 let mut map = Map { nodes: known.nodes.clone(), owners: vec![0; SLOTS] };
                 for entry in &entries {
                     let (first, last, owner) = slots(&wire, entry, address)
-                        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "CLUSTER SLOTS: not as in Redis"))?;
+                        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed CLUSTER SLOTS reply"))?;
                     let at = map.place(owner);
                     map.owners[first..=last].fill(at);
                 }
                 map
             }
-            // A single server, or one that is in no cluster yet.
+            // The server is standalone or has not joined a cluster yet.
             _ => Map { nodes: known.nodes.clone(), owners: Vec::new() },
         })
     }
 }
 
-/// First, last and owner's address of an entry of `CLUSTER SLOTS`.
+/// Parses an entry of `CLUSTER SLOTS` into (first slot, last slot, owner's address).
 fn slots(wire: &Wire, entry: &RangeFrame, asked: &str) -> Option<(usize, usize, String)> {
     let RangeFrame::Array(parts) = entry else { return None };
     let [RangeFrame::Integer(first), RangeFrame::Integer(last), RangeFrame::Array(owner), ..] = &parts[..] else {
@@ -190,7 +190,7 @@ fn slots(wire: &Wire, entry: &RangeFrame, asked: &str) -> Option<(usize, usize, 
     let [host, RangeFrame::Integer(port), ..] = &owner[..] else { return None };
     let host = match host {
         RangeFrame::BulkString(range) if range.0 < range.1 => wire.text(*range),
-        // It does not know its own address: the one at which it was asked.
+        // The server does not know its own host, so use the one that was dialled.
         _ => asked.rsplit_once(':')?.0.to_owned(),
     };
     (first <= last && last < SLOTS).then(|| (first, last, format!("{host}:{port}")))
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(shared.moved(99, "1.1:9"), 3);
         let map = shared.newer(&mut version).expect("a newer");
         assert_eq!((map.owner(98), map.owner(99)), (Some(1), Some(3)));
-        assert_eq!(shared.owner_count(), 3, "whoever owns nothing is not asked");
+        assert_eq!(shared.owner_count(), 3, "a node without slots needs no connection");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Redis's protocol on one connection: commands out in one write, replies in as they come.
+//! A minimal RESP connection that sends buffered commands in one write and decodes replies in place.
 
 use std::io;
 
@@ -8,18 +8,19 @@ use redis_protocol::resp2::types::RangeFrame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A reply longer than this is not one.
+/// Longer replies are treated as a protocol error.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Where the password is, as for `redis-cli`. Not an option: reports tell the command line.
+/// The environment variable with the password, as for `redis-cli`. It is not a flag because reports include the command
+/// line.
 const PASSWORD: &str = "REDISCLI_AUTH";
 
-/// A connection. After an error it must be thrown away: replies no longer fit their commands.
+/// A RESP connection. Discard it after an error, because replies may no longer match their commands.
 pub struct Wire {
     stream: TcpStream,
     out: Vec<u8>,
     input: BytesMut,
-    /// Bytes of `input` that belong to replies which have been taken.
+    /// Number of bytes at the start of `input` that belong to replies already returned.
     taken: usize,
 }
 
@@ -33,17 +34,20 @@ impl Wire {
         stream.set_nodelay(true)?;
         let (out, input) = (Vec::with_capacity(1 << 10), BytesMut::with_capacity(16 << 10));
         let mut wire = Self { stream, out, input, taken: 0 };
-        // A server without passwords says so, and answers all the same.
+        // A server without a password rejects `AUTH` but still accepts commands.
         if let Some(password) = password
-            && let Err(said) = wire.ask_text(&[b"AUTH", password.as_bytes()]).await?
-            && said.starts_with("WRONGPASS")
+            && let Err(message) = wire.ask_text(&[b"AUTH", password.as_bytes()]).await?
+            && message.starts_with("WRONGPASS")
         {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("the password in {PASSWORD}: {said}")));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                format!("the password in {PASSWORD}: {message}"),
+            ));
         }
         Ok(wire)
     }
 
-    /// Where commands are put before they are sent.
+    /// The buffer of commands that the next [`send`](Self::send) writes.
     pub fn out(&mut self) -> &mut Vec<u8> {
         &mut self.out
     }
@@ -54,7 +58,7 @@ impl Wire {
         sent
     }
 
-    /// The next reply, whose ranges are those of [`bytes`](Self::bytes) until the next call.
+    /// Reads the next reply. Its ranges are valid for [`bytes`](Self::bytes) until the next call.
     pub async fn reply(&mut self) -> io::Result<RangeFrame> {
         loop {
             if self.taken == self.input.len() {
@@ -72,7 +76,7 @@ impl Wire {
                 return Ok(frame);
             }
             if self.input.len() - self.taken > REPLY_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a reply without end"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "reply exceeds the size limit"));
             }
             if self.stream.read_buf(&mut self.input).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -84,14 +88,14 @@ impl Wire {
         &self.input[range.0..range.1]
     }
 
-    /// One command with its reply, for what is not asked often.
+    /// Sends one command and waits for its reply.
     pub async fn ask(&mut self, words: &[&[u8]]) -> io::Result<RangeFrame> {
         command(&mut self.out, words);
         self.send().await?;
         self.reply().await
     }
 
-    /// The same as text, or the error as text.
+    /// Like [`ask`](Self::ask), but returns the reply or the server's error as text.
     pub async fn ask_text(&mut self, words: &[&[u8]]) -> io::Result<Result<String, String>> {
         Ok(match self.ask(words).await? {
             RangeFrame::Error(range) => Err(self.text(range)),
@@ -105,7 +109,7 @@ impl Wire {
     }
 }
 
-/// Ranges are told from where decoding began.
+/// Shifts a frame's ranges by `by`, because the decoder counts from the start of its slice.
 fn moved(frame: RangeFrame, by: usize) -> RangeFrame {
     let shift = |(from, to): (usize, usize)| (from + by, to + by);
     match frame {
@@ -118,7 +122,7 @@ fn moved(frame: RangeFrame, by: usize) -> RangeFrame {
     }
 }
 
-/// Appends a command.
+/// Appends a command as an array of bulk strings.
 pub fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
     header(out, b'*', words.len());
     for word in words {
@@ -126,7 +130,7 @@ pub fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
     }
 }
 
-/// Appends how many words follow, or how long the next is.
+/// Appends an array header (`*`) or a bulk string header (`$`).
 pub fn header(out: &mut Vec<u8>, sign: u8, number: usize) {
     out.push(sign);
     let mut digits = [0; 10];
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_password_is_told_and_one_that_nobody_wants_is_not() {
+    async fn wrong_password_fails_and_unneeded_password_does_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let server = tokio::spawn(async move {

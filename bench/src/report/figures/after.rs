@@ -1,4 +1,4 @@
-//! What came after the faults, and what answers had behind them.
+//! The convergence plot and the receipt bars.
 
 use std::cmp::Reverse;
 
@@ -9,14 +9,14 @@ use crate::report::plot::{Axis, COLORS, DASHES, Look, Marks, Panel, Plot, Scale,
 use crate::report::{facts, words};
 use crate::results::{Receipts, Results};
 
-/// Healings in one drawing; all are in the table and in healing.csv.
+/// Maximum recoveries in one plot. The table and `healing.csv` have the rest.
 const HEALINGS_MOST: usize = 14;
-/// Points of a healing.
+/// Maximum points per recovery.
 const POINTS_MOST: usize = 600;
-/// A part of a bar that is narrower than this share is not written into.
+/// A bar segment narrower than this fraction gets no label.
 const WRITTEN_SHARE: f64 = 0.07;
 
-/// Mutations behind since the healing.
+/// Plots the replication backlog against the time since the faults ended.
 pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
     let mut legend = Vec::new();
     let mut series = Vec::new();
@@ -30,8 +30,8 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
             }
             let look = if results.len() == 1 { Look::of(at) } else { Look { color: run % COLORS, dash: at % DASHES } };
             let level = match healing.level_after_s {
-                Some(level_s) => format!("level after {}", words::seconds(level_s)),
-                None => "not seen level".to_owned(),
+                Some(level_s) => format!("converged after {}", words::seconds(level_s)),
+                None => "not converged".to_owned(),
             };
             let whose = if results.len() == 1 { String::new() } else { format!("{}, ", labels[run]) };
             let name = format!("{whose}healed at {}: {level}", words::seconds(healing.healed_at_s));
@@ -62,14 +62,14 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
     }
     let plot = Plot {
         width: HALF_WIDTH,
-        about: "Mutations behind after the faults ended".to_owned(),
+        about: "Replication backlog after the faults ended".to_owned(),
         across: Axis {
             name: "seconds since healed".to_owned(),
             scale: Scale::Linear { from: 0.0, to: last_s * 1.02 },
             say: words::short,
         },
         panels: vec![Panel {
-            name: "mutations behind, over all owners".to_owned(),
+            name: "replication backlog, in mutations".to_owned(),
             height: 190.0,
             scale: Scale::from_zero(most),
             say: words::rough,
@@ -78,8 +78,8 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
         spans: Vec::new(),
         hints: Vec::new(),
     };
-    // A line alone needs its name too.
-    let mut note = String::from("Dots: level.");
+    // A single line has no legend, so name it in the note.
+    let mut note = String::from("Dots: converged.");
     if let [(_, name)] = &legend[..] {
         note = format!("The line: {name}. {note}");
     }
@@ -89,7 +89,7 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
     Some(Figure { legend, note, drawings: vec![Drawing::Half(plot)] })
 }
 
-/// Bars: how many owners and stand-ins stood behind answers.
+/// Renders stacked bars of how many owners and fallback nodes backed the replies.
 pub fn receipts(results: &[Results], labels: &[String]) -> Option<Markup> {
     let kinds = kinds(results);
     if kinds.is_empty() {
@@ -99,7 +99,7 @@ pub fn receipts(results: &[Results], labels: &[String]) -> Option<Markup> {
     let groups = facts::receipt_pairs(results);
     Some(html! {
         ul class="legend" {
-            @for kind in &kinds { li { span class={ "block " (color(*kind, most_owners)) } {} (said(*kind)) } }
+            @for kind in &kinds { li { span class={ "block " (color(*kind, most_owners)) } {} (describe(*kind)) } }
         }
         table class="bars-table" {
             tbody {
@@ -128,7 +128,7 @@ fn of_pair<'a>(run: &'a Results, pair: (&'a str, &'a str)) -> impl Iterator<Item
     run.receipts.iter().filter(move |one| (one.operation.as_str(), one.level.as_str()) == pair && one.count > 0)
 }
 
-/// (owners, stand-ins), most owners first.
+/// Returns the distinct (owners, fallback nodes) combinations, largest total first.
 fn kinds(results: &[Results]) -> Vec<(u32, u32)> {
     let receipts = results.iter().flat_map(|run| &run.receipts).filter(|one| one.count > 0);
     let mut kinds: Vec<(u32, u32)> = receipts.map(|one| (one.owners, one.stand_ins)).collect();
@@ -137,21 +137,21 @@ fn kinds(results: &[Results]) -> Vec<(u32, u32)> {
     kinds
 }
 
-fn said((owners, stand_ins): (u32, u32)) -> String {
+fn describe((owners, stand_ins): (u32, u32)) -> String {
     let owners = words::plural(u64::from(owners), "owner", "owners");
     match stand_ins {
         0 => owners,
-        number => format!("{owners} + {}", words::plural(u64::from(number), "stand-in", "stand-ins")),
+        number => format!("{owners} + {}", words::plural(u64::from(number), "fallback node", "fallback nodes")),
     }
 }
 
-/// Blues for owners alone, oranges where stand-ins helped; the fewer owners, the paler.
+/// Returns the CSS class: blue for owners only, orange with fallback nodes, and paler for fewer owners.
 fn color((owners, stand_ins): (u32, u32), most_owners: u32) -> String {
     let paler = most_owners.saturating_sub(owners).min(3);
     format!("{}{paler}", if stand_ins == 0 { "own" } else { "help" })
 }
 
-/// Short enough to be written into a part; what is not all is not said as 100. The rest is told when it is pointed at.
+/// Formats a short segment label that never rounds up to 100 %. The tooltip has the exact value.
 fn whole_percent(share: f64) -> String {
     let percent = (share * 100.0).round();
     format!("{} %", if share < 1.0 { percent.min(99.0) } else { percent })
@@ -174,7 +174,7 @@ fn bar(all: &[&Receipts], total: u64, kinds: &[(u32, u32)], most_owners: u32) ->
             @for (kind, from, share, count) in &parts {
                 rect class=(color(*kind, most_owners)) x=(format!("{:.3}%", from * 100.0)) y="1" height="20"
                     width=(format!("{:.3}%", share * 100.0)) {
-                    title { (said(*kind)) ": " (words::count(*count)) " (" (words::percent(*share)) ")" }
+                    title { (describe(*kind)) ": " (words::count(*count)) " (" (words::percent(*share)) ")" }
                 }
             }
             @for (kind, from, share, _) in &parts {

@@ -1,15 +1,15 @@
-//! How latency is distributed, with the tail as large as the rest.
+//! The latency distribution plot, on an axis that expands the tail.
 
 use super::{Drawing, Figure, HALF_WIDTH, NARROW_WIDTH, WIDE_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Look, Marks, Panel, Plot, Scale, Series};
 use crate::report::{facts, matching, words};
 use crate::results::{Latency, Operation, Results};
 
-/// The axis ends at this many nines at most.
+/// Maximum number of nines on the percentile axis.
 const NINES_MOST: f64 = 6.0;
-/// Operations in one drawing of one run; the next ones get another drawing.
+/// Maximum operations per plot for a single run. Further operations get another plot.
 const SERIES_MOST: usize = 7;
-/// Drawings of operations of several runs.
+/// Maximum number of plots when several runs are compared.
 const DRAWINGS_MOST: usize = 24;
 
 pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
@@ -17,14 +17,14 @@ pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
     let curves = || results.iter().flat_map(|run| &run.operations).filter(measured);
     let most = curves().map(|operation| operation.latency.count).max()?;
     let nines = (most as f64).log10().ceil().clamp(2.0, NINES_MOST);
-    // One axis for all, so that drawings can be compared.
+    // All plots share one axis, so that they can be compared.
     let across = Scale::log_around(
         curves().flat_map(|one| [one.latency.cdf.first(), one.latency.cdf.last()]).flatten().map(|(us, _)| *us as f64),
     );
     let plot = |name: String, width: f64, series: Vec<Series>| Plot {
         width,
-        about: format!("Share of answers that took no longer than a time: {name}"),
-        across: Axis { name: "time to the answer".to_owned(), scale: across, say: words::time },
+        about: format!("Cumulative latency distribution: {name}"),
+        across: Axis { name: "latency".to_owned(), scale: across, say: words::time },
         panels: vec![Panel { name, height: 230.0, scale: Scale::Nines { most: nines }, say: words::percent, series }],
         spans: Vec::new(),
         hints: Vec::new(),
@@ -42,7 +42,7 @@ pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
             };
             let draw = |width: f64| {
                 let series = operations.iter().enumerate().flat_map(curve).collect();
-                plot("share of answers that took no longer".to_owned(), width, series)
+                plot("latency percentiles".to_owned(), width, series)
             };
             drawings.push(Drawing::Full { wide: draw(WIDE_WIDTH), narrow: draw(NARROW_WIDTH) });
         }
@@ -60,15 +60,15 @@ pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
             }
         }
     }
-    let note = "Each step upwards is ten times rarer: above 99 % stands the slowest hundredth of all answers. A curve \
+    let note = "Each step upwards is ten times rarer: the slowest hundredth of all answers lies above 99 %. A curve \
                 ends at its slowest answer. Dots: p50, p90, p99, p99.9, p99.99."
         .to_owned();
     Some(Figure { legend, note, drawings })
 }
 
-/// The curve and the dots on it.
+/// Returns the CDF line and its percentile markers.
 fn curve(latency: &Latency, look: Look, name: String) -> [Series; 2] {
-    // The slowest of n answers stands at 1 - 1/n: "all of them" would be infinitely high.
+    // Place the slowest of n replies at 1 - 1/n, because 100 % is infinitely far up this axis.
     let last = 1.0 - 1.0 / latency.count.max(2) as f64;
     let points = latency
         .cdf

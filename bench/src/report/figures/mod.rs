@@ -1,5 +1,4 @@
-//! WHICH PLOTS THERE ARE, made of the results. Each says in its note how it is to be read. One that would be empty is
-//! not there.
+//! Builds the report's plots from the results. Each figure has a note on how to read it, and empty figures are omitted.
 
 mod after;
 mod latency;
@@ -15,16 +14,16 @@ pub use time::over_time;
 
 use super::plot::{Look, Plot};
 
-/// Plots of this width stand two in a row where there is room.
+/// Width of a plot that shares its row with another on a wide screen.
 const HALF_WIDTH: f64 = 500.0;
-/// Of a drawing that has a row for itself: on wide screens, and on narrow ones and paper.
+/// Width of a full-row plot on a wide screen. `NARROW_WIDTH` is for narrow screens and print.
 const WIDE_WIDTH: f64 = 1120.0;
 const NARROW_WIDTH: f64 = 700.0;
 
-/// The name space, so that a drawing that is cut out is whole.
+/// The SVG namespace, which makes a plot valid when it is copied out of the page.
 const SVG: &str = "http://www.w3.org/2000/svg";
 
-/// Drawings with one legend and one note.
+/// Plots that share one legend and one note.
 pub struct Figure {
     pub legend: Vec<(Look, String)>,
     pub note: String,
@@ -32,7 +31,7 @@ pub struct Figure {
 }
 
 pub enum Drawing {
-    /// For wide screens, and for narrow ones and paper: the letters stay as large.
+    /// A full-row plot in two widths, so that its text stays the same size on any screen.
     Full {
         wide: Plot,
         narrow: Plot,
@@ -41,12 +40,12 @@ pub enum Drawing {
 }
 
 impl Figure {
-    /// A drawing stands alone in the last row, so that a small table has room beside it.
+    /// Returns true if the last row has a free half for a small table.
     pub fn has_room(&self) -> bool {
         self.drawings.iter().filter(|drawing| matches!(drawing, Drawing::Half(_))).count() % 2 == 1
     }
 
-    /// `beside`: what stands in the row of the last drawing.
+    /// Renders the figure, with `beside` in the free half of the last row.
     pub fn draw(&self, beside: Option<&Markup>) -> Markup {
         html! {
             div class="plots" {
@@ -80,7 +79,7 @@ impl Figure {
     }
 }
 
-/// The legend of several runs; of one there is nothing to tell apart.
+/// Returns a legend with one entry per run.
 fn legend_of_runs(labels: &[String]) -> Vec<(Look, String)> {
     labels.iter().enumerate().map(|(run, label)| (Look::of(run), label.clone())).collect()
 }

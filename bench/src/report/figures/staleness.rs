@@ -1,13 +1,13 @@
-//! How likely a read is stale, by the time since the newest acknowledged write of its key.
+//! Plots the probability of a stale read against the age of the key's newest acknowledged write.
 
 use super::{Drawing, Figure, HALF_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Estimate, Look, Marks, Panel, Plot, Scale, Series};
 use crate::report::{matching, words};
 use crate::results::{Health, Results, Staleness, StalenessBucket};
 
-/// 95 % of a normal distribution lie within so many deviations.
+/// The z-score for 95 % confidence.
 const DEVIATIONS: f64 = 1.96;
-/// Pairs of levels that are drawn; all are in the table and in staleness.csv.
+/// Maximum pairs of consistency levels that are plotted. The table and `staleness.csv` have the rest.
 const LEVELS_MOST: usize = 12;
 
 pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
@@ -16,7 +16,7 @@ pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
     if buckets().all(|bucket| reads(bucket) == 0) {
         return None;
     }
-    // From the first bound that is not 0 to the last.
+    // The axis spans the nonzero bucket bounds.
     let across = Scale::log_around(
         buckets()
             .filter(|one| reads(one) > 0)
@@ -24,7 +24,7 @@ pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
             .map(|us| us as f64),
     );
     let Scale::Log { from, to } = across else { return None };
-    // The first bucket and the last stand at the ends: with room for their bars.
+    // Leave space for the error bars of the first and last buckets.
     let across = Scale::Log { from: from / 1.6, to: to * 1.6 };
     let up = Scale::LogAndZero { from: least_share(results), to: 1.0 };
     let draw = |name: String, series: Vec<Series>| {
@@ -74,12 +74,12 @@ pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
     };
     let note =
         "Share of reads that did not return the newest acknowledged write or a later one. Bars: 95 % confidence. \
-                Hollow: none was stale, and the bar says how many might be all the same."
+                Hollow: no read was stale, and the bar shows the upper bound."
             .to_owned();
     Some(Figure { legend, note, drawings })
 }
 
-/// The axis begins a decade below the least share that was seen, or that could have been.
+/// Returns the start of the y axis: the power of ten at or below the smallest nonzero stale fraction.
 fn least_share(results: &[Results]) -> f64 {
     let mut least = 0.01_f64;
     for bucket in results.iter().flat_map(|run| &run.staleness).flat_map(|one| &one.buckets) {
@@ -92,8 +92,8 @@ fn least_share(results: &[Results]) -> f64 {
     10_f64.powf(least.log10().floor()).clamp(1e-7, 0.01)
 }
 
-/// `place`: which series of how many this is; each stands a little aside of the others, so that their bars do not hide
-/// each other.
+/// Builds one series of estimates. `place` is (index, number of series), and offsets the series so that error bars do
+/// not overlap.
 fn estimates(one: &Staleness, health: Health, place: (usize, usize), name: &str, across: Scale) -> Option<Series> {
     let aside = 1.12_f64.powf(place.0 as f64 - (place.1 as f64 - 1.0) / 2.0);
     let estimate = |bucket: &StalenessBucket| {
@@ -128,7 +128,7 @@ fn estimates(one: &Staleness, health: Health, place: (usize, usize), name: &str,
     })
 }
 
-/// Where a bucket stands on the logarithmic axis: in its middle, or at its only bound.
+/// Returns a bucket's position on the log axis: its geometric middle, or its only finite nonzero bound.
 fn middle(bucket: &StalenessBucket, across: Scale) -> f64 {
     let Scale::Log { from, to } = across else { return bucket.from_us as f64 };
     match (bucket.from_us as f64, bucket.to_us.map(|to| to as f64)) {
@@ -143,7 +143,7 @@ fn within(value: f64, across: Scale) -> f64 {
     value.clamp(from, to)
 }
 
-/// Wilson's interval: holds for few reads and for none stale too.
+/// Returns the Wilson score interval, which is also valid for few reads or no stale ones.
 fn confidence(part: u64, whole: u64) -> (f64, f64) {
     let (whole, share) = (whole as f64, part as f64 / whole as f64);
     let square = DEVIATIONS * DEVIATIONS;

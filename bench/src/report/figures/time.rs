@@ -1,18 +1,18 @@
-//! Over time: throughput, latency, errors, mutations behind, one below the other, with the faults through all of them.
+//! The timeline: stacked panels of throughput, latency, errors and replication backlog, with faults shaded across them.
 
 use super::{Drawing, Figure, NARROW_WIDTH, WIDE_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Group, Hint, Look, Marks, Panel, Plot, Scale, Series, Span, groups};
 use crate::report::{facts, words};
 use crate::results::Results;
 
-/// Points along a drawing; a run of more seconds is thinned to this.
+/// Maximum points per line. Longer runs are downsampled.
 const POINTS_MOST: usize = 600;
-/// Strips that say something when pointed at.
+/// Maximum number of tooltip strips.
 const HINTS_MOST: usize = 300;
-/// Faults that are drawn; more would cover everything.
+/// Maximum number of faults drawn.
 const SPANS_MOST: usize = 200;
 
-/// How it is called, and where it is.
+/// A percentile's label and accessor.
 type Percentile = (&'static str, fn(&Group) -> f64);
 
 /// The percentiles that are drawn over time.
@@ -41,7 +41,7 @@ pub fn over_time(results: &[Results], labels: &[String]) -> Option<Figure> {
     }
     note += facts::latency_counted(results);
     if results.iter().any(|run| !run.faults.is_empty()) {
-        note += " Shaded: a fault was on.";
+        note += " Shaded: a fault was active.";
     }
     let drawings = vec![Drawing::Full {
         wide: plot(results, labels, &runs, WIDE_WIDTH),
@@ -50,7 +50,7 @@ pub fn over_time(results: &[Results], labels: &[String]) -> Option<Figure> {
     Some(Figure { legend, note, drawings })
 }
 
-/// p50 blue, p99 green, p99.9 vermilion: from the ordinary to the alarming.
+/// Returns the colour of a percentile: blue for p50, green for p99 and vermilion for p99.9.
 fn percentile_look(at: usize) -> Look {
     Look { color: [0, 2, 1][at], dash: 0 }
 }
@@ -59,9 +59,9 @@ fn plot(results: &[Results], labels: &[String], runs: &[Vec<Group>], width: f64)
     let length = results.iter().map(facts::length_s).fold(1.0, f64::max);
     Plot {
         width,
-        about: "Throughput, latency, errors and mutations behind over time".to_owned(),
+        about: "Throughput, latency, errors and replication backlog over time".to_owned(),
         across: Axis {
-            name: "seconds since the measured part began".to_owned(),
+            name: "seconds since the start of the measurement".to_owned(),
             scale: Scale::Linear { from: 0.0, to: length },
             say: words::short,
         },
@@ -99,7 +99,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
         let series = PERCENTILES.iter().enumerate().map(series).collect();
         panels.push(panel("latency: p50, p99, p99.9".to_owned(), 190.0, series, values));
     } else {
-        // The same axis for all three, so that they can be compared.
+        // The three panels share one scale, so that they can be compared.
         let values: Vec<f64> = PERCENTILES.iter().flat_map(|(_, of)| all().map(of)).collect();
         for (name, of) in &PERCENTILES {
             panels.push(panel(format!("latency, {name}"), 105.0, lines(runs, labels, *of), values.clone()));
@@ -118,7 +118,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
     let behind = all().filter_map(|group| group.behind).fold(0.0, f64::max);
     if behind > 0.0 {
         panels.push(Panel {
-            name: "mutations behind, over all owners".to_owned(),
+            name: "replication backlog, in mutations".to_owned(),
             height: 70.0,
             scale: Scale::from_zero(behind),
             say: words::rough,
@@ -147,12 +147,12 @@ fn lines(runs: &[Vec<Group>], labels: &[String], of: fn(&Group) -> f64) -> Vec<S
     .collect()
 }
 
-/// A run alone is drawn in grey where there is one line: blue is the p50.
+/// A single run is grey, because blue means p50.
 fn look_of_run(at: usize, runs: usize) -> Look {
     if runs == 1 { Look { color: 6, dash: 0 } } else { Look::of(at) }
 }
 
-/// The mean rate, over its range where seconds have been put together.
+/// Returns the mean rate, with a min-max band where seconds were merged.
 fn rates(runs: &[Vec<Group>], labels: &[String]) -> Vec<Series> {
     let thinned = |groups: &[Group]| groups.iter().any(|group| group.to_s - group.from_s > 1.5);
     let ranges = runs.iter().enumerate().filter(|(_, groups)| thinned(groups)).map(|(at, groups)| Series {
@@ -165,16 +165,16 @@ fn rates(runs: &[Vec<Group>], labels: &[String]) -> Vec<Series> {
     series
 }
 
-/// Bars for one run; those of several would hide each other, so they are lines.
+/// Draws errors as bars for one run, and as lines for several because bars would overlap.
 fn errors_of(runs: &[Vec<Group>], labels: &[String]) -> Vec<Series> {
     let [groups] = runs else { return lines(runs, labels, |group| group.errors) };
     let bars = groups.iter().map(|group| (group.from_s, group.to_s, group.errors)).collect();
     vec![Series { name: "errors".to_owned(), look: Look { color: 1, dash: 0 }, marks: Marks::Bars(bars) }]
 }
 
-/// The faults; in the colours of the runs if these were not hurt alike.
+/// Returns the fault intervals, coloured by run if the runs had different faults.
 fn spans(results: &[Results]) -> Vec<Span> {
-    let alike = facts::are_hurt_alike(results);
+    let alike = facts::have_same_faults(results);
     let runs = if alike { &results[..1] } else { results };
     let mut spans = Vec::new();
     for (at, run) in runs.iter().enumerate() {
@@ -205,7 +205,7 @@ fn hints(run: &Results) -> Vec<Hint> {
             group.errors
         );
         if group.judged > 0 {
-            text += &format!(", {} of judged reads stale", words::share(group.stale, group.judged));
+            text += &format!(", {} of checked reads stale", words::share(group.stale, group.judged));
         }
         if let Some(behind) = group.behind {
             text += &format!(", {behind} mutations behind");

@@ -1,8 +1,7 @@
-//! DRAWING: panels one below the other over one axis, as SVG inside of the page.
+//! Renders stacked panels with a shared x axis as inline SVG.
 //!
-//! Made here rather than by a plotting library because colours are left to the page's style sheet (light, dark and
-//! print differ), places are finer than whole pixels, and every line and span can say what it is when it is pointed at,
-//! without a script.
+//! A plotting library is not used because the page's style sheet must choose the colours (light, dark and print),
+//! positions need sub-pixel precision, and lines and spans need tooltips without scripts.
 
 mod path;
 mod scale;
@@ -18,30 +17,30 @@ pub use thin::{Group, groups};
 
 use crate::report::words;
 
-/// Around the plots, in the units of the drawing (a CSS pixel at its natural size).
+/// Left margin in SVG units, which are CSS pixels at the natural size.
 const LEFT: f64 = 68.0;
 const RIGHT: f64 = 14.0;
-/// Above each panel, for its name.
+/// Space above each panel for its title.
 const NAME_HEIGHT: f64 = 24.0;
-/// Below the last panel, for the numbers and the name of the axis.
+/// Space below the last panel for the tick labels and the axis title.
 const FOOT_HEIGHT: f64 = 40.0;
 const LANE_HEIGHT: f64 = 21.0;
-/// More spans at a time than this are drawn, but not named.
+/// Maximum rows of span labels. Further overlapping spans are drawn without a label.
 const LANES_MOST: usize = 5;
-/// What a letter takes on average, generously: text is not measured here.
+/// A generous estimate of the average character width, because text is not measured.
 const LETTER_WIDTH: f64 = 6.3;
 const SPAN_NAME_LETTERS: usize = 44;
 
-/// One drawing.
+/// One SVG image with one or more panels.
 pub struct Plot {
     pub width: f64,
-    /// What it shows, for those who cannot see it.
+    /// Accessible description of the plot.
     pub about: String,
     pub across: Axis,
     pub panels: Vec<Panel>,
-    /// Spans that are shaded through all panels and named above them.
+    /// Intervals that are shaded across all panels and labelled above them.
     pub spans: Vec<Span>,
-    /// Strips that say something when they are pointed at.
+    /// Invisible vertical strips with tooltips.
     pub hints: Vec<Hint>,
 }
 
@@ -65,27 +64,27 @@ pub struct Series {
     pub marks: Marks,
 }
 
-/// Which colour and which kind of stroke.
+/// A series' colour and dash pattern, as indices into the style sheet's classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Look {
     pub color: usize,
     pub dash: usize,
 }
 
-/// The style sheet knows so many colours and strokes.
+/// Number of colours in the style sheet.
 pub const COLORS: usize = 7;
 pub const DASHES: usize = 3;
 
 pub enum Marks {
-    /// A line through these; it is broken where the axis has no place for a point.
+    /// A line through these points, with a gap at any point that the scale cannot place.
     Line(Vec<(f64, f64)>),
-    /// Between a low and a high value at each place.
+    /// An area given as (x, low, high) points.
     Band(Vec<(f64, f64, f64)>),
-    /// From 0 up: where it begins and ends, and how high it is.
+    /// Bars from zero, given as (start x, end x, height).
     Bars(Vec<(f64, f64, f64)>),
-    /// Estimates with how far they may be off, joined by a line.
+    /// Estimates with error bars, joined by a line.
     Estimates(Vec<Estimate>),
-    /// Single points that say something.
+    /// Single points given as (x, y, tooltip).
     Points(Vec<(f64, f64, String)>),
 }
 
@@ -101,7 +100,7 @@ pub struct Span {
     pub from: f64,
     pub to: f64,
     pub name: String,
-    /// Of one of several runs: its colour.
+    /// The colour of the run that the span belongs to, if the runs differ.
     pub color: Option<usize>,
 }
 
@@ -112,7 +111,7 @@ pub struct Hint {
 }
 
 impl Look {
-    /// The look of the series at this position: first the colours, then the strokes.
+    /// Returns the style of the series at index `at`, cycling through colours first and then dash patterns.
     pub fn of(at: usize) -> Self {
         Self { color: at % COLORS, dash: at / COLORS % DASHES }
     }
@@ -122,10 +121,10 @@ impl Look {
     }
 }
 
-/// Where everything is.
-struct Room<'a> {
+/// The vertical layout of a plot.
+struct Layout<'a> {
     plot: &'a Plot,
-    /// The upper end of the first panel's name.
+    /// The y coordinate at which the first panel's title begins.
     top: f64,
     bottom: f64,
 }
@@ -136,26 +135,26 @@ impl Plot {
         let lanes_height = lanes.iter().flatten().max().map_or(0.0, |last| (*last + 1) as f64 * LANE_HEIGHT + 2.0);
         let panels: f64 = self.panels.iter().map(|panel| panel.height + NAME_HEIGHT).sum();
         let height = lanes_height + panels + FOOT_HEIGHT;
-        let room = Room { plot: self, top: lanes_height, bottom: lanes_height + panels };
+        let layout = Layout { plot: self, top: lanes_height, bottom: lanes_height + panels };
         let view = format!("0 0 {} {}", number(self.width), number(height));
         html! {
             svg viewBox=(view) role="img" aria-label=(self.about) xmlns="http://www.w3.org/2000/svg" {
-                (room.foot())
-                @for (panel, top) in room.tops() { (room.panel(panel, top)) }
-                (room.names_of_spans(&lanes))
-                (room.hints())
+                (layout.foot())
+                @for (panel, top) in layout.tops() { (layout.panel(panel, top)) }
+                (layout.names_of_spans(&lanes))
+                (layout.hints())
             }
         }
     }
 
-    /// A place along the common axis.
+    /// Converts a value on the shared axis to an x coordinate.
     fn x(&self, value: f64) -> Option<f64> {
         self.across.scale.place(value).map(|at| LEFT + at * (self.width - LEFT - RIGHT))
     }
 }
 
-impl Room<'_> {
-    /// The panels, with where the plot inside of them begins.
+impl Layout<'_> {
+    /// Yields each panel with the y coordinate of the top of its plot area.
     fn tops(&self) -> impl Iterator<Item = (&Panel, f64)> {
         let mut top = self.top;
         self.plot.panels.iter().map(move |panel| {
@@ -213,7 +212,7 @@ impl Room<'_> {
                     else {
                         continue;
                     };
-                    // One error among thousands is still a mark that can be seen.
+                    // Enforce a minimum size, so that one error among thousands stays visible.
                     let (top, to) = (top.min(base - 1.0), to.max(from + 0.8));
                     let (from, to) = (number(from), number(to));
                     let _ = write!(path, "M{from} {}V{}H{to}V{}Z", number(base), number(top), number(base));
@@ -242,7 +241,7 @@ impl Room<'_> {
         }
     }
 
-    /// The numbers along the common axis.
+    /// Returns the x coordinate and text of each label on the shared axis.
     fn across(&self) -> Vec<(f64, String)> {
         let axis = &self.plot.across;
         let ticks = axis.scale.ticks(((self.plot.width - LEFT - RIGHT) / 60.0) as usize, axis.say);
@@ -254,7 +253,7 @@ impl Room<'_> {
         let middle = LEFT + (self.plot.width - LEFT - RIGHT) / 2.0;
         html! {
             @for (at, label) in self.across() {
-                // The last number would leave the drawing if it were centred.
+                // A centred last label would extend beyond the image.
                 @let near_end = at > self.plot.width - RIGHT - 14.0;
                 @let at = if near_end { self.plot.width - 2.0 } else { at };
                 @let class = if near_end { "tick end" } else { "tick mid" };
@@ -315,13 +314,13 @@ fn name_width(span: &Span) -> f64 {
     span.name.chars().count().min(SPAN_NAME_LETTERS) as f64 * LETTER_WIDTH
 }
 
-/// Where a span's name is written: from its beginning on, or up to the end of the plot where it would leave it.
+/// Returns the x coordinate of a span's label, and whether it is right-aligned at the plot's edge in order to fit.
 fn name_place(plot: &Plot, span: &Span, from: f64) -> (f64, bool) {
     let right = plot.width - RIGHT;
     if from + name_width(span) > right { (right, true) } else { (from, false) }
 }
 
-/// A lane for each span, so that neither bars nor names meet; none where there are too many.
+/// Assigns each span a label row in which it overlaps no other span or label, or `None` if all rows are taken.
 fn lanes(plot: &Plot) -> Vec<Option<usize>> {
     let mut taken: Vec<Vec<(f64, f64)>> = Vec::new();
     let lane_of = |span: &Span| {
@@ -365,6 +364,6 @@ mod tests {
         };
         assert_eq!(lanes(&plot), [Some(0), Some(0), Some(1), Some(0)]);
         let many = Plot { spans: (0..9).map(|_| span(1.0, 2.0, "many")).collect(), ..plot };
-        assert_eq!(lanes(&many).iter().flatten().count(), LANES_MOST, "what has no lane is not named");
+        assert_eq!(lanes(&many).iter().flatten().count(), LANES_MOST, "spans without a row get no label");
     }
 }

@@ -1,14 +1,14 @@
-//! Points as the text of an SVG path.
+//! Converts points to SVG path data.
 
 use std::fmt::Write;
 
-/// A tenth of a pixel is fine enough, and shorter to write.
+/// Formats a coordinate to a tenth of a pixel.
 pub fn number(value: f64) -> String {
     let text = format!("{value:.1}");
     text.strip_suffix(".0").map(str::to_owned).unwrap_or(text)
 }
 
-/// A path through the points that have a place; one that stands alone is drawn as a short stroke.
+/// Returns a path through the points, with a gap at each `None`. An isolated point becomes a short stroke.
 pub fn line(points: impl Iterator<Item = Option<(f64, f64)>>) -> String {
     let mut path = String::new();
     let mut last: Option<(f64, f64)> = None;
@@ -21,7 +21,7 @@ pub fn line(points: impl Iterator<Item = Option<(f64, f64)>>) -> String {
     for point in points {
         match point {
             Some((x, y)) => {
-                // What would not move the pen is left out.
+                // Skip points that are indistinguishable from the previous one.
                 if last.is_some_and(|(before_x, before_y)| (x - before_x).abs() < 0.3 && (y - before_y).abs() < 0.3) {
                     continue;
                 }
@@ -39,7 +39,7 @@ pub fn line(points: impl Iterator<Item = Option<(f64, f64)>>) -> String {
     path
 }
 
-/// An area between low and high ends, broken where there is none.
+/// Returns a closed area through (x, low, high) points, with a gap at each `None`.
 pub fn band(points: impl Iterator<Item = Option<(f64, f64, f64)>>) -> String {
     let mut path = String::new();
     let mut piece: Vec<(f64, f64, f64)> = Vec::new();

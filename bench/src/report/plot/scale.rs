@@ -1,11 +1,11 @@
-//! WHERE A NUMBER GOES ON AN AXIS, and which numbers are written beside it.
+//! Axis scales and their ticks.
 
 use crate::report::words;
 
-/// The part of a logarithmic axis that is kept for 0, which has no place on it.
+/// Fraction of a logarithmic axis that is reserved for showing 0.
 const ZERO_BAND: f64 = 0.13;
 
-/// How numbers are laid along an axis, from 0 (its beginning) to 1 (its end).
+/// A mapping from values to positions on an axis, from 0 (start) to 1 (end).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Scale {
     Linear {
@@ -16,34 +16,34 @@ pub enum Scale {
         from: f64,
         to: f64,
     },
-    /// As `Log`, with a place for 0 before its beginning.
+    /// Like `Log`, with an extra position for 0 before the start.
     LogAndZero {
         from: f64,
         to: f64,
     },
-    /// Shares, so that each further nine (90 %, 99 %, 99.9 %) takes as much room as the one before.
+    /// A percentile axis on which each further nine (90 %, 99 %, 99.9 %) takes the same length.
     Nines {
         most: f64,
     },
 }
 
-/// A number that is written beside an axis, or a line without one.
+/// A grid line with an optional label.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tick {
     pub value: f64,
-    /// Empty for a finer line between two numbers.
+    /// Empty for a minor grid line.
     pub label: String,
 }
 
 impl Scale {
-    /// From 0 to at least `most`, ending at a round number.
+    /// Returns a linear scale from 0 to a round number that is at least `most`.
     pub fn from_zero(most: f64) -> Self {
         let most = if most.is_finite() && most > 0.0 { most } else { 1.0 };
         let step = step(most, 4);
         Scale::Linear { from: 0.0, to: (most / step - 1e-9).ceil().max(1.0) * step }
     }
 
-    /// Around all of these that are above 0; at least a factor of ten.
+    /// Returns a log scale that covers all positive values and spans at least a factor of ten.
     pub fn log_around(values: impl Iterator<Item = f64>) -> Self {
         let (mut least, mut most) = (f64::INFINITY, 0.0_f64);
         for value in values.filter(|value| value.is_finite() && *value > 0.0) {
@@ -53,16 +53,16 @@ impl Scale {
         if least > most {
             return Scale::Log { from: 1.0, to: 10.0 };
         }
-        // To 1, 2 or 5 times a power of ten.
+        // Round outward to 1, 2 or 5 times a power of ten.
         let (mut from, mut to) = (round_log(least, false), round_log(most, true));
         while to / from < 9.99 {
-            // On the side where there is less room.
+            // Widen the side with the smaller margin.
             if least / from < to / most { from = last_log(from) } else { to = next_log(to) }
         }
         Scale::Log { from, to }
     }
 
-    /// Where this number is, from 0 to 1; nothing where the axis has no place for it.
+    /// Returns the position of `value` from 0 to 1, or `None` if the scale cannot show it.
     pub fn place(&self, value: f64) -> Option<f64> {
         if value.is_nan() {
             return None;
@@ -78,7 +78,7 @@ impl Scale {
         place.filter(|at| at.is_finite() && *at > -1e-9).map(|at| at.clamp(0.0, 1.0))
     }
 
-    /// At most about `most` numbers, as `say` says them, and finer lines between them.
+    /// Returns up to about `most` ticks labelled by `say`, with minor ticks between them.
     pub fn ticks(&self, most: usize, say: fn(f64) -> String) -> Vec<Tick> {
         let most = most.max(2);
         match *self {
@@ -96,7 +96,7 @@ impl Scale {
             Scale::Nines { most } => {
                 let shares = [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999, 0.999999];
                 let shares = shares.into_iter().filter(|share| nines(*share) <= most + 1e-9);
-                // Where there are many, the half would stand too close to nothing.
+                // With many nines, the 50 % label would collide with 0 %.
                 let shares = shares.filter(|share| *share != 0.5 || most < 5.5);
                 shares.map(|value| Tick { value, label: words::percent(value) }).collect()
             }
@@ -104,12 +104,12 @@ impl Scale {
     }
 }
 
-/// How many nines a share has: 1 for 0.9, 2 for 0.99.
+/// Returns the number of nines in a fraction: 1 for 0.9, 2 for 0.99.
 fn nines(share: f64) -> f64 {
     -(1.0 - share).max(1e-12).log10()
 }
 
-/// 1, 2 or 5 times a power of ten, so that a length holds about so many.
+/// Returns a step of 1, 2 or 5 times a power of ten that divides `length` into at most about `most` parts.
 fn step(length: f64, most: usize) -> f64 {
     let rough = length.abs().max(1e-12) / most as f64;
     let power = 10_f64.powf(rough.log10().floor());
@@ -117,7 +117,7 @@ fn step(length: f64, most: usize) -> f64 {
     step.unwrap_or(10.0 * power)
 }
 
-/// The next of 1, 2, 5 times a power of ten from a number, itself if it is one.
+/// Rounds up or down to 1, 2 or 5 times a power of ten.
 fn round_log(value: f64, up: bool) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     let mut rounds = [1.0, 2.0, 5.0, 10.0].into_iter().map(|times| times * power);
@@ -140,7 +140,7 @@ fn log_ticks(from: f64, to: f64, most: usize, say: fn(f64) -> String) -> Vec<Tic
     let first = from.log10().floor() as i32;
     let last = to.log10().ceil() as i32;
     let decades = (to / from).log10();
-    // Over many decades only every second or third is written; over few also their halves.
+    // With many decades, label only every n-th. With few, also label the multiples 2 and 5.
     let every = (decades / most as f64).ceil().max(1.0) as i32;
     let halves = decades * 3.0 <= most as f64 + 1.0;
     let mut ticks = Vec::new();

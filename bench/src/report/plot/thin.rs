@@ -1,22 +1,22 @@
-//! FEWER POINTS than there are seconds: a run of hours has more slices than a screen has pixels.
+//! Downsamples per-second slices, because a long run has more seconds than a screen has pixels.
 
 use crate::median;
 use crate::results::Slice;
 
-/// Some slices as one.
+/// Consecutive slices merged into one plot point.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
     pub from_s: f64,
     pub to_s: f64,
-    /// Answers per second: the slowest second, all of them, the fastest.
+    /// Replies in the slowest second. `mean` and `most` are the average and the fastest second.
     pub least: f64,
     pub mean: f64,
     pub most: f64,
-    /// The worst second's.
+    /// Errors in the worst second.
     pub errors: f64,
-    /// The median of the seconds' medians.
+    /// Median of the per-second medians.
     pub p50_us: f64,
-    /// The worst seconds'.
+    /// The worst second's p99.
     pub p99_us: f64,
     pub p999_us: f64,
     pub behind: Option<f64>,
@@ -24,8 +24,8 @@ pub struct Group {
     pub judged: u64,
 }
 
-/// At most so many groups of as many slices each. A group tells the mean rate and its range, and the worst of all else:
-/// what hurts must not vanish by averaging.
+/// Merges slices into at most `most` groups. A group keeps the mean and range of the rate and the worst errors, tail
+/// latency and backlog, so that averaging hides no spike.
 pub fn groups(slices: &[Slice], most: usize) -> Vec<Group> {
     let size = slices.len().div_ceil(most.max(1)).max(1);
     slices.chunks(size).map(group).collect()

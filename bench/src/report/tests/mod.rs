@@ -1,8 +1,7 @@
-//! What is written can be read by others: the page by an XML parser, the tables by a CSV reader, the results by a
-//! comparison.
+//! Checks that independent readers accept the report: an XML parser for the page, a CSV reader for the tables and
+//! `compare` for the results.
 //!
-//! `REPORT_SAMPLES=FOLDER cargo test -p bench --lib samples` keeps the reports of the samples, to be looked at after a
-//! change of the look.
+//! `REPORT_SAMPLES=DIR cargo test --bin tidewater-bench samples` keeps the sample reports for visual review.
 
 mod sample;
 
@@ -14,14 +13,14 @@ use roxmltree::{Document, Node, ParsingOptions};
 use super::{compare, facts, page, read, summary, words, write};
 use crate::results::{FORMAT, FaultSpan, Health, Operation, Results};
 
-/// The page, read strictly: all elements closed, all text escaped.
+/// Parses the page as strict XML, which requires closed elements and escaped text.
 fn parse(page: &str) -> Document<'_> {
     let options = ParsingOptions { allow_dtd: true, ..ParsingOptions::default() };
     Document::parse_with_options(page, options).expect("a well-formed page")
 }
 
 fn page_of(results: &[Results]) -> String {
-    // The one element of HTML in the page that is not closed.
+    // Remove the `meta` elements, which HTML leaves unclosed.
     page::page(results, &facts::labels(results))
         .replace("<meta charset=\"utf-8\">", "")
         .replace("<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">", "")
@@ -36,7 +35,7 @@ fn text(node: Node) -> String {
     node.descendants().filter(Node::is_text).filter_map(|node| node.text()).collect()
 }
 
-/// Every number that a drawing is made of is one, and within it or near its edge.
+/// Asserts that every coordinate in every plot is a number within, or just outside, the view box.
 fn assert_drawn_well(document: &Document) {
     for svg in document.descendants().filter(|node| node.has_tag_name("svg") || node.tag_name().name() == "svg") {
         let Some(view) = svg.attribute("viewBox") else { continue };
@@ -63,14 +62,14 @@ fn a_page_has_every_part() {
     let heads: Vec<String> = document.descendants().filter(|node| node.has_tag_name("h2")).map(text).collect();
     let expected = [
         "Verdict",
-        "In numbers",
+        "Summary",
         "Over time",
         "Latency",
         "Staleness",
-        "Coming level again",
-        "What answers had behind them",
+        "Convergence",
+        "Replicas per reply",
         "Errors",
-        "How it was made",
+        "Setup",
     ];
     assert_eq!(heads, expected);
     assert_eq!(with_class(document.root(), "kept").count(), 1);
@@ -79,7 +78,7 @@ fn a_page_has_every_part() {
     assert!(lanes[0].starts_with("partition n1 | n2,n3") && lanes[2].starts_with("kill n2"), "{lanes:?}");
     let names: Vec<String> = with_class(wide, "name").map(text).collect();
     let expected =
-        ["answers per second", "latency: p50, p99, p99.9", "errors per second", "mutations behind, over all owners"];
+        ["answers per second", "latency: p50, p99, p99.9", "errors per second", "replication backlog, in mutations"];
     assert_eq!(names, expected);
     assert_eq!(with_class(wide, "shade").count(), 3 * names.len(), "each fault through each panel");
     assert_eq!(with_class(wide, "hint").count(), 150);
@@ -90,8 +89,8 @@ fn a_page_has_every_part() {
     assert!(!page.replace("http://www.w3.org/2000/svg", "").contains("://"), "no network");
     assert!(!page.contains("<script"), "no script");
     assert_eq!(row(&document, "servers"), ["servers", "tidewater 0.1.0"]);
-    assert_eq!(row(&document, "its commit"), ["its commit", "2fe4a32"]);
-    assert!(page.contains("Dots: level.") && page.contains(facts::LEVEL), "what a dot means");
+    assert_eq!(row(&document, "benchmark commit"), ["benchmark commit", "2fe4a32"]);
+    assert!(page.contains("Dots: converged.") && page.contains(facts::CONVERGED_NOTE), "the dots are explained");
 }
 
 #[test]
@@ -115,7 +114,7 @@ fn text_of_a_run_cannot_become_markup() {
         );
         let verdict = with_class(document.root(), "broken").next().expect("a verdict");
         assert!(text(verdict).contains("acknowledged \"<b>3</b>\" & not there"));
-        assert!(text(verdict).contains("And 4 more"), "14 examples, 10 of them told");
+        assert!(text(verdict).contains("And 4 more"), "14 examples, 10 of them shown");
     }
 }
 
@@ -123,10 +122,10 @@ fn text_of_a_run_cannot_become_markup() {
 fn empty_results_are_said_to_be_empty() {
     let page = page_of(&[Results { format: FORMAT, ..Results::default() }]);
     let document = parse(&page);
-    for said in
-        ["No second was measured.", "No operation was answered.", "No read could be judged.", "gives no receipts"]
+    for output in
+        ["No second was measured.", "No operation was answered.", "No read could be checked.", "gives no receipts"]
     {
-        assert!(page.contains(said), "{said}");
+        assert!(page.contains(output), "{output}");
     }
     assert_eq!(with_class(document.root(), "open").count(), 1, "nothing checked is not a good verdict");
     assert_eq!(with_class(document.root(), "kept").count(), 0);
@@ -138,7 +137,7 @@ fn empty_results_are_said_to_be_empty() {
 }
 
 #[test]
-fn numbers_that_are_none_do_not_reach_a_drawing() {
+fn non_finite_numbers_do_not_reach_a_plot() {
     let mut run = sample::outage("odd", 20, 1.0);
     run.cost.own_cpu_us_per_operation = f64::NAN;
     run.setting.measured_s = f64::INFINITY;
@@ -152,7 +151,7 @@ fn numbers_that_are_none_do_not_reach_a_drawing() {
 }
 
 #[test]
-fn a_run_of_hours_is_thinned_and_told_to_be() {
+fn long_run_is_downsampled_with_a_note() {
     let page = page_of(&[sample::outage("long", 7_200, 1.0)]);
     let document = parse(&page);
     assert_drawn_well(&document);
@@ -177,7 +176,7 @@ fn thousands_of_kinds_do_not_fill_the_page() {
     assert!(summary.contains("and 4993 more, in report.html"), "{summary}");
 }
 
-/// The cells of the rows that begin with this.
+/// Returns the cells of the first row that starts with `head`.
 fn row(document: &Document, head: &str) -> Vec<String> {
     let rows = document.descendants().filter(|node| node.has_tag_name("tr"));
     let cells = rows.map(|row| row.children().filter(Node::is_element).map(text).collect::<Vec<String>>());
@@ -185,7 +184,7 @@ fn row(document: &Document, head: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_comparison_says_ratios_and_lays_curves_over_each_other() {
+fn comparison_shows_ratios_and_overlays_curves() {
     let (mut first, mut second) = (sample::outage("one", 150, 1.0), sample::outage("two", 150, 2.0));
     first.slices.iter_mut().for_each(|slice| slice.done = 8_000);
     second.slices.iter_mut().for_each(|slice| slice.done = 10_000);
@@ -199,12 +198,12 @@ fn a_comparison_says_ratios_and_lays_curves_over_each_other() {
     assert!(ratios[4..].iter().all(|ratio| ratio == "2.00×" || ratio == "1.99×"), "all twice as slow: {ratios:?}");
     let wide = with_class(document.root(), "wide").next().expect("a drawing over time");
     assert_eq!(with_class(wide, "line").count(), 2 * 6, "both runs in each panel");
-    assert_eq!(with_class(wide, "lane").count(), 3, "hurt alike: the faults are named once");
+    assert_eq!(with_class(wide, "lane").count(), 3, "identical faults are named once");
     assert_eq!(row(&document, "target").len(), 3);
 }
 
 #[test]
-fn what_was_asked_at_different_levels_is_laid_over_each_other() {
+fn operations_at_different_levels_are_overlaid() {
     let (mut first, mut second) = (sample::outage("quorum", 150, 1.0), sample::outage("redis", 150, 2.0));
     first.staleness.truncate(1);
     second.staleness.truncate(1);
@@ -217,19 +216,19 @@ fn what_was_asked_at_different_levels_is_laid_over_each_other() {
             .filter_map(|half| Some((text(with_class(half, "name").next()?), with_class(half, "line").count())));
         drawn.collect()
     };
-    let expected = ["read", "update", "increment", "no fault on", "coming level again", "a fault on"];
+    let expected = ["read", "update", "increment", "healthy", "recovering", "fault active"];
     let expected: Vec<(String, usize)> = expected.map(|name| (name.to_owned(), 2)).into();
     assert_eq!(halves(&document)[..6], expected, "both runs in each drawing");
     let legend: Vec<String> = with_class(document.root(), "legend").map(text).collect();
     assert!(legend.contains(&"quorum (quorum)redis (primary)".to_owned()), "{legend:?}");
     assert!(legend.iter().any(|one| one.contains("redis (write primary, read quorum)")), "{legend:?}");
-    assert_eq!(row(&document, "× the first")[4], "2.00×", "and the ratio is told");
+    assert_eq!(row(&document, "× the first")[4], "2.00×", "the ratio is shown");
 
     let mut both = first.clone();
     both.operations.push(Operation { level: "one".to_owned(), ..first.operations[0].clone() });
     let page = page_of(&[first, both]);
     let names: Vec<String> = halves(&parse(&page)).into_iter().map(|(name, _)| name).collect();
-    assert_eq!(names[..2], ["read at quorum", "read at one"], "where a run has several they are told apart");
+    assert_eq!(names[..2], ["read at quorum", "read at one"], "several levels in one run get separate plots");
 }
 
 #[test]
@@ -250,7 +249,7 @@ fn a_wide_table_does_not_squeeze_a_drawing() {
 }
 
 #[test]
-fn runs_hurt_differently_have_their_faults_in_their_colours() {
+fn differing_faults_are_coloured_by_run() {
     let (first, mut second) = (sample::outage("same", 150, 1.0), sample::outage("same", 150, 2.0));
     second.faults.truncate(1);
     second.faults[0].from_s += 20.0;
@@ -259,7 +258,7 @@ fn runs_hurt_differently_have_their_faults_in_their_colours() {
     let wide = with_class(document.root(), "wide").next().expect("a drawing over time");
     let bars: Vec<&str> = with_class(wide, "lane-bar").filter_map(|bar| bar.attribute("class")).collect();
     assert_eq!(bars, ["lane-bar c0", "lane-bar c0", "lane-bar c1", "lane-bar c0"]);
-    assert!(page.contains("same (2)"), "runs of one title are told apart");
+    assert!(page.contains("same (2)"), "runs with the same title get distinct labels");
 }
 
 fn lines(path: &Path) -> Vec<csv::StringRecord> {
@@ -268,7 +267,7 @@ fn lines(path: &Path) -> Vec<csv::StringRecord> {
 }
 
 #[test]
-fn what_is_written_can_be_read() {
+fn written_files_can_be_read_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut run = sample::outage("comma, \"quote\"\nline", 150, 1.0);
     run.slices[1].behind = None;
@@ -281,7 +280,7 @@ fn what_is_written_can_be_read() {
     assert_eq!((count("operations.csv"), count("health.csv")), (3, 3));
     assert_eq!(count("latency_cdf.csv"), run.operations.iter().map(|one| one.latency.cdf.len()).sum::<usize>());
     assert_eq!(count("staleness.csv"), 20);
-    assert_eq!(count("healing.csv"), 32 + 1, "one that nobody watched has a row too");
+    assert_eq!(count("healing.csv"), 32 + 1, "a recovery without samples has a row too");
     assert_eq!(count("receipts.csv"), 9);
     let slices = lines(&folder.path().join("slices.csv"));
     let heads = ["run", "at_s", "done", "errors", "stale", "judged", "p50_us", "p99_us", "p999_us", "max_us", "behind"];
@@ -291,14 +290,14 @@ fn what_is_written_can_be_read() {
     assert_eq!(&slices[3][2], run.slices[2].done.to_string());
     let operations = lines(&folder.path().join("operations.csv"));
     assert_eq!((&operations[1][12], &operations[1][13]), ("422", "not enough owners: 310; timeout: 112"));
-    // Without the curves: a share may differ in its last digit.
+    // The CDFs are not compared, because the JSON round trip may change a last digit.
     let read = read(folder.path()).expect("the results");
     assert_eq!((read.slices, read.check, read.healings), (run.slices, run.check, run.healings));
     assert_eq!((read.faults, read.receipts, read.staleness), (run.faults, run.receipts, run.staleness));
 }
 
 #[test]
-fn a_comparison_refuses_what_it_cannot_compare() {
+fn comparison_rejects_invalid_input() {
     let folder = tempfile::tempdir().expect("a folder");
     let within = |name: &str| folder.path().join(name);
     write(&[sample::outage("a", 20, 1.0)], &within("a")).expect("written");
@@ -313,112 +312,122 @@ fn a_comparison_refuses_what_it_cannot_compare() {
 
     let refused = |paths: &[PathBuf], out: &str| compare(paths, &within(out)).expect_err("refused");
     assert!(refused(&[], "x").contains("1 to 6 runs, 0 given"));
-    assert!(refused(&both, "a").contains("choose another folder"));
-    assert!(refused(&[within("a"), within("none")], "x").contains("name a folder that a run has written"));
+    assert!(refused(&both, "a").contains("choose another directory"));
+    assert!(refused(&[within("a"), within("none")], "x").contains("pass the output directory of a run"));
     let put = |text: &str| fs::write(within("odd.json"), text).expect("written");
     put("{\"format\": 99}");
-    let said = refused(&[within("a"), within("odd.json")], "x");
-    assert!(said.contains("format 99, this version reads format 1") && said.contains("odd.json"), "{said}");
+    let output = refused(&[within("a"), within("odd.json")], "x");
+    assert!(output.contains("format 99, this version reads format 1") && output.contains("odd.json"), "{output}");
     put("{\"format\": 1}");
     assert!(refused(&[within("a"), within("odd.json")], "x").contains("damaged results"));
     put("hello");
-    assert!(refused(&[within("a"), within("odd.json")], "x").contains("these are no results of a run"));
+    assert!(refused(&[within("a"), within("odd.json")], "x").contains("not a results file"));
     assert!(!within("x").exists(), "nothing is written when something is refused");
     assert!(write(&[], &within("x")).is_err());
 }
 
 #[test]
-fn the_summary_says_what_one_wants_to_know() {
+fn summary_has_the_key_figures() {
     let run = sample::outage("quorum, partition and kill", 150, 1.0);
-    let said = summary(&run);
-    assert!(said.starts_with("quorum, partition and kill: tidewater, 3 nodes, native\n"), "{said}");
+    let output = summary(&run);
+    assert!(output.starts_with("quorum, partition and kill: tidewater, 3 nodes, native\n"), "{output}");
     for wanted in [
-        "✓ Kept: nothing lost",
-        "1,136,333 answers were compared",
-        "/s (no fault on); ",
-        "/s (coming level again); ",
-        "/s (a fault on); ",
+        "✓ Passed: nothing lost",
+        "1,136,333 answers were checked",
+        "/s (healthy); ",
+        "/s (recovering); ",
+        "/s (fault active); ",
         "40 s to 70 s: partition n1 | n2,n3",
         "      552  timeout\n",
-        "64 callers over 2 clients, offered 8,000/s, 50 % of the highest rate, 16,000/s",
-        "read                quorum  733,021     422  ",
-        "a fault on                  154,133     630  ",
+        "64 workers over 2 clients, offered 8,000/s, 50 % of the peak rate of 16,000/s",
+        "read          quorum  733,021     422  ",
+        "fault active          154,133     630  ",
         "write quorum, read one: ",
-        "at 70 s: level after 4.2 s (612 mutations behind at most)",
-        facts::LEVEL,
+        "at 70 s: converged after 4.2 s (peak backlog 612 mutations)",
+        facts::CONVERGED_NOTE,
         "41.7 µs of CPU per operation, 312 MiB of memory",
         "31 % of all cores",
     ] {
-        let wanted_line = said.contains(wanted);
-        assert!(wanted_line, "{wanted:?} is missing in:\n{said}");
+        let wanted_line = output.contains(wanted);
+        assert!(wanted_line, "{wanted:?} is missing in:\n{output}");
     }
-    let ends: Vec<usize> =
-        said.lines().skip_while(|line| !line.starts_with("latency")).take(4).map(|line| line.chars().count()).collect();
-    assert!(ends.windows(2).all(|pair| pair[0] == pair[1]), "numbers are aligned to the right: {ends:?}\n{said}");
+    let ends: Vec<usize> = output
+        .lines()
+        .skip_while(|line| !line.starts_with("latency"))
+        .take(4)
+        .map(|line| line.chars().count())
+        .collect();
+    assert!(ends.windows(2).all(|pair| pair[0] == pair[1]), "numbers are aligned to the right: {ends:?}\n{output}");
 
-    let said = summary(&sample::broken());
-    assert!(said.contains("✗ Broken: 14 acknowledged writes lost") && said.contains("  - key user0003"), "{said}");
+    let output = summary(&sample::broken());
+    assert!(
+        output.contains("✗ Failed: 14 acknowledged writes lost") && output.contains("  - key user0003"),
+        "{output}"
+    );
     assert!(summary(&Results::default()).contains("no second was measured"));
 }
 
 #[test]
-fn a_load_that_was_busy_is_told_of() {
+fn busy_load_generator_causes_a_warning() {
     let idle = sample::outage("idle", 20, 1.0);
     let mut busy = sample::outage("busy", 20, 1.0);
     busy.cost.own_thread_share = 0.8;
-    let warning = "The load's threads were busy for 80 % of the time";
+    let warning = "The load generator was busy for 80 % of the time";
     assert!(summary(&busy).contains(warning) && page_of(&[busy.clone()]).contains(warning));
-    assert!(!summary(&idle).contains("were busy") && !page_of(std::slice::from_ref(&idle)).contains("were busy"));
+    assert!(!summary(&idle).contains("was busy") && !page_of(std::slice::from_ref(&idle)).contains("was busy"));
     let both = page_of(&[idle, busy]);
-    assert!(both.contains(&format!("busy: {warning}")) && !both.contains("idle: The load"), "whose it was");
+    assert!(
+        both.contains(&format!("busy: {warning}")) && !both.contains("idle: The load"),
+        "the warning names its run"
+    );
 }
 
 #[test]
-fn a_second_is_calm_when_all_is_level_again() {
+fn second_is_healthy_after_convergence() {
     use Health::{Calm, Healing, Hurt};
     let mut run = sample::outage("quorum", 150, 1.0);
     let at = |run: &Results, seconds: &[usize]| -> Vec<Health> {
         seconds.iter().map(|second| facts::health(run, &run.slices[*second])).collect()
     };
-    // Faults from 40 to 70 s and from 95 to 110 s, level after 4.2 and 2.6 s.
+    // Faults last from 40 to 70 s and from 95 to 110 s; convergence takes 4.2 and 2.6 s.
     assert_eq!(at(&run, &[39, 40, 69, 70, 74, 75, 94, 95]), [Calm, Hurt, Hurt, Healing, Healing, Calm, Calm, Hurt]);
     run.healings[0].level_after_s = None;
     assert_eq!(at(&run, &[94, 95, 112, 113]), [Healing, Hurt, Healing, Calm], "the second healing ends the first too");
 }
 
 #[test]
-fn what_was_never_sent_is_an_error_though_no_second_has_it() {
+fn unsent_requests_count_as_errors() {
     let mut run = sample::outage("more than it takes", 20, 1.0);
     run.slices.iter_mut().for_each(|slice| slice.errors = 0);
     run.operations.truncate(1);
     run.operations[0].errors = vec![("not started in time".to_owned(), 5_000)];
-    let said = summary(&run);
-    assert!(said.contains("errors      5,000 ("), "{said}");
+    let output = summary(&run);
+    assert!(output.contains("errors      5,000 ("), "{output}");
 }
 
 #[test]
-fn what_a_fault_does_to_latency_can_be_read_beside_how_it_is_without() {
+fn latency_is_shown_per_cluster_state() {
     let mut run = sample::outage("quorum", 150, 1.0);
     let p99 = |page: &str, state: &str| row(&parse(page), state)[6].clone();
     let page = page_of(std::slice::from_ref(&run));
-    let told = ["no fault on", "a fault on"].map(|state| p99(&page, state));
+    let shown = ["healthy", "fault active"].map(|state| p99(&page, state));
     assert_eq!(
-        told,
+        shown,
         run.by_health.iter().step_by(2).map(|one| words::time(one.latency.p99_us as f64)).collect::<Vec<_>>()[..]
     );
     run.faults.clear();
-    assert!(!page_of(&[run]).contains("all that was due while"), "nothing to tell apart");
+    assert!(!page_of(&[run]).contains("cluster state"), "no faults, no table");
 }
 
 #[test]
-fn it_is_told_from_when_latency_counts() {
+fn page_explains_how_latency_is_measured() {
     let by_the_clock = sample::outage("open", 20, 1.0);
     let mut closed = sample::outage("closed", 20, 1.0);
     (closed.setting.offered_rate, closed.setting.highest_rate) = (None, None);
-    assert!(page_of(std::slice::from_ref(&by_the_clock)).contains("from when a request was due by the clock"));
+    assert!(page_of(std::slice::from_ref(&by_the_clock)).contains("from a request's scheduled time to its reply"));
     let page = page_of(std::slice::from_ref(&closed));
-    assert!(page.contains("from when a request was sent") && page.contains("each sends when it has been answered"));
-    assert!(page_of(&[by_the_clock, closed]).contains("from when a request was due where a rate was offered"));
+    assert!(page.contains("from sending a request") && page.contains("closed loop"));
+    assert!(page_of(&[by_the_clock, closed]).contains("scheduled time in open-loop runs"));
 }
 
 #[test]
@@ -430,7 +439,7 @@ fn runs_that_were_kept_can_be_compared() {
     page_of(&runs[..2]);
 }
 
-/// Eleven operations: more than there are colours in one drawing.
+/// A run with eleven operations, which is more than one plot has colours.
 fn manifold() -> Results {
     let mut run = sample::outage("many operations", 45, 1.1);
     let first = run.operations[0].clone();

@@ -1,15 +1,15 @@
-//! Made-up results that look like real ones: the same each time they are made.
+//! Deterministic synthetic results that resemble real runs.
 
 use crate::results::{
     Check, Cost, FORMAT, FaultSpan, Healing, Health, HealthFigures, Latency, Machine, Made, Operation, Receipts,
     Results, Setting, Slice, Staleness, StalenessBucket,
 };
 
-/// Numbers that look like chance (xorshift), so that curves are as ragged as measured ones.
+/// A xorshift generator, which makes the curves as noisy as measured ones.
 struct Chance(u64);
 
 impl Chance {
-    /// From 0 to 1.
+    /// Returns a number from 0 to 1.
     fn next(&mut self) -> f64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -17,14 +17,14 @@ impl Chance {
         (self.0 >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// A number times or divided by up to this factor.
+    /// Returns `number` multiplied or divided by up to `factor`.
     fn about(&mut self, number: f64, factor: f64) -> u64 {
         (number * factor.powf(self.next() * 2.0 - 1.0)) as u64
     }
 }
 
-/// A partition from 40 s to 70 s and a killed node from 95 s to 110 s; heavy tails. `slower`: all takes so many times
-/// as long.
+/// A run with a partition from 40 to 70 s, a killed node from 95 to 110 s and heavy tails. All times are multiplied by
+/// `slower`.
 pub fn outage(title: &str, seconds: u64, slower: f64) -> Results {
     let mut chance = Chance(0x9E37_79B9_7F4A_7C15 ^ seconds ^ slower.to_bits());
     let scale = seconds as f64 / 150.0;
@@ -80,7 +80,7 @@ pub fn outage(title: &str, seconds: u64, slower: f64) -> Results {
     }
 }
 
-/// The same with everything wrong that a checker can find.
+/// A run in which the checker found violations.
 pub fn broken() -> Results {
     let examples = (0..14).map(|at| format!("key user{at:04}: acknowledged \"<b>{at}</b>\" & not there at the end"));
     let check = Check {
@@ -94,7 +94,7 @@ pub fn broken() -> Results {
     Results { check, ..outage("writes at one, two disks lost", 150, 1.3) }
 }
 
-/// A run of a strange cluster: no faults, no judge, no CPU meter, nothing but a second.
+/// A minimal run: one second, and no faults, checks or CPU figures.
 pub fn bare() -> Results {
     let slice = Slice { done: 1, p50_us: 900, p99_us: 900, p999_us: 900, max_us: 900, ..Slice::default() };
     let latency = Latency {
@@ -177,7 +177,7 @@ fn slice(at_s: f64, faults: &[FaultSpan], slower: f64, chance: &mut Chance) -> S
     }
 }
 
-/// Mostly around the median, with a tail as of a power law.
+/// A latency distribution with a power-law tail.
 fn latency(count: u64, median_us: f64) -> Latency {
     let at = |share: f64| {
         let body = median_us * (share / (1.0 - share).max(1e-9)).max(0.05).powf(0.22);
@@ -208,7 +208,7 @@ fn latency(count: u64, median_us: f64) -> Latency {
     }
 }
 
-/// From 0 to 100 µs, then four times as long each, then without an end.
+/// Buckets that start at 0 to 100 µs and grow fourfold; the last is unbounded.
 fn staleness(write_level: &str, read_level: &str, share: f64) -> Staleness {
     let mut buckets = Vec::new();
     let mut from_us = 0;
