@@ -23,7 +23,7 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Parameters of a local cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct ClusterOptions {
     pub nodes: u16,
     pub replicas: u8,
     /// The first of three ports per node.
@@ -62,12 +62,19 @@ pub struct Cluster {
 impl Cluster {
     /// Starts three nodes, each in its own network namespace if `apart` is set.
     pub async fn start(apart: bool) -> Outcome<Self> {
-        Self::start_as(Wanted { nodes: NODES, replicas: 3, first_port: 17_000, apart, allow_faults: false, zones: 1 })
-            .await
+        Self::start_as(ClusterOptions {
+            nodes: NODES,
+            replicas: 3,
+            first_port: 17_000,
+            apart,
+            allow_faults: false,
+            zones: 1,
+        })
+        .await
     }
 
-    pub async fn start_as(wanted: Wanted) -> Outcome<Self> {
-        let Wanted { nodes: count, first_port: first, apart, .. } = wanted;
+    pub async fn start_as(wanted: ClusterOptions) -> Outcome<Self> {
+        let ClusterOptions { nodes: count, first_port: first, apart, .. } = wanted;
         let program = std::env::current_exe()?.with_file_name("tidewater");
         if !program.exists() {
             return Err(format!("{} is missing: install or build it beside tidewater-bench", program.display()).into());
@@ -379,6 +386,10 @@ fn ip(words: &str) -> Outcome<()> {
     }
     Err(format!("ip {words}: {}", String::from_utf8_lossy(&done.stderr).trim()).into())
 }
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::ClusterOptions as Wanted;
 
 #[cfg(test)]
 mod tests {

@@ -34,7 +34,7 @@ pub mod machine;
 pub mod report;
 pub mod results;
 pub mod run;
-pub mod subject;
+pub mod system_under_test;
 pub mod target;
 
 /// Options shared by several developer tools: `--json`, `--rounds N` and `--only TEXT`.
@@ -197,7 +197,7 @@ pub fn time<T>(name: &str, rounds: usize, mut work: impl FnMut() -> T) -> Figure
 }
 
 /// Completes when the process receives SIGINT, SIGTERM or SIGHUP. Never completes if no handler can be installed.
-pub async fn told_to_stop() {
+pub async fn stop_signal() {
     use tokio::signal::unix::{Signal, SignalKind, signal};
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
     // Under `nohup`, SIGHUP is ignored and the run must outlive its terminal.
@@ -270,6 +270,12 @@ impl Cpu {
         Self { user_us: micros(usage.ru_utime), system_us: micros(usage.ru_stime) }
     }
 }
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::stop_signal as told_to_stop;
+#[doc(hidden)]
+pub use self::system_under_test as subject;
 
 #[cfg(test)]
 mod tests {

@@ -15,20 +15,20 @@ use crate::args::{Protocol, RunArgs};
 use crate::check::last;
 use crate::check::ledger::Ledger;
 use crate::cluster::{Cluster, Outcome};
-use crate::faults::player::{Look, Player, look, until_level};
+use crate::faults::injector::{Injector, NodeInjector};
+use crate::faults::player::{Player, StatusSample, look, until_level};
 use crate::faults::schedule::{Fault, Schedule};
-use crate::faults::surgeon::{Hands, Surgeon};
-use crate::load::crew::{Crew, Stage};
 use crate::load::history::History;
 use crate::load::keys::Distribution;
 use crate::load::pace::Rate;
+use crate::load::pool::{Pool, Stage};
 use crate::load::values::Name;
 use crate::load::workload::{Kind, Workload};
 use crate::load::world::World;
 use crate::machine::{Meter, made};
 use crate::report::{State, Verdict};
 use crate::results::{Cost, FORMAT, Health, Made, Results, Setting, Slice, Staleness};
-use crate::subject::{Subject, subject};
+use crate::system_under_test::{SystemUnderTest, subject};
 use crate::{Cpu, unless};
 
 /// Fixed pause for convergence when the servers have no status API.
@@ -57,14 +57,14 @@ pub struct Progress {
 
 /// The fault injector, or `None` if the servers are not Tidewater nodes reachable over QUIC.
 enum Injection {
-    Hands(Box<Hands>),
+    Nodes(Box<NodeInjector>),
     None,
 }
 
-impl Surgeon for Injection {
+impl Injector for Injection {
     fn check(&self, fault: &Fault) -> Result<(), String> {
         match self {
-            Self::Hands(hands) => hands.check(fault),
+            Self::Nodes(injector) => injector.check(fault),
             Self::None => Err(format!(
                 "'{}': faults need Tidewater nodes that were started with --allow-faults, and for resp:// targets --quic and --tls-dir",
                 fault.text
@@ -74,21 +74,21 @@ impl Surgeon for Injection {
 
     async fn begin(&mut self, fault: &Fault) -> Outcome<bool> {
         match self {
-            Self::Hands(hands) => hands.begin(fault).await,
+            Self::Nodes(injector) => injector.begin(fault).await,
             Self::None => Err("this target does not support fault injection".into()),
         }
     }
 
     fn is_over(&self, fault: &Fault) -> Outcome<bool> {
         match self {
-            Self::Hands(hands) => hands.is_over(fault),
+            Self::Nodes(injector) => injector.is_over(fault),
             Self::None => Ok(true),
         }
     }
 
     async fn end(&mut self, fault: &Fault, is_due: bool) -> Outcome<()> {
         match self {
-            Self::Hands(hands) => hands.end(fault, is_due).await,
+            Self::Nodes(injector) => injector.end(fault, is_due).await,
             Self::None => Ok(()),
         }
     }
@@ -97,7 +97,7 @@ impl Surgeon for Injection {
 impl Injection {
     fn pids(&self) -> Vec<u32> {
         match self {
-            Self::Hands(hands) => hands.local().map(Cluster::pids).unwrap_or_default(),
+            Self::Nodes(injector) => injector.local().map(Cluster::pids).unwrap_or_default(),
             Self::None => Vec::new(),
         }
     }
@@ -105,7 +105,7 @@ impl Injection {
     /// Keeps the local cluster's files after the run and returns their directory.
     fn keep(&mut self) -> Option<PathBuf> {
         match self {
-            Self::Hands(hands) => hands.keep(),
+            Self::Nodes(injector) => injector.keep(),
             Self::None => None,
         }
     }
@@ -123,12 +123,12 @@ struct Plan {
 struct Ready {
     plan: Plan,
     made: Made,
-    subject: Subject,
+    subject: SystemUnderTest,
     /// Whether a read must see all writes acknowledged before it. `None` if that cannot be determined.
     promised: Option<bool>,
     world: Arc<World>,
     /// Declared before `player` so that the workers stop before the player's nodes are killed.
-    crew: Crew,
+    pool: Pool,
     player: Player<Injection>,
     /// The task that polls node status, if the servers support that.
     poller: Option<JoinHandle<()>>,
@@ -200,14 +200,14 @@ async fn prepare(args: &RunArgs, words: &[String], progress: &mpsc::Sender<Progr
         plan.schedule.check(&subject.nodes, subject.local.is_some())?;
     }
     let injection = match (&subject.client, subject.local.take()) {
-        (Some(client), local) => Injection::Hands(Box::new(Hands::new(client.clone(), local, duration))),
+        (Some(client), local) => Injection::Nodes(Box::new(NodeInjector::new(client.clone(), local, duration))),
         (None, _) => Injection::None,
     };
     for fault in &plan.schedule.faults {
         injection.check(fault)?;
     }
-    if let Injection::Hands(hands) = &injection {
-        hands.check_nodes(&plan.schedule).await?;
+    if let Injection::Nodes(injector) = &injection {
+        injector.check_nodes(&plan.schedule).await?;
     }
     let has_receipts = args.protocol() == Protocol::Native;
     let promised = if subject.is_tidewater {
@@ -219,24 +219,24 @@ async fn prepare(args: &RunArgs, words: &[String], progress: &mpsc::Sender<Progr
     let (sample_sender, looks) = watch::channel(None);
     let poller = subject.client.clone().map(|client| tokio::spawn(look(client, world.clone(), sample_sender)));
     let mut player = Player::new(injection, plan.schedule.clone(), world.clone(), looks);
-    let mut crew = Crew::start(&world, &subject.door, args.thread_count())?;
+    let mut pool = Pool::start(&world, &subject.door, args.thread_count())?;
 
     announce(progress, &format!("preloading {} keys", args.keys));
-    crew.go(Stage::Fill).await?;
+    pool.go(Stage::Fill).await?;
     if poller.is_some() {
         announce(progress, "waiting for the replicas to converge");
         if !until_level(&mut player, PRELOAD_CONVERGE_TIMEOUT).await {
             return Err("the replicas did not converge after the preload; see `tidewater status`".into());
         }
     }
-    Ok(Ready { plan, made, subject, promised, world, crew, player, poller })
+    Ok(Ready { plan, made, subject, promised, world, pool, player, poller })
 }
 
 impl Ready {
     /// Runs the load and the faults, heals the cluster and does the final check. Failures are recorded in the results,
     /// so the measurements are never lost.
     async fn conclude(&mut self, progress: &mpsc::Sender<Progress>, mut interrupted: watch::Receiver<bool>) -> Results {
-        let measured = measure(&self.plan, &self.world, &mut self.crew, &mut self.player, progress).await;
+        let measured = measure(&self.plan, &self.world, &mut self.pool, &mut self.player, progress).await;
         let claimed = self.world.ledger.claimed();
         let step = claimed.div_ceil(self.plan.args.verify_keys).max(1);
         let keys = last::count(&self.world, step);
@@ -254,7 +254,7 @@ impl Ready {
             poller.abort();
         }
 
-        let mut sum = self.crew.sum();
+        let mut sum = self.pool.sum();
         let check = &mut sum.tally.check;
         check.primaries_only = !self.subject.is_tidewater;
         check.promise_unknown = self.promised.is_none();
@@ -322,7 +322,7 @@ impl Ready {
         }
         announce(progress, &format!("reading back {keys} keys"));
         tokio::select! {
-            looked = self.crew.go(Stage::Last(step)) => looked?,
+            looked = self.pool.go(Stage::Last(step)) => looked?,
             () = report_check_progress(&self.world, keys, progress) => {}
         }
         Ok(true)
@@ -369,7 +369,7 @@ struct Measured {
 async fn measure(
     plan: &Plan,
     world: &Arc<World>,
-    crew: &mut Crew,
+    pool: &mut Pool,
     player: &mut Player<Injection>,
     progress: &mpsc::Sender<Progress>,
 ) -> Measured {
@@ -377,7 +377,7 @@ async fn measure(
     let until_us = from_us + plan.duration.as_micros() as u64;
     world.measured_from_us.store(from_us, Ordering::Relaxed);
     world.until_us.store(until_us, Ordering::Relaxed);
-    let warmed_up = warm_up(plan, world, crew, player, progress).await;
+    let warmed_up = warm_up(plan, world, pool, player, progress).await;
     let seconds = if world.now_us() < from_us { 0 } else { plan.duration.as_secs() };
     let (cpu, began) = (Cpu::of_this_process(), Instant::now());
     let mut meter = Meter::default();
@@ -398,9 +398,9 @@ async fn measure(
                 break;
             }
             meter.look(&pids.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
-            let look: Option<Look> = *looks.borrow_and_update();
+            let look: Option<StatusSample> = *looks.borrow_and_update();
             let recent = look.filter(|look| world.now_us() < look.at_us + 2_000_000);
-            let slice = crew.second().slice((at - 1) as f64, recent.and_then(|look| look.behind));
+            let slice = pool.second().slice((at - 1) as f64, recent.and_then(|look| look.behind));
             slices.push(slice.clone());
             let faults = world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
             let measured_s = plan.duration.as_secs_f64();
@@ -425,14 +425,14 @@ async fn measure(
         played
     };
     let ((), played) = tokio::join!(ticking, playing);
-    let ended = timeout(plan.args.timeout * 4 + Duration::from_secs(10), crew.end()).await;
+    let ended = timeout(plan.args.timeout * 4 + Duration::from_secs(10), pool.end()).await;
     let ended = ended.unwrap_or_else(|_| Err("requests in flight at the end of the load did not complete".into()));
     let is_over = ended.is_ok();
     let (highest_rate, warmed_up) = warmed_up.map_or_else(|error| (None, Err(error)), |rate| (rate, Ok(())));
     let failed = warmed_up.and(played).and(ended).err().map(|error| error.to_string());
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let servers = (!meter.is_empty()).then(|| (meter.used_us(), meter.memory_bytes));
-    let cost = cost(&slices, own_us, lasted, (cores, crew.thread_count()), servers);
+    let cost = cost(&slices, own_us, lasted, (cores, pool.thread_count()), servers);
     let offered_rate = world.pace.get().map(|pace| pace.rate);
     Measured { offered_rate, highest_rate, slices, cost, failed, is_over }
 }
@@ -442,22 +442,22 @@ async fn measure(
 async fn warm_up(
     plan: &Plan,
     world: &World,
-    crew: &mut Crew,
+    pool: &mut Pool,
     player: &mut Player<Injection>,
     progress: &mpsc::Sender<Progress>,
 ) -> Outcome<Option<f64>> {
     if let Some(Rate::Fixed(rate)) = world.rate {
         world.go_by_the_clock(rate);
     }
-    crew.begin(Stage::Run);
+    pool.begin(Stage::Run);
     announce(progress, "warming up");
     let mut highest_rate = None;
     if let Some(Rate::Share(share)) = world.rate {
         let warm_up_s = plan.args.warm_up.as_secs_f64();
         player.play_nothing(CONNECTING_S - warm_up_s).await;
-        let (before, began) = (crew.warm_up(), Instant::now());
+        let (before, began) = (pool.warm_up(), Instant::now());
         player.play_nothing(-warm_up_s / 2.0).await;
-        let rate = (crew.warm_up() - before) as f64 / began.elapsed().as_secs_f64();
+        let rate = (pool.warm_up() - before) as f64 / began.elapsed().as_secs_f64();
         if world.left_us() == 0 {
             return Ok(None);
         }
@@ -512,7 +512,7 @@ fn announce(progress: &mpsc::Sender<Progress>, phase: &str) {
     let _ = progress.try_send(Progress { phase: phase.to_owned(), ..Progress::default() });
 }
 
-fn world(plan: &Plan, subject: &Subject, intersecting: bool) -> World {
+fn world(plan: &Plan, subject: &SystemUnderTest, intersecting: bool) -> World {
     let args = &plan.args;
     let run = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     // The run ID hashes the time in nanoseconds, so two runs are very unlikely to share one.
@@ -590,7 +590,12 @@ fn describe_keys(workload: &Workload, distribution: Distribution, protocol: Prot
     }
 }
 
-fn setting(plan: &Plan, subject: &Subject, measured: &Measured, (warm_up_s, measured_s): (f64, f64)) -> Setting {
+fn setting(
+    plan: &Plan,
+    subject: &SystemUnderTest,
+    measured: &Measured,
+    (warm_up_s, measured_s): (f64, f64),
+) -> Setting {
     let args = &plan.args;
     let (least, most) = args.value_bytes;
     let distribution = args.distribution.unwrap_or(plan.workload.distribution);

@@ -15,7 +15,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use bench::cluster::Outcome;
-use bench::{Arguments, median, report, told_to_stop, unless};
+use bench::{Arguments, median, report, stop_signal, unless};
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -136,7 +136,7 @@ struct Run {
 fn main() -> Outcome<()> {
     let arguments = Arguments::read("Runs the same load on Tidewater and Redis Cluster, alternately.", 3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(unless(told_to_stop(), compare(&arguments)))
+    runtime.block_on(unless(stop_signal(), compare(&arguments)))
 }
 
 async fn compare(arguments: &Arguments) -> Outcome<()> {

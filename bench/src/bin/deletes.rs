@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bench::cluster::{Cluster, NODES, Outcome};
 use bench::each::{Each, noise};
-use bench::{told_to_stop, unless};
+use bench::{stop_signal, unless};
 use tidewater::cli::status::Census;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
@@ -40,7 +40,7 @@ fn main() -> Outcome<()> {
             }
         }
     }
-    tokio::runtime::Runtime::new()?.block_on(unless(told_to_stop(), run(keys, value_bytes)))
+    tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(keys, value_bytes)))
 }
 
 async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {

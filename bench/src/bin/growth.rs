@@ -7,11 +7,11 @@
 
 use std::time::{Duration, Instant};
 
-use bench::cluster::{Cluster, NODES, Outcome, Wanted};
+use bench::cluster::{Cluster, ClusterOptions, NODES, Outcome};
 use bench::each::{Each, key, noise};
 use bench::machine::Meter;
 use bench::target::wire::{Wire, command};
-use bench::{median, told_to_stop, unless};
+use bench::{median, stop_signal, unless};
 use clap::{Parser, value_parser};
 use futures_util::future::try_join_all;
 use redis_protocol::resp2::types::RangeFrame;
@@ -63,12 +63,19 @@ fn main() -> Outcome<()> {
         members(&options).await?;
         keys(&options).await
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(unless(told_to_stop(), both))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(unless(stop_signal(), both))
 }
 
 async fn start(first_port: u16) -> Outcome<Cluster> {
-    Cluster::start_as(Wanted { nodes: NODES, replicas: 3, first_port, apart: false, allow_faults: false, zones: 1 })
-        .await
+    Cluster::start_as(ClusterOptions {
+        nodes: NODES,
+        replicas: 3,
+        first_port,
+        apart: false,
+        allow_faults: false,
+        zones: 1,
+    })
+    .await
 }
 
 async fn members(options: &Options) -> Outcome<()> {

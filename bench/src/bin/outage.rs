@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bench::cluster::{Cluster, NODES, Outcome};
-use bench::{told_to_stop, unless};
+use bench::{stop_signal, unless};
 use tidewater::Client;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -89,7 +89,7 @@ impl OutageKind {
 
 fn main() -> Outcome<()> {
     let options = Options::read();
-    tokio::runtime::Runtime::new()?.block_on(unless(told_to_stop(), run(&options)))
+    tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(&options)))
 }
 
 async fn run(options: &Options) -> Outcome<()> {

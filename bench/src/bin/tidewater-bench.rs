@@ -11,7 +11,7 @@ use bench::report::live::{Live, View};
 use bench::report::{self, State, Verdict};
 use bench::results::Results;
 use bench::run::{Progress, default_folder, run};
-use bench::told_to_stop;
+use bench::stop_signal;
 use tokio::sync::mpsc;
 
 fn main() -> ExitCode {
@@ -46,7 +46,7 @@ fn start(args: &RunArgs, words: &[String]) -> Outcome<bool> {
     let results = runtime.block_on(async {
         let (sender, progress) = mpsc::channel(256);
         let shown = tokio::spawn(show(progress));
-        let results = run(args, words, &sender, told_to_stop).await;
+        let results = run(args, words, &sender, stop_signal).await;
         drop(sender);
         let _ = shown.await;
         results

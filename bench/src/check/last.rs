@@ -12,7 +12,7 @@ use crate::load::values::{Name, Seen, Value};
 use crate::load::worker::{Worker, brief, sequence, sequences};
 use crate::load::workload::{FIELDS, Model};
 use crate::load::world::World;
-use crate::target::{Answer, Call, Target, Told, Verb};
+use crate::target::{Answer, Call, Response, Target, Verb};
 
 /// Number of keys that a worker reads at once.
 const BATCH: usize = 8;
@@ -114,36 +114,36 @@ fn calls_of(world: &World, key: u32) -> Vec<Call> {
     }
 }
 
-fn judge(world: &World, call: &Call, told: &Told, tally: &mut Tally) {
+fn judge(world: &World, call: &Call, told: &Response, tally: &mut Tally) {
     let ledger = &world.ledger;
     let mut proves = true;
     let (wrong, known) = match told {
-        Told::Value(Seen::Foreign) => (Some(Wrong::Invented), String::new()),
-        Told::Value(seen) => {
+        Response::Value(Seen::Foreign) => (Some(Wrong::Invented), String::new()),
+        Response::Value(seen) => {
             let register = ledger.register(call.value.item);
             let wrong = register.judge_last(sequence(*seen));
             proves = register.verdict_last(sequence(*seen)) != Verdict::Open;
             (wrong, if wrong.is_some() { register.told() } else { String::new() })
         }
-        Told::Siblings(each, _) if each.contains(&Seen::Foreign) => (Some(Wrong::Invented), String::new()),
-        Told::Siblings(each, _) => {
+        Response::Siblings(each, _) if each.contains(&Seen::Foreign) => (Some(Wrong::Invented), String::new()),
+        Response::Siblings(each, _) => {
             let siblings = ledger.siblings(call.number);
             let wrong = siblings.judge_last(&sequences(each));
             let known = wrong.map(|(_, sequence)| format!("number {sequence}; {}", siblings.told()));
             (wrong.map(|(wrong, _)| wrong), known.unwrap_or_default())
         }
-        Told::Sum(sum) => {
+        Response::Sum(sum) => {
             let counter = ledger.counter(call.number);
             (counter.judge_last(*sum), counter.told())
         }
-        Told::Members(_, true) => (Some(Wrong::Invented), String::new()),
-        Told::Members(members, false) => {
+        Response::Members(_, true) => (Some(Wrong::Invented), String::new()),
+        Response::Members(members, false) => {
             let set = ledger.members(call.number);
             let wrong = set.judge_last(members);
             let known = wrong.map(|(_, member)| format!("member {member}; {}", set.told())).unwrap_or_default();
             (wrong.map(|(wrong, _)| wrong), known)
         }
-        Told::Done | Told::There(_) | Told::Keys(_) => (None, String::new()),
+        Response::Done | Response::There(_) | Response::Keys(_) => (None, String::new()),
     };
     let answers = if proves { &mut tally.check.verified } else { &mut tally.check.unproven };
     *answers += 1;
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use crate::load::recorder::Recorder;
     use crate::load::workload::{Kind, Workload};
-    use crate::target::{Backing, Refusal};
+    use crate::target::{ReceiptSummary, Refusal};
 
     /// An in-memory store with optional injected bugs.
     #[derive(Default)]
@@ -193,18 +193,23 @@ mod tests {
             for call in calls {
                 let held = self.values.entry(call.key.as_bytes().to_vec()).or_default();
                 let told = match call.verb {
-                    Verb::Get => Told::Value(held.last().map_or(Seen::Nothing, |sequence| Seen::Sequence(*sequence))),
-                    Verb::GetCounter => Told::Sum(held.len() as i64),
+                    Verb::Get => {
+                        Response::Value(held.last().map_or(Seen::Nothing, |sequence| Seen::Sequence(*sequence)))
+                    }
+                    Verb::GetCounter => Response::Sum(held.len() as i64),
                     Verb::Siblings => {
                         let context: Vec<u8> = held.iter().flat_map(|sequence| sequence.to_le_bytes()).collect();
-                        Told::Siblings(held.iter().map(|sequence| Seen::Sequence(*sequence)).collect(), context.into())
+                        Response::Siblings(
+                            held.iter().map(|sequence| Seen::Sequence(*sequence)).collect(),
+                            context.into(),
+                        )
                     }
                     Verb::PutSibling => {
                         let read = call.context.clone().unwrap_or_default();
                         let is_read = |sequence: &u32| read.chunks(4).any(|part| part == sequence.to_le_bytes());
                         held.retain(|sequence| !is_read(sequence) && !self.keeps_the_newest);
                         held.push(call.value.sequence);
-                        Told::Done
+                        Response::Done
                     }
                     _ => {
                         self.writes += 1;
@@ -215,7 +220,7 @@ mod tests {
                                 _ => held.push(call.value.sequence),
                             }
                         }
-                        Told::Done
+                        Response::Done
                     }
                 };
                 answers.push(Answer { told: Ok(told), receipt: None, sent_once: true });
@@ -229,7 +234,7 @@ mod tests {
                     answer.told = Err(Refusal { why: "timeout", may_have_happened: false });
                 }
                 let repaired = self.lacking_from.is_some_and(|first| call.number >= first);
-                answer.receipt = Some(Backing { disagreed: repaired, repaired, ..Backing::default() });
+                answer.receipt = Some(ReceiptSummary { disagreed: repaired, repaired, ..ReceiptSummary::default() });
             }
         }
     }

@@ -7,8 +7,12 @@
 //!   player      starts and ends each fault on time, and measures how long convergence takes
 //! ```
 
+pub mod injector;
+mod lexer;
 pub mod player;
 pub mod scenarios;
 pub mod schedule;
-pub mod surgeon;
-mod words;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::injector as surgeon;

@@ -9,8 +9,8 @@ use tidewater::cli::status::Census;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::injector::{Injector, try_each};
 use super::schedule::Schedule;
-use super::surgeon::{Surgeon, try_each};
 use crate::cluster::Outcome;
 use crate::load::world::World;
 use crate::results::{FaultSpan, Healing, Health};
@@ -30,7 +30,7 @@ const SAMPLES_MAX: usize = 3_000;
 
 /// The result of one status poll of all nodes. `level` is true if the replicas are in sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Look {
+pub struct StatusSample {
     pub at_us: u64,
     pub level: bool,
     /// Replication backlog in mutations and hints, or `None` if a node did not report it.
@@ -39,7 +39,7 @@ pub struct Look {
     pub hints: u64,
 }
 
-impl Look {
+impl StatusSample {
     /// Explains why the replicas do not count as converged.
     pub fn told(&self) -> String {
         match self.behind {
@@ -51,11 +51,11 @@ impl Look {
 }
 
 /// Polls the nodes' status and publishes each result until all receivers are dropped.
-pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<Look>>) {
+pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<StatusSample>>) {
     while !publish.is_closed() {
         let census = Census::take(&client, POLL_TIMEOUT).await;
         let hints = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).map(|status| status.hints).sum();
-        let look = Look { at_us: world.now_us(), level: census.is_level(), behind: census.behind(), hints };
+        let look = StatusSample { at_us: world.now_us(), level: census.is_level(), behind: census.behind(), hints };
         publish.send_replace(Some(look));
         sleep(POLL_INTERVAL).await;
         while world.now_us() < look.at_us + poll_interval(&world).as_micros() as u64 {
@@ -81,7 +81,7 @@ pub struct Player<S> {
     pub schedule: Schedule,
     pub world: Arc<World>,
     /// The latest status poll. Never updated if the servers have no status API.
-    pub looks: watch::Receiver<Option<Look>>,
+    pub looks: watch::Receiver<Option<StatusSample>>,
     pub played: Played,
     /// Active faults, as (index in the schedule, index in `played.spans`).
     active: Vec<(usize, usize)>,
@@ -93,8 +93,13 @@ pub struct Player<S> {
     calm: Option<(f64, u32)>,
 }
 
-impl<S: Surgeon> Player<S> {
-    pub fn new(surgeon: S, schedule: Schedule, world: Arc<World>, looks: watch::Receiver<Option<Look>>) -> Self {
+impl<S: Injector> Player<S> {
+    pub fn new(
+        surgeon: S,
+        schedule: Schedule,
+        world: Arc<World>,
+        looks: watch::Receiver<Option<StatusSample>>,
+    ) -> Self {
         let (active, awaited) = (Vec::new(), Vec::new());
         Self { surgeon, schedule, world, looks, played: Played::default(), active, awaited, baseline: 0, calm: None }
     }
@@ -253,7 +258,7 @@ impl<S: Surgeon> Player<S> {
     ///
     /// Under load the backlog is never zero, so a backlog at the pre-fault baseline counts as converged. If `still` is
     /// set, the load has ended and the replicas must be fully in sync.
-    pub fn take(&mut self, look: Look, still: bool) -> bool {
+    pub fn take(&mut self, look: StatusSample, still: bool) -> bool {
         let at_s = self.world.at_s(look.at_us);
         let is_old = self.played.healings.last().is_some_and(|healing| at_s <= healing.healed_at_s);
         if !self.active.is_empty() || is_old {
@@ -291,7 +296,7 @@ impl<S: Surgeon> Player<S> {
 }
 
 /// After the load has ended, waits until all replicas are in sync. Returns false if that takes more than `longest`.
-pub async fn until_level<S: Surgeon>(player: &mut Player<S>, longest: Duration) -> bool {
+pub async fn until_level<S: Injector>(player: &mut Player<S>, longest: Duration) -> bool {
     let wait = async {
         let began_us = player.world.now_us();
         loop {
@@ -310,6 +315,10 @@ pub async fn until_level<S: Surgeon>(player: &mut Player<S>, longest: Duration) 
     tokio::time::timeout(longest, wait).await.unwrap_or(false)
 }
 
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::StatusSample as Look;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -320,7 +329,7 @@ mod tests {
     #[derive(Default)]
     struct MockInjector(Vec<String>);
 
-    impl Surgeon for MockInjector {
+    impl Injector for MockInjector {
         fn check(&self, _: &Fault) -> Result<(), String> {
             Ok(())
         }
@@ -342,7 +351,7 @@ mod tests {
         }
     }
 
-    fn player(text: &str, looks: watch::Receiver<Option<Look>>) -> Player<MockInjector> {
+    fn player(text: &str, looks: watch::Receiver<Option<StatusSample>>) -> Player<MockInjector> {
         let world = World::sample(Workload::named("mix", None, 0.0).expect("a workload"), 1);
         Player::new(MockInjector::default(), parse(text).expect("a scenario"), Arc::new(world), looks)
     }
@@ -436,7 +445,7 @@ mod tests {
     async fn recovery_ends_at_the_baseline_backlog() {
         let (_sender, looks) = watch::channel(None);
         let mut player = player("at 0s kill n1 for 0s", looks);
-        let look = |at_us, behind, level| Look { at_us, behind, level, hints: 0 };
+        let look = |at_us, behind, level| StatusSample { at_us, behind, level, hints: 0 };
         player.take(look(1, Some(7), false), false);
         let health = |player: &Player<MockInjector>| player.world.health.now();
         let calm_us = player.world.now_us();
@@ -466,7 +475,7 @@ mod tests {
         assert!((healing.level_after_s.expect("level") - 0.004).abs() < 0.000_1, "{healing:?}");
         player.played.healings[0].level_after_s = None;
         assert!(!player.take(look(healed_us + 11_000, Some(7), false), true), "without load the backlog must be zero");
-        let hints = Look { hints: 1, ..look(healed_us + 12_000, Some(1), false) };
+        let hints = StatusSample { hints: 1, ..look(healed_us + 12_000, Some(1), false) };
         assert!((0..9).all(|_| !player.take(hints, false)), "hints are still pending");
     }
 

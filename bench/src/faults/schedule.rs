@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::words::Words;
+use super::lexer::Tokens;
 
 /// Maximum number of faults in a scenario.
 const FAULTS_MAX: usize = 1_000;
@@ -178,7 +178,7 @@ impl std::error::Error for ScheduleError {}
 pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
     let mut schedule = Schedule::default();
     for (at, line) in text.lines().enumerate() {
-        let words = Words::of(line, at + 1);
+        let words = Tokens::of(line, at + 1);
         match words.peek() {
             None => {}
             Some("with") => {
@@ -203,7 +203,7 @@ pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
     Ok(schedule)
 }
 
-fn fault(mut words: Words) -> Result<Fault, ScheduleError> {
+fn fault(mut words: Tokens) -> Result<Fault, ScheduleError> {
     words.next();
     let at = words.time("a time, as in `at 10s`")?;
     let begins = words.column();

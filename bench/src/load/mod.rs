@@ -12,12 +12,16 @@
 //! The generator must cost less than the servers, so each thread has its own runtime and histograms and workers reuse
 //! their buffers. In an open loop, latency counts from a request's due time, which avoids coordinated omission.
 
-pub mod crew;
 pub mod history;
 pub mod keys;
 pub mod pace;
+pub mod pool;
 pub mod recorder;
 pub mod values;
 pub mod worker;
 pub mod workload;
 pub mod world;
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::pool as crew;

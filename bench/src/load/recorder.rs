@@ -5,7 +5,7 @@ use hdrhistogram::Histogram;
 use super::workload::Kind;
 use crate::check::tally::Tally;
 use crate::results::{Health, HealthFigures, Latency, Operation, Receipts, Slice};
-use crate::target::Backing;
+use crate::target::ReceiptSummary;
 
 /// Longer latencies are recorded as this value.
 const LONGEST_US: u64 = 120_000_000;
@@ -123,12 +123,12 @@ impl Recorder {
     }
 
     /// Records a successful request. `health` is the cluster's state at the request's due time.
-    pub fn done(&mut self, kind: Kind, health: Health, took_us: u64, receipt: Option<Backing>) {
+    pub fn done(&mut self, kind: Kind, health: Health, took_us: u64, receipt: Option<ReceiptSummary>) {
         self.second.answered(took_us);
         self.by_health[health as usize].histogram.saturating_record(took_us.max(1));
         let per_kind = self.kind(kind);
         per_kind.histogram.saturating_record(took_us.max(1));
-        if let Some(Backing { owners, stand_ins, .. }) = receipt {
+        if let Some(ReceiptSummary { owners, stand_ins, .. }) = receipt {
             per_kind.receipts[usize::from(owners).min(PARTS - 1)][usize::from(stand_ins).min(PARTS - 1)] += 1;
         }
     }
@@ -249,7 +249,7 @@ mod tests {
                 Kind::Read,
                 Health::Calm,
                 us,
-                Some(Backing { owners: 2, stand_ins: 1, nodes: 7, ..Backing::default() }),
+                Some(ReceiptSummary { owners: 2, stand_ins: 1, nodes: 7, ..ReceiptSummary::default() }),
             );
         }
         let read = &recorder.operations(|_| "quorum".into())[0];
@@ -272,7 +272,7 @@ mod tests {
             Kind::Update,
             Health::Hurt,
             10,
-            Some(Backing { owners: 1, stand_ins: 1, nodes: 3, ..Backing::default() }),
+            Some(ReceiptSummary { owners: 1, stand_ins: 1, nodes: 3, ..ReceiptSummary::default() }),
         );
         one.failed(Kind::Update, Health::Hurt, "timeout", 2);
         one.failed(Kind::Update, Health::Hurt, "overloaded", 1);

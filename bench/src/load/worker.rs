@@ -18,7 +18,7 @@ use super::world::World;
 use crate::check::members::{Change, MembersBefore};
 use crate::check::register::{Before, End, Verdict};
 use crate::check::tally::Circumstances;
-use crate::target::{Answer, Backing, Call, Refusal, Target, Told, Verb};
+use crate::target::{Answer, Call, ReceiptSummary, Refusal, Response, Target, Verb};
 
 /// Pause after a failed request in a closed loop, so that immediate rejections do not cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -178,7 +178,14 @@ impl<T: Target> Worker<T> {
     /// Per-second statistics count it at its reply time, to match the servers' CPU samples. Per-kind and per-state
     /// statistics count it only if it was due in the measured period. In an overloaded open loop the two times are far
     /// apart.
-    fn record(&self, kind: Kind, intended_us: u64, now_us: u64, told: Result<(), Refusal>, receipt: Option<Backing>) {
+    fn record(
+        &self,
+        kind: Kind,
+        intended_us: u64,
+        now_us: u64,
+        told: Result<(), Refusal>,
+        receipt: Option<ReceiptSummary>,
+    ) {
         let measured_from = self.world.measured_from_us.load(Ordering::Relaxed);
         let mut recorder = self.recorder();
         if now_us < measured_from {
@@ -232,7 +239,7 @@ impl<T: Target> Worker<T> {
         let answer = self.answers.pop().expect("as many answers as calls");
         let now = world.now_us();
         let (read, context) = match self.process_reply(0, answer, now) {
-            Ok(Told::Siblings(each, context)) => (sequences(&each), (!context.is_empty()).then_some(context)),
+            Ok(Response::Siblings(each, context)) => (sequences(&each), (!context.is_empty()).then_some(context)),
             told => {
                 self.record(Kind::WriteSiblings, intended_us, now, told.map(|_| ()), None);
                 return false;
@@ -357,7 +364,7 @@ impl<T: Target> Worker<T> {
     }
 
     /// Records the outcome of the write at index `at` in the ledger, or checks the reply if it is a read.
-    fn process_reply(&mut self, at: usize, answer: Answer, now_us: u64) -> Result<Told, Refusal> {
+    fn process_reply(&mut self, at: usize, answer: Answer, now_us: u64) -> Result<Response, Refusal> {
         let world = self.world.clone();
         let (pending, call) = (&self.pending[at], &self.calls[at]);
         let end = answer.end(now_us, world.owners_unseen(pending.began_us));
@@ -373,7 +380,7 @@ impl<T: Target> Worker<T> {
             Expected::Count => ledger.counter(call.number).end(end),
             Expected::Change(change) => {
                 // Members are never added again, so a removal that found its member is final even if it was retried.
-                let certain = if change.adds { done_once } else { matches!(answer.told, Ok(Told::There(true))) };
+                let certain = if change.adds { done_once } else { matches!(answer.told, Ok(Response::There(true))) };
                 ledger.members(call.number).end(change, end, certain);
             }
             Expected::Sibling { sequence } => ledger.siblings(call.number).end(sequence, end, done_once),
@@ -389,17 +396,17 @@ impl<T: Target> Worker<T> {
         answer.told
     }
 
-    fn judge(&self, at: usize, told: &Told, backing: Option<Backing>, now_us: u64) {
+    fn judge(&self, at: usize, told: &Response, backing: Option<ReceiptSummary>, now_us: u64) {
         let (world, pending, call) = (&self.world, &self.pending[at], &self.calls[at]);
         let ledger = &world.ledger;
         let (verdict, before, known) = match (&pending.expected, told) {
-            (Expected::Read(before), Told::Value(Seen::Foreign)) => (Verdict::Invented, *before, None),
-            (Expected::Read(before), Told::Value(seen)) => {
+            (Expected::Read(before), Response::Value(Seen::Foreign)) => (Verdict::Invented, *before, None),
+            (Expected::Read(before), Response::Value(seen)) => {
                 let register = ledger.register(call.value.item);
                 let verdict = register.judge(*before, sequence(*seen));
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| register.told()))
             }
-            (Expected::Siblings(before), Told::Siblings(each, _)) => {
+            (Expected::Siblings(before), Response::Siblings(each, _)) => {
                 let siblings = ledger.siblings(call.number);
                 let verdict = match each.contains(&Seen::Foreign) {
                     true => Verdict::Invented,
@@ -407,7 +414,7 @@ impl<T: Target> Worker<T> {
                 };
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| siblings.told()))
             }
-            (Expected::Read(before), Told::Sum(sum)) => {
+            (Expected::Read(before), Response::Sum(sum)) => {
                 let counter = ledger.counter(call.number);
                 let doubted = backing.map_or(0, |backing| backing.doubted);
                 let verdict = counter.judge(*before, *sum, doubted);
@@ -416,17 +423,17 @@ impl<T: Target> Worker<T> {
                 }
                 (verdict, *before, (verdict != Verdict::Fresh).then(|| counter.told()))
             }
-            (Expected::Members(before), Told::Members(members, foreign)) => {
+            (Expected::Members(before), Response::Members(members, foreign)) => {
                 let set = ledger.members(call.number);
                 let verdict = if *foreign { Verdict::Invented } else { set.judge(*before, members) };
                 (verdict, before.before, (verdict != Verdict::Fresh).then(|| set.told()))
             }
-            (Expected::Members(before), Told::There(there)) => {
+            (Expected::Members(before), Response::There(there)) => {
                 let set = ledger.members(call.number);
                 let verdict = set.judge_one(*before, call.part, *there);
                 (verdict, before.before, (verdict != Verdict::Fresh).then(|| set.told()))
             }
-            (Expected::Nothing, Told::Keys(keys)) => {
+            (Expected::Nothing, Response::Keys(keys)) => {
                 let invented = keys.iter().any(|key| !ledger.is_written(*key));
                 let verdict = if invented { Verdict::Invented } else { Verdict::Fresh };
                 (verdict, Before::default(), None)
@@ -462,11 +469,11 @@ impl<T: Target> Worker<T> {
 }
 
 /// Formats a reply for a violation report.
-pub fn brief(told: &Told) -> String {
+pub fn brief(told: &Response) -> String {
     let mut text = match told {
-        Told::Value(Seen::Sequence(sequence)) => format!("number {sequence}"),
-        Told::Value(Seen::Nothing) => "nothing".into(),
-        Told::Value(Seen::Foreign) => "a value that was never written to this key".into(),
+        Response::Value(Seen::Sequence(sequence)) => format!("number {sequence}"),
+        Response::Value(Seen::Nothing) => "nothing".into(),
+        Response::Value(Seen::Foreign) => "a value that was never written to this key".into(),
         other => format!("{other:?}"),
     };
     if text.len() > 500 {
@@ -551,9 +558,9 @@ mod tests {
         let world = Arc::new(World::sample(Workload::named("set", None, 0.0).expect("a workload"), 1));
         let mut worker = Worker::new(world.clone(), NullTarget, 0, Arc::new(Mutex::new(Recorder::default())));
         let changes = [
-            (Kind::AddMember, Told::Done, true, &[][..], Wrong::Lost),
-            (Kind::RemoveMember, Told::There(true), false, &[0], Wrong::Resurrected),
-            (Kind::AddMember, Told::Done, false, &[], Wrong::Lost),
+            (Kind::AddMember, Response::Done, true, &[][..], Wrong::Lost),
+            (Kind::RemoveMember, Response::There(true), false, &[0], Wrong::Resurrected),
+            (Kind::AddMember, Response::Done, false, &[], Wrong::Lost),
         ];
         for (at, (kind, told, sent_once, got, wrong)) in changes.into_iter().enumerate() {
             worker.prepare(kind);

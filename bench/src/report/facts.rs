@@ -1,7 +1,7 @@
 //! Derives the summary figures that the HTML report, the terminal summary and comparisons show.
 
+use super::format;
 use super::matching::distinct;
-use super::words;
 use crate::results::{FaultSpan, Health, HealthFigures, Operation, Results, Setting, Slice, Staleness};
 
 /// Maximum length of a run's title in legends and tables.
@@ -23,13 +23,13 @@ impl Fact {
     /// Formats the ratio of a run's value to the first run's.
     pub fn ratio(&self, run: usize) -> String {
         match (self.values.first().copied().flatten(), self.values.get(run).copied().flatten()) {
-            (Some(first), Some(value)) => words::ratio(first, value),
-            _ => words::NONE.to_owned(),
+            (Some(first), Some(value)) => format::ratio(first, value),
+            _ => format::NONE.to_owned(),
         }
     }
 
     pub fn said(&self, run: usize) -> String {
-        self.values.get(run).copied().flatten().map_or_else(|| words::NONE.to_owned(), self.say)
+        self.values.get(run).copied().flatten().map_or_else(|| format::NONE.to_owned(), self.say)
     }
 }
 
@@ -38,7 +38,7 @@ pub fn labels(results: &[Results]) -> Vec<String> {
     let mut labels: Vec<String> = Vec::with_capacity(results.len());
     for (at, run) in results.iter().enumerate() {
         let title = run.setting.title.trim();
-        let title = if title.is_empty() { format!("run {}", at + 1) } else { words::cut(title, LABEL_LETTERS) };
+        let title = if title.is_empty() { format!("run {}", at + 1) } else { format::cut(title, LABEL_LETTERS) };
         let again =
             results[..at].iter().filter(|before| before.setting.title.trim() == run.setting.title.trim()).count();
         labels.push(if again == 0 { title } else { format!("{title} ({})", again + 1) });
@@ -49,7 +49,7 @@ pub fn labels(results: &[Results]) -> Vec<String> {
 /// Returns a warning if the load generator's threads were busy enough to limit the result.
 pub fn load_warning(own_thread_share: f64) -> Option<String> {
     (own_thread_share >= BUSY_SHARE).then(|| {
-        let share = words::percent(own_thread_share);
+        let share = format::percent(own_thread_share);
         format!(
             "The load generator was busy for {share} of the time and may be the bottleneck: give it more --threads, or a machine of \
              its own."
@@ -59,9 +59,9 @@ pub fn load_warning(own_thread_share: f64) -> Option<String> {
 
 /// Describes the workers, their clients and the pipeline depth.
 pub fn callers(setting: &Setting) -> String {
-    let mut text = words::plural(u64::from(setting.connections), "worker", "workers");
+    let mut text = format::plural(u64::from(setting.connections), "worker", "workers");
     if let Some(clients) = setting.clients {
-        text += &format!(" over {}", words::plural(u64::from(clients), "client", "clients"));
+        text += &format!(" over {}", format::plural(u64::from(clients), "client", "clients"));
     }
     if let Some(requests) = setting.pipeline {
         text += &format!(", pipeline depth {requests}");
@@ -73,13 +73,13 @@ pub fn callers(setting: &Setting) -> String {
 pub fn offered(setting: &Setting) -> String {
     match (setting.offered_rate, setting.highest_rate) {
         (None, _) => "closed loop".to_owned(),
-        (Some(rate), None) => words::rate(rate),
+        (Some(rate), None) => format::rate(rate),
         (Some(rate), Some(highest)) => {
             format!(
                 "{}, {} of the peak rate of {}",
-                words::rate(rate),
-                words::percent(rate / highest),
-                words::rate(highest)
+                format::rate(rate),
+                format::percent(rate / highest),
+                format::rate(highest)
             )
         }
     }
@@ -218,15 +218,15 @@ pub fn pair_name(pair: (&str, &str)) -> String {
 }
 
 fn percent(share: f64) -> String {
-    words::percent(share)
+    format::percent(share)
 }
 
 fn whole(number: f64) -> String {
-    words::count(number as u64)
+    format::count(number as u64)
 }
 
 fn bytes(number: f64) -> String {
-    words::bytes(number as u64)
+    format::bytes(number as u64)
 }
 
 /// Returns the summary figures of all runs, omitting figures that no run has.
@@ -239,30 +239,30 @@ pub fn all(results: &[Results]) -> Vec<Fact> {
         }
     };
     let asked = |done: u64, errors: u64| (done + errors > 0).then(|| errors as f64 / (done + errors) as f64);
-    add("peak rate, in the warm-up", words::rate, &|run| run.setting.highest_rate);
-    add("rate offered", words::rate, &|run| run.setting.offered_rate);
-    add("throughput, mean", words::rate, &rate);
+    add("peak rate, in the warm-up", format::rate, &|run| run.setting.highest_rate);
+    add("rate offered", format::rate, &|run| run.setting.offered_rate);
+    add("throughput, mean", format::rate, &rate);
     if results.iter().any(|run| !run.faults.is_empty()) {
         for health in Health::ALL {
-            add(&format!("throughput, {}", health.name()), words::rate, &|run| rate_while(run, health));
+            add(&format!("throughput, {}", health.name()), format::rate, &|run| rate_while(run, health));
         }
     }
-    add("throughput, slowest second", words::rate, &|run| least_rate(run).map(|rate| rate as f64));
+    add("throughput, slowest second", format::rate, &|run| least_rate(run).map(|rate| rate as f64));
     add("seconds without an answer", whole, &|run| (!run.slices.is_empty()).then(|| silent_seconds(run) as f64));
     add("errors, share of all requests", percent, &|run| asked(done(run), errors(run)));
     let stale_share = |(stale, judged): (u64, u64)| (judged > 0).then(|| stale as f64 / judged as f64);
     add("stale reads, of those checked", percent, &|run| {
         stale_share(run.slices.iter().fold((0, 0), |sum, slice| (sum.0 + slice.stale, sum.1 + slice.judged)))
     });
-    add("time to converge, longest", words::seconds, &|run| {
+    add("time to converge, longest", format::seconds, &|run| {
         let times: Option<Vec<f64>> = run.healings.iter().map(|healing| healing.level_after_s).collect();
         times.filter(|times| !times.is_empty()).map(|times| times.into_iter().fold(0.0, f64::max))
     });
-    add("server CPU per operation", words::time, &|run| run.cost.server_cpu_us_per_operation);
+    add("server CPU per operation", format::time, &|run| run.cost.server_cpu_us_per_operation);
     add("server memory", bytes, &|run| run.cost.server_memory_bytes.map(|bytes| bytes as f64));
     let was_metered = |run: &Results| run.cost.own_cpu_share > 0.0;
     add("load generator, share of all cores", percent, &|run| was_metered(run).then_some(run.cost.own_cpu_share));
-    add("load generator, CPU per operation", words::time, &|run| {
+    add("load generator, CPU per operation", format::time, &|run| {
         was_metered(run).then_some(run.cost.own_cpu_us_per_operation)
     });
     facts

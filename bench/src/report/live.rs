@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Write};
 
 use console::{Style, Term};
 
-use super::words;
+use super::format;
 use crate::results::Slice;
 
 /// Number of seconds shown in the sparklines.
@@ -140,9 +140,9 @@ impl<W: Write> View<W> {
 /// Formats the progress, as in "82 s of 90 s" or "warm-up, 3 s left".
 fn progress(live: &Live) -> String {
     if live.at_s < 0.0 {
-        return format!("warm-up, {} left", words::seconds((-live.at_s).ceil()));
+        return format!("warm-up, {} left", format::seconds((-live.at_s).ceil()));
     }
-    format!("{} of {}", words::seconds(live.at_s.round()), words::seconds(live.total_s.round()))
+    format!("{} of {}", format::seconds(live.at_s.round()), format::seconds(live.total_s.round()))
 }
 
 fn plain(live: &Live) -> String {
@@ -150,17 +150,17 @@ fn plain(live: &Live) -> String {
     let mut line = format!(
         "{}  {}  p50 {}  p99 {}  p99.9 {}  errors {}",
         progress(live),
-        words::rate(slice.done as f64),
-        words::time(slice.p50_us as f64),
-        words::time(slice.p99_us as f64),
-        words::time(slice.p999_us as f64),
-        words::count(slice.errors)
+        format::rate(slice.done as f64),
+        format::time(slice.p50_us as f64),
+        format::time(slice.p99_us as f64),
+        format::time(slice.p999_us as f64),
+        format::count(slice.errors)
     );
     if slice.judged > 0 {
-        line += &format!("  stale {}", words::share(slice.stale, slice.judged));
+        line += &format!("  stale {}", format::share(slice.stale, slice.judged));
     }
     if let Some(behind) = slice.behind {
-        line += &format!("  backlog {}", words::count(behind));
+        line += &format!("  backlog {}", format::count(behind));
     }
     for fault in &live.faults {
         line += &format!("  [{fault}]");
@@ -189,13 +189,13 @@ fn lines(live: &Live, history: &VecDeque<Slice>, width: usize, colors: bool) -> 
         true => quiet("no fault active"),
         false => paint(Style::new().yellow().bold(), &live.faults.join(" · ")),
     };
-    let errors = words::plural(slice.errors, "error", "errors");
+    let errors = format::plural(slice.errors, "error", "errors");
     let errors = if slice.errors > 0 { paint(Style::new().red(), &errors) } else { errors };
     let done: u64 = live.operations.iter().map(|(_, number)| number).sum();
     let kinds: Vec<String> =
-        live.operations.iter().map(|(name, number)| format!("{name} {}", words::rough(*number as f64))).collect();
-    let rate = words::rate(slice.done as f64);
-    let tail = words::time(slice.p99_us as f64);
+        live.operations.iter().map(|(name, number)| format!("{name} {}", format::rough(*number as f64))).collect();
+    let rate = format::rate(slice.done as f64);
+    let tail = format::time(slice.p99_us as f64);
     let mut lines = vec![
         format!("{}  {}  {faults}", bar(live), paint(Style::new().bold(), &progress(live))),
         format!(
@@ -203,29 +203,33 @@ fn lines(live: &Live, history: &VecDeque<Slice>, width: usize, colors: bool) -> 
             "answers",
             rate,
             curve(rates, 0.0, Style::new().cyan()),
-            quiet(&format!("{} in all", words::count(done)))
+            quiet(&format!("{} in all", format::count(done)))
         ),
         format!(
             "{:<8}{:>14}  {}{}",
             "p99",
             tail,
             curve(tails, 1.0, Style::new().magenta()),
-            quiet(&format!("p50 {}  p99.9 {}", words::time(slice.p50_us as f64), words::time(slice.p999_us as f64)))
+            quiet(&format!("p50 {}  p99.9 {}", format::time(slice.p50_us as f64), format::time(slice.p999_us as f64)))
         ),
         format!(
             "{errors} this second, {} in all ({})",
-            words::count(live.errors),
-            words::share(live.errors, live.errors + done)
+            format::count(live.errors),
+            format::share(live.errors, live.errors + done)
         ),
     ];
     let mut state = match live.judged {
         0 => "no read checked yet".to_owned(),
         judged => {
-            format!("stale: {} of {} checked", words::share(live.stale, judged), words::plural(judged, "read", "reads"))
+            format!(
+                "stale: {} of {} checked",
+                format::share(live.stale, judged),
+                format::plural(judged, "read", "reads")
+            )
         }
     };
     if let Some(behind) = slice.behind {
-        state += &format!("; {} behind", words::plural(behind, "mutation", "mutations"));
+        state += &format!("; {} behind", format::plural(behind, "mutation", "mutations"));
     }
     lines.push(state);
     if !kinds.is_empty() {

@@ -9,6 +9,7 @@
 mod compare;
 mod facts;
 mod figures;
+mod format;
 pub mod live;
 mod matching;
 mod page;
@@ -18,7 +19,6 @@ mod summary;
 #[cfg(test)]
 mod tests;
 mod verdict;
-mod words;
 
 use std::fs;
 use std::io;

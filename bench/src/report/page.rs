@@ -4,10 +4,10 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::facts::{self, Fact};
 use super::figures::{self, Figure};
+use super::format;
 use super::matching;
 use super::summary::asked;
 use super::verdict::{State, Verdict};
-use super::words;
 use crate::results::{Health, Latency, Operation, Results};
 
 const STYLE: &str = include_str!("style.css");
@@ -217,8 +217,8 @@ fn faults(results: &[Results], labels: &[String]) -> Markup {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         for fault in &run.faults {
-            let until = fault.to_s.map_or_else(|| "the end".to_owned(), words::seconds);
-            rows.push(with_run(labels, at, vec![fault.text.clone(), words::seconds(fault.from_s), until]));
+            let until = fault.to_s.map_or_else(|| "the end".to_owned(), format::seconds);
+            rows.push(with_run(labels, at, vec![fault.text.clone(), format::seconds(fault.from_s), until]));
         }
     }
     table_of_runs(labels, &["fault", "from", "to"], 1, rows)
@@ -259,12 +259,14 @@ fn latency_table(labels: &[String], head: &str, all: Vec<Latencies>) -> Markup {
     for runs in all {
         let first = runs.first().and_then(|run| run.as_ref()).map(|(_, latency, errors)| (*latency, *errors));
         for (at, (name, latency, errors)) in runs.into_iter().enumerate().filter_map(|(at, run)| Some((at, run?))) {
-            let mut row = vec![name, words::count(latency.count), words::count(errors)];
-            row.extend(COLUMNS.map(
-                |(_, of)| {
-                    if latency.count > 0 { words::time(of(latency)) } else { words::NONE.to_owned() }
-                },
-            ));
+            let mut row = vec![name, format::count(latency.count), format::count(errors)];
+            row.extend(
+                COLUMNS.map(
+                    |(_, of)| {
+                        if latency.count > 0 { format::time(of(latency)) } else { format::NONE.to_owned() }
+                    },
+                ),
+            );
             rows.push(with_run(labels, at, row));
             let Some((first, first_errors)) = first.filter(|(first, _)| at > 0 && first.count > 0 && latency.count > 0)
             else {
@@ -273,10 +275,10 @@ fn latency_table(labels: &[String], head: &str, all: Vec<Latencies>) -> Markup {
             let mut row = vec![
                 "× the first".to_owned(),
                 String::new(),
-                words::ratio(first.count as f64, latency.count as f64),
-                words::ratio(first_errors as f64, errors as f64),
+                format::ratio(first.count as f64, latency.count as f64),
+                format::ratio(first_errors as f64, errors as f64),
             ];
-            row.extend(COLUMNS.map(|(_, of)| words::ratio(of(first), of(latency))));
+            row.extend(COLUMNS.map(|(_, of)| format::ratio(of(first), of(latency))));
             rows.push(row);
         }
     }
@@ -291,7 +293,7 @@ fn staleness(results: &[Results], labels: &[String]) -> Markup {
             let states = Health::ALL.map(|health| (health, facts::stale(one, health)));
             for (health, (reads, stale)) in states.into_iter().filter(|(_, (reads, _))| *reads > 0) {
                 let levels = format!("write {}, read {}", one.write_level, one.read_level);
-                let counts = [words::count(reads), words::count(stale), words::share(stale, reads)];
+                let counts = [format::count(reads), format::count(stale), format::share(stale, reads)];
                 let cells = [levels, health.name().to_owned()].into_iter().chain(counts).collect();
                 rows.push(with_run(labels, at, cells));
             }
@@ -306,10 +308,10 @@ fn healings(results: &[Results], labels: &[String]) -> Markup {
         for one in &run.healings {
             let level = one
                 .level_after_s
-                .map_or_else(|| "not seen before the next fault or the end".to_owned(), words::seconds);
+                .map_or_else(|| "not seen before the next fault or the end".to_owned(), format::seconds);
             let most = one.behind.iter().map(|(_, behind)| *behind).max();
-            let most = most.map_or_else(|| words::NONE.to_owned(), words::count);
-            rows.push(with_run(labels, at, vec![words::seconds(one.healed_at_s), level, most]));
+            let most = most.map_or_else(|| format::NONE.to_owned(), format::count);
+            rows.push(with_run(labels, at, vec![format::seconds(one.healed_at_s), level, most]));
         }
     }
     let has_rows = !rows.is_empty();
@@ -324,7 +326,7 @@ fn errors(results: &[Results], labels: &[String]) -> Markup {
     for (at, run) in results.iter().enumerate() {
         let all = facts::errors(run) + facts::done(run);
         for (said, number) in facts::error_kinds(run) {
-            let cells = vec![words::cut(&said, 300), words::count(number), words::share(number, all)];
+            let cells = vec![format::cut(&said, 300), format::count(number), format::share(number, all)];
             rows.push(with_run(labels, at, cells));
         }
     }
@@ -347,20 +349,20 @@ fn made(results: &[Results], labels: &[String]) -> Markup {
         ("started", |run| run.made.started.clone()),
         ("machine", |run| {
             let machine = &run.made.machine;
-            let cores = words::plural(u64::from(machine.cores), "core", "cores");
-            format!("{}, {cores}, {}, {}", machine.processor, words::bytes(machine.memory_bytes), machine.system)
+            let cores = format::plural(u64::from(machine.cores), "core", "cores");
+            format!("{}, {cores}, {}, {}", machine.processor, format::bytes(machine.memory_bytes), machine.system)
         }),
         ("target", |run| run.setting.target.clone()),
         ("an acknowledgement means", |run| run.setting.durability.clone()),
         ("write level", |run| run.setting.write_level.clone()),
         ("read level", |run| run.setting.read_level.clone()),
         ("workload", |run| run.setting.workload.clone()),
-        ("keys", |run| format!("{}, {}", words::count(run.setting.keys), run.setting.distribution)),
+        ("keys", |run| format!("{}, {}", format::count(run.setting.keys), run.setting.distribution)),
         ("value bytes", |run| run.setting.value_bytes.clone()),
         ("load", |run| facts::callers(&run.setting)),
         ("offered", |run| facts::offered(&run.setting)),
-        ("warm-up", |run| words::seconds(run.setting.warm_up_s)),
-        ("measured", |run| words::seconds(run.setting.measured_s)),
+        ("warm-up", |run| format::seconds(run.setting.warm_up_s)),
+        ("measured", |run| format::seconds(run.setting.measured_s)),
     ];
     html! {
         div class="scroll" {

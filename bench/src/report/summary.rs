@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::verdict::Verdict;
-use super::{facts, words};
+use super::{facts, format};
 use crate::results::{Health, Latency, Results, Setting};
 
 /// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
@@ -42,12 +42,12 @@ pub fn asked(setting: &Setting) -> String {
     let known = |text: &str, value: String| if text.is_empty() { None } else { Some(value) };
     let parts = [
         known(&setting.workload, setting.workload.clone()),
-        (setting.keys > 0).then(|| words::plural(setting.keys, "key", "keys")),
+        (setting.keys > 0).then(|| format::plural(setting.keys, "key", "keys")),
         known(&setting.distribution, setting.distribution.clone()),
         known(&setting.value_bytes, format!("values of {} bytes", setting.value_bytes)),
         (setting.connections > 0).then(|| format!("{}, {offered}", facts::callers(setting))),
-        (setting.measured_s > 0.0).then(|| format!("{} measured", words::seconds(setting.measured_s))),
-        (setting.warm_up_s > 0.0).then(|| format!("{} of warm-up", words::seconds(setting.warm_up_s))),
+        (setting.measured_s > 0.0).then(|| format!("{} measured", format::seconds(setting.measured_s))),
+        (setting.warm_up_s > 0.0).then(|| format!("{} of warm-up", format::seconds(setting.warm_up_s))),
     ];
     parts.into_iter().flatten().collect::<Vec<String>>().join("; ")
 }
@@ -72,34 +72,34 @@ fn throughput(text: &mut String, results: &Results) {
         line(text, "throughput", "no second was measured");
         return;
     };
-    let mut value = format!("{} mean", words::rate(rate));
+    let mut value = format!("{} mean", format::rate(rate));
     if !results.faults.is_empty() {
         for health in Health::ALL {
             if let Some(rate) = facts::rate_while(results, health) {
-                value += &format!("; {} ({})", words::rate(rate), health.name());
+                value += &format!("; {} ({})", format::rate(rate), health.name());
             }
         }
     }
     if let Some(least) = facts::least_rate(results) {
-        value += &format!("; {} in the slowest second", words::rate(least as f64));
+        value += &format!("; {} in the slowest second", format::rate(least as f64));
     }
     line(text, "throughput", &value);
     match facts::silent_seconds(results) {
         0 => {}
-        silent => line(text, "", &format!("{} without any answer", words::plural(silent, "second", "seconds"))),
+        silent => line(text, "", &format!("{} without any answer", format::plural(silent, "second", "seconds"))),
     }
     for (at, fault) in results.faults.iter().enumerate().take(LINES_MOST) {
-        let until = fault.to_s.map_or_else(|| "the end".to_owned(), words::seconds);
+        let until = fault.to_s.map_or_else(|| "the end".to_owned(), format::seconds);
         let name = if at == 0 { "faults" } else { "" };
-        line(text, name, &format!("{} to {until}: {}", words::seconds(fault.from_s), fault.text));
+        line(text, name, &format!("{} to {until}: {}", format::seconds(fault.from_s), fault.text));
     }
     left(text, results.faults.len());
     let errors = facts::errors(results);
     let all = errors + facts::done(results);
-    line(text, "errors", &format!("{} ({} of all requests)", words::count(errors), words::share(errors, all)));
+    line(text, "errors", &format!("{} ({} of all requests)", format::count(errors), format::share(errors, all)));
     let kinds = facts::error_kinds(results);
     for (value, number) in kinds.iter().take(LINES_MOST) {
-        line(text, "", &format!("{:>9}  {}", words::count(*number), words::cut(value, 90)));
+        line(text, "", &format!("{:>9}  {}", format::count(*number), format::cut(value, 90)));
     }
     left(text, kinds.len());
     text.push('\n');
@@ -117,8 +117,8 @@ fn latency(text: &mut String, results: &Results) {
     let mut rows = vec![heads.to_vec()];
     let mut add = |name: &str, level: &str, latency: &Latency, errors: u64| {
         let times = [latency.p50_us, latency.p90_us, latency.p99_us, latency.p999_us, latency.p9999_us, latency.max_us];
-        let mut row = vec![name.to_owned(), level.to_owned(), words::count(latency.count), words::count(errors)];
-        row.extend(times.map(|us| if latency.count > 0 { words::time(us as f64) } else { words::NONE.to_owned() }));
+        let mut row = vec![name.to_owned(), level.to_owned(), format::count(latency.count), format::count(errors)];
+        row.extend(times.map(|us| if latency.count > 0 { format::time(us as f64) } else { format::NONE.to_owned() }));
         rows.push(row);
     };
     for one in results.operations.iter().filter(|one| one.latency.count > 0) {
@@ -152,8 +152,8 @@ fn staleness(text: &mut String, results: &Results) {
     for (at, one) in results.staleness.iter().enumerate().take(LINES_MOST) {
         let value = Health::ALL.map(|health| {
             let (reads, stale) = facts::stale(one, health);
-            let share = if reads > 0 { words::share(stale, reads) } else { "none".to_owned() };
-            format!("{share} of {} ({})", words::plural(reads, "read", "reads"), health.name())
+            let share = if reads > 0 { format::share(stale, reads) } else { "none".to_owned() };
+            format!("{share} of {} ({})", format::plural(reads, "read", "reads"), health.name())
         });
         let value = format!("write {}, read {}: {}", one.write_level, one.read_level, value.join(", "));
         line(text, if at == 0 { "stale" } else { "" }, &value);
@@ -165,13 +165,13 @@ fn healing(text: &mut String, results: &Results) {
     for (at, one) in results.healings.iter().enumerate().take(LINES_MOST) {
         let level = one.level_after_s.map_or_else(
             || "not converged before the next fault or the end".to_owned(),
-            |level_s| format!("converged after {}", words::seconds(level_s)),
+            |level_s| format!("converged after {}", format::seconds(level_s)),
         );
         let behind = match one.behind.iter().map(|(_, behind)| *behind).max() {
-            Some(most) => format!(" (peak backlog {})", words::plural(most, "mutation", "mutations")),
+            Some(most) => format!(" (peak backlog {})", format::plural(most, "mutation", "mutations")),
             None => String::new(),
         };
-        let value = format!("at {}: {level}{behind}", words::seconds(one.healed_at_s));
+        let value = format!("at {}: {level}{behind}", format::seconds(one.healed_at_s));
         line(text, if at == 0 { "healed" } else { "" }, &value);
     }
     left(text, results.healings.len());
@@ -184,13 +184,13 @@ fn cost(text: &mut String, results: &Results) {
     let cost = &results.cost;
     if let Some(us) = cost.server_cpu_us_per_operation {
         let memory =
-            cost.server_memory_bytes.map_or_else(String::new, |bytes| format!(", {} of memory", words::bytes(bytes)));
-        line(text, "servers", &format!("{} of CPU per operation{memory}", words::time(us)));
+            cost.server_memory_bytes.map_or_else(String::new, |bytes| format!(", {} of memory", format::bytes(bytes)));
+        line(text, "servers", &format!("{} of CPU per operation{memory}", format::time(us)));
     }
     if cost.own_cpu_share > 0.0 {
-        let share = words::percent(cost.own_cpu_share);
+        let share = format::percent(cost.own_cpu_share);
         let value =
-            format!("{} of CPU per operation, {share} of all cores", words::time(cost.own_cpu_us_per_operation));
+            format!("{} of CPU per operation, {share} of all cores", format::time(cost.own_cpu_us_per_operation));
         line(text, "load", &value);
         if let Some(warning) = facts::load_warning(cost.own_thread_share) {
             line(text, "", &warning);

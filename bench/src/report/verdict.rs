@@ -1,6 +1,6 @@
 //! Turns the checker's counts into a verdict and its explanation.
 
-use super::words::{count, plural};
+use super::format::{count, plural};
 use crate::results::{Check, Results};
 
 /// Maximum number of violations shown in full.

@@ -53,7 +53,7 @@ pub struct Call {
 
 /// The content of a successful reply.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum Response {
     Done,
     Value(Seen),
     /// A counter's sum.
@@ -77,7 +77,7 @@ pub struct Refusal {
 
 /// A summary of a reply's receipt. `stand_ins` counts fallback nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Backing {
+pub struct ReceiptSummary {
     pub owners: u8,
     pub stand_ins: u8,
     /// Bit set of the nodes that replied, in layout order, for the first 64 members.
@@ -95,15 +95,15 @@ pub struct Backing {
 /// A reply with its receipt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
-    pub told: Result<Told, Refusal>,
+    pub told: Result<Response, Refusal>,
     /// `None` if the protocol provides no receipts.
-    pub receipt: Option<Backing>,
+    pub receipt: Option<ReceiptSummary>,
     /// True if the request needed only one attempt.
     pub sent_once: bool,
 }
 
 impl Answer {
-    pub fn plain(told: Result<Told, Refusal>) -> Self {
+    pub fn plain(told: Result<Response, Refusal>) -> Self {
         Self { told, receipt: None, sent_once: true }
     }
 
@@ -132,3 +132,9 @@ pub trait Target {
     /// Like [`Target::call`], but reads at level `all`, for the final check.
     async fn call_all(&mut self, calls: &[Call], answers: &mut Vec<Answer>);
 }
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::ReceiptSummary as Backing;
+#[doc(hidden)]
+pub use self::Response as Told;

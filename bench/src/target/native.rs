@@ -9,7 +9,7 @@ use tidewater::data::id::{NodeId, Partition, mix64};
 use tidewater::data::op::{Condition, Op, Outcome as Effect, Reply, RequestError, SetExpiry};
 use tidewater::{Client, ClientError};
 
-use super::{Answer, Backing, Call, Refusal, Target, Told, Verb};
+use super::{Answer, Call, ReceiptSummary, Refusal, Response, Target, Verb};
 use crate::load::values::{Name, Seen, Value, write_number};
 
 /// One worker's native target. Workers on the same thread may share a client's connections.
@@ -40,7 +40,7 @@ impl Native {
         match self.client.scan_page(partition, Some(mix64(call.number.into())), call.part).await {
             Ok(page) => {
                 let keys = page.keys.iter().filter_map(|(key, _)| Name::parse(call.value.run, &key.bytes));
-                Answer::plain(Ok(Told::Keys(keys.collect())))
+                Answer::plain(Ok(Response::Keys(keys.collect())))
             }
             Err(error) => Answer::plain(Err(refusal(&error))),
         }
@@ -70,12 +70,12 @@ async fn ask(client: &Client, call: &Call, members: &[NodeId]) -> Answer {
     }
 }
 
-fn backing(receipt: &Receipt, members: &[NodeId]) -> Backing {
+fn backing(receipt: &Receipt, members: &[NodeId]) -> ReceiptSummary {
     let place = |ack: &Ack| members.iter().take(64).position(|member| *member == ack.node);
     let bits = |counts: fn(&Ack) -> bool| {
         receipt.acks.iter().filter(|ack| counts(ack)).filter_map(place).fold(0, |nodes, at| nodes | 1 << at)
     };
-    Backing {
+    ReceiptSummary {
         owners: receipt.owners() as u8,
         stand_ins: receipt.stand_ins() as u8,
         nodes: bits(|_| true),
@@ -115,24 +115,24 @@ fn op(call: &Call) -> Op {
     }
 }
 
-fn told(call: &Call, reply: Reply) -> Result<Told, Refusal> {
+fn told(call: &Call, reply: Reply) -> Result<Response, Refusal> {
     let seen = |bytes: &Option<Bytes>| seen(call, bytes.as_deref());
     Ok(match (call.verb, reply) {
-        (Verb::Get, Reply::Value(bytes)) => Told::Value(seen(&bytes)),
-        (Verb::GetField, Reply::Values(each)) => Told::Value(seen(each.first().unwrap_or(&None))),
-        (Verb::GetCounter, Reply::Value(bytes)) => Told::Sum(sum(bytes.as_deref())),
-        (Verb::GetFieldCounter, Reply::Values(each)) => Told::Sum(sum(each.first().and_then(Option::as_deref))),
+        (Verb::Get, Reply::Value(bytes)) => Response::Value(seen(&bytes)),
+        (Verb::GetField, Reply::Values(each)) => Response::Value(seen(each.first().unwrap_or(&None))),
+        (Verb::GetCounter, Reply::Value(bytes)) => Response::Sum(sum(bytes.as_deref())),
+        (Verb::GetFieldCounter, Reply::Values(each)) => Response::Sum(sum(each.first().and_then(Option::as_deref))),
         (Verb::Members, Reply::Members(members)) => {
             let numbers: Vec<u32> = members.iter().filter_map(|member| number(member)).collect();
             let foreign = numbers.len() < members.len();
-            Told::Members(numbers, foreign)
+            Response::Members(numbers, foreign)
         }
-        (Verb::Contains, Reply::Bools(each)) => Told::There(each.first().copied().unwrap_or(false)),
-        (Verb::Remove, Reply::Integer(count)) => Told::There(count > 0),
+        (Verb::Contains, Reply::Bools(each)) => Response::There(each.first().copied().unwrap_or(false)),
+        (Verb::Remove, Reply::Integer(count)) => Response::There(count > 0),
         (Verb::Siblings | Verb::PutSibling, Reply::Siblings { values, context }) => {
-            Told::Siblings(values.iter().map(|value| seen(&Some(value.clone()))).collect(), context)
+            Response::Siblings(values.iter().map(|value| seen(&Some(value.clone()))).collect(), context)
         }
-        (verb, _) if !verb.is_read() => Told::Done,
+        (verb, _) if !verb.is_read() => Response::Done,
         _ => return Err(Refusal { why: "an answer that does not fit", may_have_happened: false }),
     })
 }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::native::{number, seen, sum};
 use super::slots::{Map, Shared};
 use super::wire::{Wire, bulk, header};
-use super::{Answer, Call, Refusal, Target, Told, Verb};
+use super::{Answer, Call, Refusal, Response, Target, Verb};
 use crate::load::values::{Name, write_number};
 
 /// Maximum number of `MOVED` or `ASK` redirections per request.
@@ -46,7 +46,7 @@ const NOT_SENT: Refusal = Refusal { why: "cannot connect", may_have_happened: fa
 
 /// Settings for every RESP connection.
 #[derive(Clone, Debug)]
-pub struct Manner {
+pub struct RespOptions {
     pub timeout: Duration,
     /// Number of replicas to `WAIT` for after each write. 0 disables `WAIT`.
     pub wait: u32,
@@ -56,7 +56,7 @@ pub struct Manner {
     pub greeting_all: Option<Vec<String>>,
 }
 
-impl Manner {
+impl RespOptions {
     /// Runs `work` with the timeout. Returns false if it failed or timed out.
     async fn within<T>(&self, work: impl Future<Output = io::Result<T>>) -> bool {
         matches!(timeout(self.timeout, work).await, Ok(Ok(_)))
@@ -66,7 +66,7 @@ impl Manner {
 /// One worker's RESP connections.
 pub struct Resp {
     shared: Arc<Shared>,
-    manner: Arc<Manner>,
+    options: Arc<RespOptions>,
     map: Arc<Map>,
     version: u32,
     wires: Vec<Option<Wire>>,
@@ -80,12 +80,12 @@ pub struct Resp {
 }
 
 impl Resp {
-    pub fn new(shared: Arc<Shared>, manner: Arc<Manner>, number: usize) -> Self {
+    pub fn new(shared: Arc<Shared>, options: Arc<RespOptions>, number: usize) -> Self {
         let mut version = 0;
         let map = shared.newer(&mut version).unwrap_or_default();
         let home = number % map.nodes.len().max(1);
         let (wires, routes, cursors) = (Vec::new(), Vec::new(), Vec::new());
-        Self { shared, manner, map, version, wires, reads_all: false, home, routes, cursors }
+        Self { shared, options, map, version, wires, reads_all: false, home, routes, cursors }
     }
 
     async fn batch(&mut self, calls: &[Call], answers: &mut Vec<Answer>) {
@@ -108,15 +108,15 @@ impl Resp {
                 && let Some(wire) = &mut self.wires[node]
             {
                 encode(wire.out(), call, self.cursors[at]);
-                if self.manner.wait > 0 && !call.verb.is_read() {
-                    wait(wire.out(), self.manner.wait);
+                if self.options.wait > 0 && !call.verb.is_read() {
+                    wait(wire.out(), self.options.wait);
                 }
             }
             self.routes.push(opened);
         }
         for node in 0..self.wires.len() {
             let Some(wire) = &mut self.wires[node] else { continue };
-            if !wire.out().is_empty() && !self.manner.within(wire.send()).await {
+            if !wire.out().is_empty() && !self.options.within(wire.send()).await {
                 self.lose(node).await;
             }
         }
@@ -170,7 +170,7 @@ impl Resp {
             return Err(NOT_SENT);
         }
         let Some(address) = self.map.nodes.get(node).cloned() else { return Err(NOT_SENT) };
-        match timeout(self.manner.timeout, self.open(&address)).await {
+        match timeout(self.options.timeout, self.open(&address)).await {
             Ok(Ok(wire)) => {
                 self.wires[node] = Some(wire);
                 Ok(())
@@ -185,7 +185,7 @@ impl Resp {
 
     async fn open(&self, address: &str) -> io::Result<Wire> {
         let mut wire = Wire::open(address).await?;
-        let greeting = if self.reads_all { &self.manner.greeting_all } else { &self.manner.greeting };
+        let greeting = if self.reads_all { &self.options.greeting_all } else { &self.options.greeting };
         if let Some(words) = greeting {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
             if let RangeFrame::Error(range) = wire.ask(&words).await? {
@@ -201,12 +201,12 @@ impl Resp {
     }
 
     /// Reads the reply to the call at position `at` in the batch.
-    async fn take(&mut self, node: usize, at: usize, call: &Call) -> Result<Told, Refusal> {
+    async fn take(&mut self, node: usize, at: usize, call: &Call) -> Result<Response, Refusal> {
         // The connection broke earlier in the batch, and its remaining replies are lost.
         let Some(wire) = &mut self.wires[node] else { return Err(BROKEN) };
-        let waits = self.manner.wait > 0 && !call.verb.is_read();
+        let waits = self.options.wait > 0 && !call.verb.is_read();
         let cursor = &mut self.cursors[at];
-        let came = timeout(self.manner.timeout, async {
+        let came = timeout(self.options.timeout, async {
             let frame = wire.reply().await?;
             if call.verb == Verb::Scan {
                 *cursor = next(wire, &frame);
@@ -216,7 +216,7 @@ impl Resp {
                 return Ok(told);
             }
             let replicas = wire.reply().await?;
-            let enough = matches!(replicas, RangeFrame::Integer(count) if count >= i64::from(self.manner.wait));
+            let enough = matches!(replicas, RangeFrame::Integer(count) if count >= i64::from(self.options.wait));
             let few = Refusal { why: "too few replicas", may_have_happened: true };
             Ok::<_, io::Error>(if enough { told } else { told.and(Err(few)) })
         });
@@ -230,7 +230,7 @@ impl Resp {
     }
 
     /// Sends a redirected call again and follows further redirections.
-    async fn follow(&mut self, call: &Call) -> Result<Told, Refusal> {
+    async fn follow(&mut self, call: &Call) -> Result<Response, Refusal> {
         let moved = Refusal { why: "moved on and on", may_have_happened: false };
         let mut to = self.route(call);
         let mut asking = false;
@@ -241,23 +241,23 @@ impl Resp {
                 bulk_command(wire.out(), &[b"ASKING"]);
             }
             encode(wire.out(), call, None);
-            let waits = self.manner.wait > 0 && !call.verb.is_read();
+            let waits = self.options.wait > 0 && !call.verb.is_read();
             if waits {
-                wait(wire.out(), self.manner.wait);
+                wait(wire.out(), self.options.wait);
             }
-            if !self.manner.within(wire.send()).await || (asking && !self.manner.within(wire.reply()).await) {
+            if !self.options.within(wire.send()).await || (asking && !self.options.within(wire.reply()).await) {
                 self.lose(to).await;
                 return Err(BROKEN);
             }
-            let Ok(Ok(frame)) = timeout(self.manner.timeout, wire.reply()).await else {
+            let Ok(Ok(frame)) = timeout(self.options.timeout, wire.reply()).await else {
                 self.lose(to).await;
                 return Err(NO_ANSWER);
             };
             let target = if let RangeFrame::Error(range) = frame { redirection(&wire.text(range)) } else { None };
             let told = told(wire, call, frame);
             if waits {
-                let enough = match timeout(self.manner.timeout, wire.reply()).await {
-                    Ok(Ok(RangeFrame::Integer(count))) => count >= i64::from(self.manner.wait),
+                let enough = match timeout(self.options.timeout, wire.reply()).await {
+                    Ok(Ok(RangeFrame::Integer(count))) => count >= i64::from(self.options.wait),
                     _ => false,
                 };
                 if !enough && target.is_none() {
@@ -366,7 +366,7 @@ fn with_value(out: &mut Vec<u8>, call: &Call, words: &[&[u8]]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn told(wire: &Wire, call: &Call, frame: RangeFrame) -> Result<Told, Refusal> {
+fn told(wire: &Wire, call: &Call, frame: RangeFrame) -> Result<Response, Refusal> {
     if let RangeFrame::Error(range) = frame {
         return Err(refusal(wire.bytes(range), call));
     }
@@ -375,21 +375,21 @@ fn told(wire: &Wire, call: &Call, frame: RangeFrame) -> Result<Told, Refusal> {
         _ => None,
     };
     Ok(match (call.verb, &frame) {
-        (Verb::Get | Verb::GetField, _) => Told::Value(seen(call, bytes)),
-        (Verb::GetCounter | Verb::GetFieldCounter, _) => Told::Sum(sum(bytes)),
-        (Verb::Contains | Verb::Remove, RangeFrame::Integer(count)) => Told::There(*count > 0),
+        (Verb::Get | Verb::GetField, _) => Response::Value(seen(call, bytes)),
+        (Verb::GetCounter | Verb::GetFieldCounter, _) => Response::Sum(sum(bytes)),
+        (Verb::Contains | Verb::Remove, RangeFrame::Integer(count)) => Response::There(*count > 0),
         (Verb::Members, RangeFrame::Array(frames)) => {
             let numbers: Vec<u32> = frames.iter().filter_map(|frame| number(text(wire, frame)?)).collect();
             let foreign = numbers.len() < frames.len();
-            Told::Members(numbers, foreign)
+            Response::Members(numbers, foreign)
         }
         (Verb::Scan, RangeFrame::Array(parts)) => match parts.get(1) {
             Some(RangeFrame::Array(keys)) => {
-                Told::Keys(keys.iter().filter_map(|key| Name::parse(call.value.run, text(wire, key)?)).collect())
+                Response::Keys(keys.iter().filter_map(|key| Name::parse(call.value.run, text(wire, key)?)).collect())
             }
             _ => return Err(Refusal { why: "an answer that does not fit", may_have_happened: false }),
         },
-        (verb, _) if !verb.is_read() => Told::Done,
+        (verb, _) if !verb.is_read() => Response::Done,
         _ => return Err(Refusal { why: "an answer that does not fit", may_have_happened: false }),
     })
 }
@@ -421,6 +421,10 @@ fn refusal(text: &[u8], call: &Call) -> Refusal {
     let may_have_happened = !call.verb.is_read() && (known.is_none() || text.contains("may have happened"));
     Refusal { why, may_have_happened }
 }
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::RespOptions as Manner;
 
 #[cfg(test)]
 mod tests {
@@ -481,8 +485,8 @@ mod tests {
             drop(second);
         });
         let shared = Shared::open(&[address], false).await.expect("a server");
-        let manner = Manner { timeout: Duration::from_millis(200), wait: 0, greeting: None, greeting_all: None };
-        let mut target = Resp::new(Arc::new(shared), Arc::new(manner), 0);
+        let options = RespOptions { timeout: Duration::from_millis(200), wait: 0, greeting: None, greeting_all: None };
+        let mut target = Resp::new(Arc::new(shared), Arc::new(options), 0);
         let mut large = call(Verb::Set);
         // Larger than both socket buffers together.
         large.value.length = 64 << 20;
@@ -511,13 +515,13 @@ mod tests {
             asked
         });
         let shared = Shared::open(&[address], false).await.expect("a server");
-        let manner = Manner { timeout: Duration::from_secs(10), wait: 0, greeting: None, greeting_all: None };
-        let mut target = Resp::new(Arc::new(shared), Arc::new(manner), 0);
+        let options = RespOptions { timeout: Duration::from_secs(10), wait: 0, greeting: None, greeting_all: None };
+        let mut target = Resp::new(Arc::new(shared), Arc::new(options), 0);
         let mut answers = Vec::new();
         for _ in 0..2 {
             target.call(&[call(Verb::Scan)], &mut answers).await;
         }
-        assert!(answers.iter().all(|answer| answer.told == Ok(Told::Keys(vec![2]))), "{answers:?}");
+        assert!(answers.iter().all(|answer| answer.told == Ok(Response::Keys(vec![2]))), "{answers:?}");
         let asked = server.await.expect("a server");
         assert!(asked[1].contains("SCAN") && !asked[1].contains("\r\n$1\r\n0\r\n"), "{asked:?}");
         assert!(asked[2].contains("SCAN\r\n$5\r\n12345\r\n"), "{asked:?}");

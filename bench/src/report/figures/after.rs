@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::{Drawing, Figure, HALF_WIDTH};
 use crate::report::plot::{Axis, COLORS, DASHES, Look, Marks, Panel, Plot, Scale, Series};
-use crate::report::{facts, words};
+use crate::report::{facts, format};
 use crate::results::{Receipts, Results};
 
 /// Maximum recoveries in one plot. The table and `healing.csv` have the rest.
@@ -30,11 +30,11 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
             }
             let look = if results.len() == 1 { Look::of(at) } else { Look { color: run % COLORS, dash: at % DASHES } };
             let level = match healing.level_after_s {
-                Some(level_s) => format!("converged after {}", words::seconds(level_s)),
+                Some(level_s) => format!("converged after {}", format::seconds(level_s)),
                 None => "not converged".to_owned(),
             };
             let whose = if results.len() == 1 { String::new() } else { format!("{}, ", labels[run]) };
-            let name = format!("{whose}healed at {}: {level}", words::seconds(healing.healed_at_s));
+            let name = format!("{whose}healed at {}: {level}", format::seconds(healing.healed_at_s));
             let every = healing.behind.len().div_ceil(POINTS_MOST);
             let worst = |part: &[(f64, u64)]| part.iter().copied().max_by_key(|(_, behind)| *behind);
             let mut points: Vec<(f64, f64)> =
@@ -66,13 +66,13 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
         across: Axis {
             name: "seconds since healed".to_owned(),
             scale: Scale::Linear { from: 0.0, to: last_s * 1.02 },
-            say: words::short,
+            say: format::short,
         },
         panels: vec![Panel {
             name: "replication backlog, in mutations".to_owned(),
             height: 190.0,
             scale: Scale::from_zero(most),
-            say: words::rough,
+            say: format::rough,
             series,
         }],
         spans: Vec::new(),
@@ -84,7 +84,7 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
         note = format!("The line: {name}. {note}");
     }
     if left > 0 {
-        note += &format!(" {} more are in the table.", words::count(left));
+        note += &format!(" {} more are in the table.", format::count(left));
     }
     Some(Figure { legend, note, drawings: vec![Drawing::Half(plot)] })
 }
@@ -114,7 +114,7 @@ pub fn receipts(results: &[Results], labels: &[String]) -> Option<Markup> {
                                     @if results.len() > 1 { span class="quiet" { " " (labels[run]) } }
                                 }
                                 td class="bar-cell" { (bar(&all, total, &kinds, most_owners)) }
-                                td class="number" { (words::count(total)) }
+                                td class="number" { (format::count(total)) }
                             }
                         }
                     }
@@ -138,10 +138,10 @@ fn kinds(results: &[Results]) -> Vec<(u32, u32)> {
 }
 
 fn describe((owners, stand_ins): (u32, u32)) -> String {
-    let owners = words::plural(u64::from(owners), "owner", "owners");
+    let owners = format::plural(u64::from(owners), "owner", "owners");
     match stand_ins {
         0 => owners,
-        number => format!("{owners} + {}", words::plural(u64::from(number), "fallback node", "fallback nodes")),
+        number => format!("{owners} + {}", format::plural(u64::from(number), "fallback node", "fallback nodes")),
     }
 }
 
@@ -174,7 +174,7 @@ fn bar(all: &[&Receipts], total: u64, kinds: &[(u32, u32)], most_owners: u32) ->
             @for (kind, from, share, count) in &parts {
                 rect class=(color(*kind, most_owners)) x=(format!("{:.3}%", from * 100.0)) y="1" height="20"
                     width=(format!("{:.3}%", share * 100.0)) {
-                    title { (describe(*kind)) ": " (words::count(*count)) " (" (words::percent(*share)) ")" }
+                    title { (describe(*kind)) ": " (format::count(*count)) " (" (format::percent(*share)) ")" }
                 }
             }
             @for (kind, from, share, _) in &parts {

@@ -2,7 +2,7 @@
 
 use super::{Drawing, Figure, HALF_WIDTH, NARROW_WIDTH, WIDE_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Look, Marks, Panel, Plot, Scale, Series};
-use crate::report::{facts, matching, words};
+use crate::report::{facts, format, matching};
 use crate::results::{Latency, Operation, Results};
 
 /// Maximum number of nines on the percentile axis.
@@ -24,8 +24,8 @@ pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
     let plot = |name: String, width: f64, series: Vec<Series>| Plot {
         width,
         about: format!("Cumulative latency distribution: {name}"),
-        across: Axis { name: "latency".to_owned(), scale: across, say: words::time },
-        panels: vec![Panel { name, height: 230.0, scale: Scale::Nines { most: nines }, say: words::percent, series }],
+        across: Axis { name: "latency".to_owned(), scale: across, say: format::time },
+        panels: vec![Panel { name, height: 230.0, scale: Scale::Nines { most: nines }, say: format::percent, series }],
         spans: Vec::new(),
         hints: Vec::new(),
     };
@@ -84,7 +84,7 @@ fn curve(latency: &Latency, look: Look, name: String) -> [Series; 2] {
         ("p99.99", 0.9999, latency.p9999_us),
     ];
     let dots = dots.into_iter().filter(|(_, share, _)| *share <= last);
-    let dots = dots.map(|(dot, share, us)| (us as f64, share, format!("{name}: {dot} {}", words::time(us as f64))));
+    let dots = dots.map(|(dot, share, us)| (us as f64, share, format!("{name}: {dot} {}", format::time(us as f64))));
     let dots = dots.collect();
     [
         Series { name, look, marks: Marks::Line(points) },

@@ -2,7 +2,7 @@
 
 use super::{Drawing, Figure, HALF_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Estimate, Look, Marks, Panel, Plot, Scale, Series};
-use crate::report::{matching, words};
+use crate::report::{format, matching};
 use crate::results::{Health, Results, Staleness, StalenessBucket};
 
 /// The z-score for 95 % confidence.
@@ -34,9 +34,9 @@ pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
             across: Axis {
                 name: "time since the newest acknowledged write".to_owned(),
                 scale: across,
-                say: words::time,
+                say: format::time,
             },
-            panels: vec![Panel { name, height: 190.0, scale: up, say: words::percent, series }],
+            panels: vec![Panel { name, height: 190.0, scale: up, say: format::percent, series }],
             spans: Vec::new(),
             hints: Vec::new(),
         })
@@ -102,15 +102,15 @@ fn estimates(one: &Staleness, health: Health, place: (usize, usize), name: &str,
             return None;
         }
         let (low, high) = confidence(stale, reads);
-        let until = bucket.to_us.map_or_else(|| "or longer".to_owned(), |to| format!("to {}", words::time(to as f64)));
+        let until = bucket.to_us.map_or_else(|| "or longer".to_owned(), |to| format!("to {}", format::time(to as f64)));
         let hint = format!(
             "{name}, {} {until} after the write: {} of {} reads stale ({}; 95 % confidence {} to {})",
-            words::time(bucket.from_us as f64),
-            words::count(stale),
-            words::count(reads),
-            words::share(stale, reads),
-            words::percent(low),
-            words::percent(high)
+            format::time(bucket.from_us as f64),
+            format::count(stale),
+            format::count(reads),
+            format::share(stale, reads),
+            format::percent(low),
+            format::percent(high)
         );
         Some(Estimate {
             at: within(middle(bucket, across) * aside, across),

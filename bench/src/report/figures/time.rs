@@ -2,7 +2,7 @@
 
 use super::{Drawing, Figure, NARROW_WIDTH, WIDE_WIDTH, legend_of_runs};
 use crate::report::plot::{Axis, Group, Hint, Look, Marks, Panel, Plot, Scale, Series, Span, groups};
-use crate::report::{facts, words};
+use crate::report::{facts, format};
 use crate::results::Results;
 
 /// Maximum points per line. Longer runs are downsampled.
@@ -63,7 +63,7 @@ fn plot(results: &[Results], labels: &[String], runs: &[Vec<Group>], width: f64)
         across: Axis {
             name: "seconds since the start of the measurement".to_owned(),
             scale: Scale::Linear { from: 0.0, to: length },
-            say: words::short,
+            say: format::short,
         },
         panels: panels(runs, labels),
         spans: spans(results),
@@ -78,7 +78,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
         name: "answers per second".to_owned(),
         height: 130.0,
         scale: Scale::from_zero(all().map(|group| group.most).fold(0.0, f64::max)),
-        say: words::rough,
+        say: format::rough,
         series: rates(runs, labels),
     };
     let mut panels = vec![rates];
@@ -86,7 +86,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
         name,
         height,
         scale: Scale::log_around(values.into_iter()),
-        say: words::time,
+        say: format::time,
         series,
     };
     if one {
@@ -111,7 +111,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
             name: "errors per second".to_owned(),
             height: 70.0,
             scale: Scale::from_zero(errors),
-            say: words::rough,
+            say: format::rough,
             series: errors_of(runs, labels),
         });
     }
@@ -121,7 +121,7 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
             name: "replication backlog, in mutations".to_owned(),
             height: 70.0,
             scale: Scale::from_zero(behind),
-            say: words::rough,
+            say: format::rough,
             series: lines(runs, labels, |group| group.behind.unwrap_or(f64::NAN)),
         });
     }
@@ -198,14 +198,14 @@ fn hints(run: &Results) -> Vec<Hint> {
         };
         let mut text = format!(
             "{when}: {}, p50 {}, p99 {}, p99.9 {}, {} errors",
-            words::rate(group.mean),
-            words::time(group.p50_us),
-            words::time(group.p99_us),
-            words::time(group.p999_us),
+            format::rate(group.mean),
+            format::time(group.p50_us),
+            format::time(group.p99_us),
+            format::time(group.p999_us),
             group.errors
         );
         if group.judged > 0 {
-            text += &format!(", {} of checked reads stale", words::share(group.stale, group.judged));
+            text += &format!(", {} of checked reads stale", format::share(group.stale, group.judged));
         }
         if let Some(behind) = group.behind {
             text += &format!(", {behind} mutations behind");

@@ -15,7 +15,7 @@ use path::{band, line, number};
 pub use scale::Scale;
 pub use thin::{Group, groups};
 
-use crate::report::words;
+use crate::report::format;
 
 /// Left margin in SVG units, which are CSS pixels at the natural size.
 const LEFT: f64 = 68.0;
@@ -270,7 +270,7 @@ impl Layout<'_> {
                     @let top = lane as f64 * LANE_HEIGHT;
                     @let (at, at_end) = name_place(self.plot, span, from);
                     text class=(if at_end { "lane end" } else { "lane" }) x=(number(at)) y=(number(top + 12.0)) {
-                        (words::cut(&span.name, SPAN_NAME_LETTERS)) title { (span.name) }
+                        (format::cut(&span.name, SPAN_NAME_LETTERS)) title { (span.name) }
                     }
                     rect class=(lane_bar(span)) x=(number(from)) y=(number(top + 16.0))
                         width=(number((to - from).max(2.0))) height="3" { title { (span.name) } }
@@ -352,7 +352,7 @@ mod tests {
         let plot = Plot {
             width: 1000.0,
             about: String::new(),
-            across: Axis { name: String::new(), scale: Scale::Linear { from: 0.0, to: 100.0 }, say: words::seconds },
+            across: Axis { name: String::new(), scale: Scale::Linear { from: 0.0, to: 100.0 }, say: format::seconds },
             panels: Vec::new(),
             spans: vec![
                 span(0.0, 10.0, "kill"),

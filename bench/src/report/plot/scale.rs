@@ -1,6 +1,6 @@
 //! Axis scales and their ticks.
 
-use crate::report::words;
+use crate::report::format;
 
 /// Fraction of a logarithmic axis that is reserved for showing 0.
 const ZERO_BAND: f64 = 0.13;
@@ -98,7 +98,7 @@ impl Scale {
                 let shares = shares.into_iter().filter(|share| nines(*share) <= most + 1e-9);
                 // With many nines, the 50 % label would collide with 0 %.
                 let shares = shares.filter(|share| *share != 0.5 || most < 5.5);
-                shares.map(|value| Tick { value, label: words::percent(value) }).collect()
+                shares.map(|value| Tick { value, label: format::percent(value) }).collect()
             }
         }
     }
@@ -173,7 +173,7 @@ mod tests {
     fn a_linear_axis_ends_at_a_round_number() {
         assert_eq!(Scale::from_zero(9_812.0), Scale::Linear { from: 0.0, to: 10_000.0 });
         assert_eq!(Scale::from_zero(0.0), Scale::Linear { from: 0.0, to: 1.0 });
-        let ticks = Scale::from_zero(9_812.0).ticks(5, words::rough);
+        let ticks = Scale::from_zero(9_812.0).ticks(5, format::rough);
         assert_eq!(labels(&ticks), ["0", "2 k", "4 k", "6 k", "8 k", "10 k"]);
     }
 
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(scale, Scale::Log { from: 200.0, to: 50_000.0 });
         assert_eq!(scale.place(0.0), None, "0 has no place");
         assert!(scale.place(420.0).is_some_and(|at| at > 0.0 && at < 0.5));
-        assert_eq!(labels(&scale.ticks(4, words::time)), ["1 ms", "10 ms"]);
+        assert_eq!(labels(&scale.ticks(4, format::time)), ["1 ms", "10 ms"]);
         let Scale::Log { from, to } = Scale::log_around([5.0].into_iter()) else { panic!("logarithmic") };
         assert!(to / from > 9.9 && from <= 5.0 && to >= 5.0, "one value gets room too: {from} to {to}");
         assert_eq!(Scale::log_around(std::iter::empty()), Scale::Log { from: 1.0, to: 10.0 });
@@ -196,7 +196,7 @@ mod tests {
             [0.0, 0.9, 0.99, 0.999, 0.9999, 1.0].into_iter().filter_map(|s| scale.place(s)).collect();
         let expected = [0.0, 0.25, 0.5, 0.75, 1.0, 1.0];
         assert!(places.iter().zip(expected).all(|(place, expected)| (place - expected).abs() < 1e-6), "{places:?}");
-        assert_eq!(labels(&scale.ticks(9, words::percent)), ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %"]);
+        assert_eq!(labels(&scale.ticks(9, format::percent)), ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %"]);
     }
 
     #[test]
@@ -204,6 +204,6 @@ mod tests {
         let scale = Scale::LogAndZero { from: 1e-4, to: 1.0 };
         assert_eq!(scale.place(0.0), Some(0.0));
         assert!(scale.place(1e-4).is_some_and(|at| at > 0.1));
-        assert_eq!(labels(&scale.ticks(3, words::percent)), ["none", "0.01 %", "1 %", "100 %"]);
+        assert_eq!(labels(&scale.ticks(3, format::percent)), ["none", "0.01 %", "1 %", "100 %"]);
     }
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use roxmltree::{Document, Node, ParsingOptions};
 
-use super::{compare, facts, page, read, summary, words, write};
+use super::{compare, facts, format, page, read, summary, write};
 use crate::results::{FORMAT, FaultSpan, Health, Operation, Results};
 
 /// Parses the page as strict XML, which requires closed elements and escaped text.
@@ -413,7 +413,7 @@ fn latency_is_shown_per_cluster_state() {
     let shown = ["healthy", "fault active"].map(|state| p99(&page, state));
     assert_eq!(
         shown,
-        run.by_health.iter().step_by(2).map(|one| words::time(one.latency.p99_us as f64)).collect::<Vec<_>>()[..]
+        run.by_health.iter().step_by(2).map(|one| format::time(one.latency.p99_us as f64)).collect::<Vec<_>>()[..]
     );
     run.faults.clear();
     assert!(!page_of(&[run]).contains("cluster state"), "no faults, no table");

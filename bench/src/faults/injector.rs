@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts and ends faults in a cluster.
 #[allow(async_fn_in_trait, reason = "the player is generic over it and stays on its thread")]
-pub trait Surgeon {
+pub trait Injector {
     /// Checks before the run that this fault can be injected.
     fn check(&self, fault: &Fault) -> Result<(), String>;
     /// Starts the fault. Returns true if it has no set duration and should be ended once [`Injector::is_over`] returns
@@ -70,7 +70,7 @@ impl Drop for Killed {
 }
 
 /// The fault injector for Tidewater clusters.
-pub struct Hands {
+pub struct NodeInjector {
     client: Client,
     /// The node processes, if the cluster is local.
     local: Option<Cluster>,
@@ -84,7 +84,7 @@ pub struct Hands {
     killed: BTreeMap<String, Killed>,
 }
 
-impl Hands {
+impl NodeInjector {
     pub fn new(client: Client, local: Option<Cluster>, duration: Duration) -> Self {
         let client = client.within(Duration::from_secs(3));
         Self { client, local, duration, network: Vec::new(), away: BTreeSet::new(), killed: BTreeMap::new() }
@@ -250,7 +250,7 @@ impl Hands {
     }
 }
 
-impl Surgeon for Hands {
+impl Injector for NodeInjector {
     fn check(&self, fault: &Fault) -> Result<(), String> {
         check(fault, self.duration, self.local.is_some())
     }
@@ -442,6 +442,12 @@ fn index_of(local: &Cluster, node: &str) -> Outcome<usize> {
     let found = local.nodes.iter().position(|known| known.name == node);
     found.ok_or_else(|| format!("there is no node {node}").into())
 }
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::Injector as Surgeon;
+#[doc(hidden)]
+pub use self::NodeInjector as Hands;
 
 #[cfg(test)]
 mod tests {

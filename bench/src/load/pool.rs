@@ -20,9 +20,9 @@ use crate::check::last;
 use crate::check::register::End;
 use crate::cluster::Outcome;
 use crate::target::native::Native;
-use crate::target::resp::{Manner, Resp};
+use crate::target::resp::{Resp, RespOptions};
 use crate::target::slots::Shared;
-use crate::target::{Call, Target, Told, Verb};
+use crate::target::{Call, Response, Target, Verb};
 
 /// Number of attempts to preload a key, with a pause between attempts.
 const FILL_TRIES: u32 = 10;
@@ -35,17 +35,17 @@ const FILL_BATCH: usize = 16;
 
 /// The settings from which each worker's [`Target`] is created.
 #[derive(Clone)]
-pub enum Door {
+pub enum Connector {
     /// The workers share `clients` native clients. Each thread has at least one.
     Native {
         options: Box<ClientOptions>,
         consistency: Consistency,
         clients: usize,
     },
-    Resp(Arc<Shared>, Arc<Manner>),
+    Resp(Arc<Shared>, Arc<RespOptions>),
 }
 
-impl Door {
+impl Connector {
     /// Checks that the sockets of `callers` workers fit into a limit of `files` open files.
     pub fn check_files(&self, callers: u32, files: u64) -> Result<(), String> {
         match self {
@@ -80,7 +80,7 @@ pub enum Stage {
 }
 
 /// The load threads. Dropping the pool lets them finish their current requests and joins them.
-pub struct Crew {
+pub struct Pool {
     world: Arc<World>,
     stage: watch::Sender<Stage>,
     done: mpsc::Receiver<Result<(), String>>,
@@ -89,8 +89,8 @@ pub struct Crew {
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Crew {
-    pub fn start(world: &Arc<World>, door: &Door, threads: usize) -> Outcome<Self> {
+impl Pool {
+    pub fn start(world: &Arc<World>, door: &Connector, threads: usize) -> Outcome<Self> {
         let (stage, _) = watch::channel(Stage::Wait);
         let (done_sender, done) = mpsc::channel(world.workers.max(1));
         let threads = threads.clamp(1, world.workers);
@@ -155,7 +155,7 @@ impl Crew {
     }
 }
 
-impl Drop for Crew {
+impl Drop for Pool {
     fn drop(&mut self) {
         self.stage.send_replace(Stage::Over);
         self.world.stopped.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -178,7 +178,7 @@ struct LoadThread {
 }
 
 impl LoadThread {
-    fn work(self, door: Door) {
+    fn work(self, door: Connector) {
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
@@ -189,7 +189,7 @@ impl LoadThread {
         };
         LocalSet::new().block_on(&runtime, async move {
             match door {
-                Door::Native { options, consistency, clients } => match self.connect(&options, clients).await {
+                Connector::Native { options, consistency, clients } => match self.connect(&options, clients).await {
                     Ok(clients) => {
                         let client = |number| &clients[client_of(number, self.place.1, clients.len())];
                         self.run_workers(|number| Native::new(client(number), consistency)).await;
@@ -198,7 +198,7 @@ impl LoadThread {
                         let _ = self.done_sender.send(Err(error.to_string())).await;
                     }
                 },
-                Door::Resp(shared, manner) => {
+                Connector::Resp(shared, manner) => {
                     self.run_workers(|number| Resp::new(shared.clone(), manner.clone(), number)).await;
                 }
             }
@@ -292,7 +292,7 @@ async fn fill<T: Target>(worker: &mut Worker<T>) -> Result<(), String> {
             let mut again = Vec::new();
             for (call, answer) in calls.drain(..).zip(&answers) {
                 let end = answer.end(now, world.owners_unseen(now));
-                end_first(&world, &call, end, answer.sent_once && !matches!(answer.told, Ok(Told::There(false))));
+                end_first(&world, &call, end, answer.sent_once && !matches!(answer.told, Ok(Response::There(false))));
                 if let Err(refusal) = answer.told {
                     failed = Some(refusal.why);
                     again.push(first_call(&world, call.number, call.part, call.verb, &mut random));
@@ -342,6 +342,12 @@ fn end_first(world: &World, call: &Call, end: End, certain: bool) {
         _ => ledger.register(call.value.item).end(call.value.sequence, false, end),
     }
 }
+
+// Former names, kept for compatibility.
+#[doc(hidden)]
+pub use self::Connector as Door;
+#[doc(hidden)]
+pub use self::Pool as Crew;
 
 #[cfg(test)]
 mod tests {

@@ -10,15 +10,15 @@ use tidewater::{Client, ClientOptions};
 use tokio::time::timeout;
 
 use crate::args::{Protocol, RunArgs};
-use crate::cluster::{Cluster, Outcome, Wanted};
-use crate::load::crew::Door;
-use crate::target::resp::Manner;
+use crate::cluster::{Cluster, ClusterOptions, Outcome};
+use crate::load::pool::Connector;
+use crate::target::resp::RespOptions;
 use crate::target::slots::Shared;
 use crate::target::wire::Wire;
 
 /// The system under test.
-pub struct Subject {
-    pub door: Door,
+pub struct SystemUnderTest {
+    pub door: Connector,
     /// A native client for status polling and fault injection, if the nodes are reachable over QUIC.
     pub client: Option<Client>,
     pub local: Option<Cluster>,
@@ -36,11 +36,11 @@ pub struct Subject {
 }
 
 /// Starts a local cluster, or connects to `--target`.
-pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
+pub async fn subject(args: &RunArgs) -> Outcome<SystemUnderTest> {
     let local = match &args.target {
         Some(_) => None,
         None => Some(
-            Cluster::start_as(Wanted {
+            Cluster::start_as(ClusterOptions {
                 nodes: args.nodes,
                 replicas: args.replicas.min(args.nodes.min(32) as u8),
                 first_port: args.port,
@@ -94,7 +94,7 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
             let options = options.ok_or("--target quic:// needs --tls-dir")?;
             let options = Box::new(ClientOptions { timeout: args.timeout, ..options });
             let clients = args.client_count().unwrap_or(1);
-            (Door::Native { options, consistency, clients }, true)
+            (Connector::Native { options, consistency, clients }, true)
         }
         Protocol::Resp => connect_resp(args, &addresses).await?,
     };
@@ -115,7 +115,7 @@ pub async fn subject(args: &RunArgs) -> Outcome<Subject> {
         let durability = format!("the primary has it, synced according to appendfsync{waits}");
         ((format!("primary{waits}"), "primary".to_owned()), durability)
     };
-    Ok(Subject { door, client, local, nodes, zones, replicas, text, servers, durability, levels, is_tidewater })
+    Ok(SystemUnderTest { door, client, local, nodes, zones, replicas, text, servers, durability, levels, is_tidewater })
 }
 
 /// Returns the distinct versions of the Tidewater nodes.
@@ -148,7 +148,7 @@ fn named(servers: impl Iterator<Item = String>) -> String {
 }
 
 /// Connects over RESP. Returns the connection settings and whether the server is Tidewater.
-async fn connect_resp(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bool)> {
+async fn connect_resp(args: &RunArgs, addresses: &[String]) -> Outcome<(Connector, bool)> {
     let consistency = args.consistency();
     let mut words: Vec<String> = ["TW.CONSISTENCY", "WRITE"].map(String::from).into();
     words.push(consistency.write.to_string());
@@ -186,7 +186,7 @@ async fn connect_resp(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bo
         if is_tidewater && args.wait > 0 {
             return Err(format!("{address} is Tidewater; use --write-level instead of --wait").into());
         }
-        let manner = Manner {
+        let options = RespOptions {
             // Let the server's deadline expire first, so that its error reply arrives.
             timeout: args.timeout + Duration::from_millis(500),
             wait: args.wait,
@@ -194,10 +194,14 @@ async fn connect_resp(args: &RunArgs, addresses: &[String]) -> Outcome<(Door, bo
             greeting_all: is_tidewater.then(|| greeting("all".into())),
         };
         let shared = Shared::open(addresses, is_tidewater).await?;
-        return Ok((Door::Resp(Arc::new(shared), Arc::new(manner)), is_tidewater));
+        return Ok((Connector::Resp(Arc::new(shared), Arc::new(options)), is_tidewater));
     }
     Err(format!("no server answered: {last}").into())
 }
+
+// Former name, kept for compatibility.
+#[doc(hidden)]
+pub use self::SystemUnderTest as Subject;
 
 #[cfg(test)]
 mod tests {
