@@ -1,7 +1,7 @@
-# The front door. `make` alone says what there is.
+# Run `make` for a list of targets.
 #
-# Only Rust, make and a C++ compiler need to be here beforehand: `setup` installs the rest on Debian and Ubuntu, and does nothing
-# when nothing is missing. CARGO_TARGET_DIR is honoured: point it at a kept folder and RocksDB is compiled once.
+# Only Rust, make and a C++ compiler must be installed beforehand. On Debian and Ubuntu, `setup` installs the rest if it
+# is missing. Set CARGO_TARGET_DIR to a persistent directory to compile RocksDB only once.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
@@ -10,15 +10,25 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 VENV := $(abspath $(TARGET_DIR))/redis-py
 export TIDEWATER_PYTHON := $(VENV)/bin/python
 
-.PHONY: help setup setup-build setup-test build release demo test lint bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth clean
+BENCH := $(TARGET_DIR)/debug/tidewater-bench
 
-help: ## what there is
+# Benchmark results record the last commit that changed the programs' sources. It is empty outside a git checkout.
+SOURCES := Cargo.toml Cargo.lock src bench/src bench/scenarios
+COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
+export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
+
+.PHONY: help setup setup-build setup-test build release demo lint test test-install clean
+.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
+
+help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: setup-build setup-test ## install what is missing to build and test
+setup: setup-build setup-test ## install missing build and test dependencies
 
-# RocksDB's bindings are generated with libclang, RocksDB itself is C++.
+# RocksDB needs a C++ compiler, and generating its bindings needs libclang.
 setup-build:
+	@ls $(TARGET_DIR)/debug/build/librocksdb-sys-*/out/librocksdb.a >/dev/null 2>&1 \
+		|| echo "The first build compiles RocksDB and takes about 30 minutes on two cores. Later builds reuse it."
 	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust from https://rustup.rs, then try again"; exit 1; }
 	@missing=""; \
 	command -v g++ >/dev/null || command -v clang++ >/dev/null || missing="$$missing g++"; \
@@ -26,63 +36,70 @@ setup-build:
 		|| [ -n "$$LIBCLANG_PATH" ] || missing="$$missing libclang-dev"; \
 	$(call install,$$missing)
 
-# The outside tests talk to a cluster with redis-cli and redis-py.
+# The Redis compatibility tests use redis-cli and redis-py.
 setup-test: setup-build
 	@missing=""; \
 	command -v redis-cli >/dev/null || missing="$$missing redis-tools"; \
 	python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$$missing python3 python3-venv"; \
 	$(call install,$$missing)
 	@[ -x $(TIDEWATER_PYTHON) ] && $(TIDEWATER_PYTHON) -c 'import redis' 2>/dev/null || { \
-		echo "making a Python environment with redis-py in $(VENV)"; \
+		echo "creating a Python environment with redis-py in $(VENV)"; \
 		mkdir -p $(TARGET_DIR) && python3 -m venv $(VENV) && $(VENV)/bin/pip install --quiet --disable-pip-version-check redis; }
 
-# A machine that has just started may still be updating itself, and apt-get gives up at once on whoever holds its lock.
+# A freshly booted machine may still be updating itself, so wait for the dpkg lock instead of failing at once.
 define install
 if [ -n "$(strip $(1))" ]; then \
 	echo "installing:$(1)"; \
-	command -v apt-get >/dev/null || { echo "no apt-get here: install these by hand:$(1)"; exit 1; }; \
+	command -v apt-get >/dev/null || { echo "apt-get is not available; install these packages manually:$(1)"; exit 1; }; \
 	sudo=""; [ "$$(id -u)" = 0 ] || sudo="sudo"; \
 	$$sudo apt-get update -qq && DEBIAN_FRONTEND=noninteractive $$sudo apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends $(1) >/dev/null; \
 fi
 endef
 
-build: setup-build
-	cargo build --workspace --bins
+build: setup-build ## build tidewater and tidewater-bench
+	cargo build --bins --features bench
 
-release: build ## the fastest programs, for production: built anew for what they do under load (a quarter of an hour)
+release: build ## production build with profile-guided optimization (about 15 minutes)
 	deploy/release.sh $(TARGET_DIR)
 
-demo: build ## a real three-node cluster takes real data, loses a node, goes on, comes level (about a minute after the build)
+demo: setup-build ## load data into a three-node cluster, kill a node and watch it recover (a minute after the build)
+	cargo build --bin tidewater
 	$(TARGET_DIR)/debug/tidewater demo
 
-lint: setup-build ## formatting and clippy, warnings denied
+lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --workspace --all-targets --features bench -- -D warnings
 
-test: setup lint ## everything: formatting, clippy, all tests
-	cargo test --workspace
+test: setup lint ## run lint and all tests
+	cargo test --features bench
 
-bench: build ## the canonical run: three nodes under load, a partition, a kill, every answer checked (3 minutes after the build)
-	$(TARGET_DIR)/debug/tidewater-bench $(ARGS)
+test-install: setup-build ## install from git and from a package archive, and run both installations
+	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
 
-bench-compare: build ## Tidewater beside Redis Cluster, the same load in turn (about 15 minutes; needs redis-server)
+bench: build ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
+	$(BENCH) $(ARGS)
+
+bench-compare: build ## the same load on Tidewater and Redis Cluster (about 15 minutes; needs redis-server)
 	@command -v redis-server >/dev/null || { echo "redis-server is missing: apt-get install redis-server"; exit 1; }
-	$(TARGET_DIR)/debug/compare $(ARGS)
+	$(BENCH) compare-redis $(ARGS)
 
-bench-micro: setup-build ## what one call costs
-	cargo run -p bench --bin micro
+bench-micro: build ## microbenchmarks of single calls
+	$(BENCH) micro $(ARGS)
 
-bench-floor: setup-build ## what a request cannot cost less than
-	cargo run -p bench --bin floor
+bench-floor: build ## lower bound on the CPU cost of a request
+	$(BENCH) floor $(ARGS)
 
-bench-outage: build ## what an outage of 60 s costs, by kill -9, SIGSTOP and a cut (about 6 minutes; the cut needs root)
-	cargo run -p bench --bin outage
+bench-outage: build ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
+	$(BENCH) outage $(ARGS)
 
-bench-deletes: build ## what becomes of 100,000 deletes while an owner is away (about 3 minutes)
-	cargo run -p bench --bin deletes
+bench-deletes: build ## 100,000 deletes while an owner is down (about 3 minutes)
+	$(BENCH) deletes $(ARGS)
 
-bench-growth: build ## ten million keys and a set of a million beside small ones: CPU, memory, time to start (about 10 minutes)
-	$(TARGET_DIR)/debug/growth $(ARGS)
+bench-growth: build ## CPU, memory and start-up time with ten million keys and a large set (about 10 minutes)
+	$(BENCH) growth $(ARGS)
 
-clean: ## remove what was built
+bench-overload: build ## goodput and recovery when clients offer more than the cluster's capacity
+	$(BENCH) overload $(ARGS)
+
+clean: ## remove build output
 	cargo clean

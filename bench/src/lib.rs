@@ -52,8 +52,13 @@ impl Arguments {
     /// Parses the process's arguments, with `rounds` as the default. On an unknown argument, prints `what` and the
     /// usage and exits with code 2.
     pub fn read(what: &str, rounds: usize) -> Self {
+        Self::parse(&std::env::args().collect::<Vec<_>>(), what, rounds)
+    }
+
+    /// Like [`Self::read`], but parses `words`, whose first element is the program's name.
+    pub fn parse(words: &[String], what: &str, rounds: usize) -> Self {
         let mut read = Self { json: false, rounds, only: None };
-        let mut words = std::env::args().skip(1);
+        let mut words = words.iter().skip(1).cloned();
         while let Some(word) = words.next() {
             let understood = match word.as_str() {
                 "--json" => {

@@ -40,7 +40,8 @@ pub fn made(words: &[String]) -> Made {
     Made {
         command,
         version: env!("CARGO_PKG_VERSION").into(),
-        commit: env!("BENCH_COMMIT").into(),
+        // The Makefile sets this variable. A build script would recompile the whole library after every commit.
+        commit: option_env!("BENCH_COMMIT").unwrap_or_default().into(),
         servers: String::new(),
         started: now(),
         machine: machine(),

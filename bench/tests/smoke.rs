@@ -1,10 +1,14 @@
 //! End-to-end runs of `tidewater-bench` against real nodes.
 
+#[allow(dead_code, reason = "these tests use only part of the results format")]
+#[path = "../src/results.rs"]
+mod results;
+
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use bench::results::{Health, Results};
+use results::{Health, Results};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater-bench");
 
@@ -12,23 +16,12 @@ fn bench(words: &[&str]) -> Output {
     Command::new(PROGRAM).args(words).output().expect("the program was built for this test")
 }
 
-fn has_nodes() -> bool {
-    let is_there = Path::new(PROGRAM).with_file_name("tidewater").exists();
-    if !is_there {
-        eprintln!("left out: there is no tidewater beside {PROGRAM}");
-    }
-    is_there
-}
-
 /// Builds a `run` command with these arguments that writes its results to `out`.
-fn prepared(port: &str, words: &[&str], out: &Path) -> Option<Command> {
-    if !has_nodes() {
-        return None;
-    }
+fn prepared(port: &str, words: &[&str], out: &Path) -> Command {
     let usual = ["--port", port, "--keys", "300", "--connections", "8", "--warm-up", "500ms", "--out"];
     let mut command = Command::new(PROGRAM);
     command.arg("run").args(usual).arg(out).args(words);
-    Some(command)
+    command
 }
 
 fn results(out: &Path) -> Results {
@@ -37,19 +30,19 @@ fn results(out: &Path) -> Results {
 }
 
 /// Runs a benchmark, asserts that it exits with `code` and returns its results.
-fn run(port: &str, words: &[&str], code: i32) -> Option<Results> {
+fn run(port: &str, words: &[&str], code: i32) -> Results {
     let folder = tempfile::tempdir().expect("a folder");
     let out = folder.path().join("out");
-    let ended = prepared(port, words, &out)?.output().expect("the program was built for this test");
+    let ended = prepared(port, words, &out).output().expect("the program was built for this test");
     let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     assert_eq!(ended.status.code(), Some(code), "{output}");
-    Some(results(&out))
+    results(&out)
 }
 
 #[test]
 fn a_node_is_killed_and_nothing_is_lost() {
     let words = ["--duration", "6s", "--delete-share", "0.1", "--fault", "at 1s kill n2 for 2s"];
-    let Some(results) = run("22100", &words, 0) else { return };
+    let results = run("22100", &words, 0);
     let check = &results.check;
     assert!(check.verified > 0 && check.keys_read_at_end == 300, "{check:?}");
     assert_eq!(check.lost + check.duplicated + check.resurrected + check.invented, 0, "{check:?}");
@@ -66,7 +59,7 @@ fn a_node_is_killed_and_nothing_is_lost() {
 #[test]
 fn counters_over_resp_in_an_open_loop() {
     let words = ["--duration", "3s", "--protocol", "resp", "--workload", "counter", "--rate", "200"];
-    let Some(results) = run("22120", &words, 0) else { return };
+    let results = run("22120", &words, 0);
     let check = &results.check;
     assert!(check.verified > 0 && check.keys_read_at_end == 300, "{check:?}");
     assert_eq!(check.lost + check.duplicated + check.invented + check.stale_against_promise, 0, "{check:?}");
@@ -80,7 +73,7 @@ fn counters_over_resp_in_an_open_loop() {
 fn half_the_peak_rate_is_offered_throughout_a_fault() {
     let words =
         ["--duration", "4s", "--rate", "50%", "--warm-up", "4s", "--fault", "at 1s partition n1 | n2,n3 for 1s"];
-    let Some(results) = run("22200", &words, 0) else { return };
+    let results = run("22200", &words, 0);
     let (offered, highest) = (results.setting.offered_rate.expect("a rate"), results.setting.highest_rate);
     // The JSON round trip may change the last digit.
     let half = |highest: f64| highest > 0.0 && (offered * 2.0 / highest - 1.0).abs() < 1e-9;
@@ -94,7 +87,7 @@ fn half_the_peak_rate_is_offered_throughout_a_fault() {
 
 #[test]
 fn run_fails_if_replicas_do_not_converge_in_time() {
-    let Some(results) = run("22140", &["--duration", "1s", "--settle", "0s"], 1) else { return };
+    let results = run("22140", &["--duration", "1s", "--settle", "0s"], 1);
     let check = &results.check;
     assert_eq!((check.not_level, check.unread, check.keys_read_at_end), (true, 300, 0), "{check:?}");
 }
@@ -102,7 +95,7 @@ fn run_fails_if_replicas_do_not_converge_in_time() {
 #[test]
 fn siblings_of_rival_writers_are_all_kept() {
     let words = ["--duration", "5s", "--workload", "siblings", "--fault", "at 1s kill n2 for 2s"];
-    let Some(results) = run("22160", &words, 0) else { return };
+    let results = run("22160", &words, 0);
     assert!(results.check.verified > 0 && results.check.keys_read_at_end == 300, "{:?}", results.check);
 }
 
@@ -110,7 +103,7 @@ fn siblings_of_rival_writers_are_all_kept() {
 fn interrupt_ends_the_load_and_keeps_the_measurements() {
     let folder = tempfile::tempdir().expect("a folder");
     let words = ["--duration", "10m", "--fault", "at 1s pause n3"];
-    let Some(mut command) = prepared("22180", &words, folder.path()) else { return };
+    let mut command = prepared("22180", &words, folder.path());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program was built");
     let output = BufReader::new(child.stderr.take().expect("a pipe"));
     for line in output.lines().map_while(Result::ok) {
@@ -145,11 +138,32 @@ fn invalid_arguments_are_rejected_before_the_run() {
 
 #[test]
 fn growth_tool_reads_its_data_and_restarts_nodes() {
-    if !has_nodes() {
-        return;
-    }
-    let words = "--port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1".split(' ');
-    let ended = Command::new(env!("CARGO_BIN_EXE_growth")).args(words).output().expect("it was built for this test");
+    let words = "growth --port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1".split(' ');
+    let ended = Command::new(PROGRAM).args(words).output().expect("it was built for this test");
     let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     assert!(ended.status.success() && output.contains("first answer after a clean shutdown"), "{output}");
+}
+
+#[test]
+fn each_developer_tool_has_its_own_help() {
+    for (tool, option) in [
+        ("compare-redis", "--rounds"),
+        ("deletes", "--value-bytes"),
+        ("floor", "--only"),
+        ("growth", "--members"),
+        ("micro", "--json"),
+        ("outage", "--away"),
+    ] {
+        let ended = bench(&[tool, "--help"]);
+        let help = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+        assert!(ended.status.success() && help.contains(option), "{tool}: {help}");
+        assert_eq!(bench(&[tool, "--no-such-option"]).status.code(), Some(2), "{tool}");
+    }
+}
+
+#[test]
+fn tidewater_bench_subcommand_runs_the_benchmark() {
+    let ended =
+        Command::new(env!("CARGO_BIN_EXE_tidewater")).args(["bench", "scenarios"]).output().expect("it was built");
+    assert!(ended.status.success() && String::from_utf8_lossy(&ended.stdout).contains("canonical"), "{ended:?}");
 }

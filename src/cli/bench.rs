@@ -1,4 +1,4 @@
-//! `tidewater bench`: becomes the program `tidewater-bench`, which is installed beside this one and is not part of it.
+//! `tidewater bench`: replaces this process with `tidewater-bench`, a separate program of the same package.
 
 use std::env;
 use std::io;
@@ -11,7 +11,7 @@ use super::args::BenchArgs;
 
 const PROGRAM: &str = "tidewater-bench";
 
-/// Comes back only when it cannot be run.
+/// Executes `tidewater-bench` with the given arguments. Returns only if that fails.
 pub fn run(args: BenchArgs) -> Result<ExitCode, CliError> {
     for program in candidates() {
         let error = Command::new(&program).args(&args.words).exec();
@@ -20,11 +20,11 @@ pub fn run(args: BenchArgs) -> Result<ExitCode, CliError> {
         }
     }
     Err(CliError::failed(format!(
-        "{PROGRAM} is neither beside this program nor on PATH: install it from where you have this one. In the source `make build` makes both"
+        "{PROGRAM} is neither beside this program nor on PATH: `cargo install` and `make build` provide both programs"
     )))
 }
 
-/// The one beside this program first, then whatever PATH finds.
+/// Returns the paths to try: this program's directory first, then a `PATH` lookup.
 fn candidates() -> Vec<PathBuf> {
     let beside = env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
     beside.into_iter().chain([PathBuf::from(PROGRAM)]).collect()

@@ -431,12 +431,11 @@ fn page_explains_how_latency_is_measured() {
 }
 
 #[test]
-fn runs_that_were_kept_can_be_compared() {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("runs");
-    let days = fs::read_dir(kept).expect("kept runs").map(|day| day.expect("a day").path().join("canonical"));
-    let runs: Vec<Results> = days.filter(|run| run.exists()).map(|run| read(&run).expect("results")).collect();
-    assert!(runs.len() > 1);
-    page_of(&runs[..2]);
+fn results_of_the_released_version_can_be_compared() {
+    let kept = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bench/runs/canonical")).expect("the kept run");
+    let page = page_of(&[kept, sample::outage("new", 110, 1.0)]);
+    assert_drawn_well(&parse(&page));
+    assert!(page.contains("2 runs compared") && page.contains("kill n2"));
 }
 
 /// A run with eleven operations, which is more than one plot has colours.

@@ -1,32 +1,43 @@
-//! The public subcommands of `tidewater-bench`: `run`, `compare` and `scenarios`.
+//! The `tidewater-bench` program: the `run`, `compare` and `scenarios` subcommands, and the developer tools.
+//!
+//! A package has only one library, so this binary includes the benchmark's `lib.rs` as a module. The glob re-export
+//! makes `crate::` paths resolve as they do in the `bench` library package.
+
+#[path = "lib.rs"]
+mod library;
+mod tools;
 
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
-use bench::args::{self, CompareArgs, RunArgs, Verb};
-use bench::cluster::Outcome;
-use bench::faults::scenarios::{self, LANGUAGE, SHIPPED, heading};
-use bench::report::live::{Live, View};
-use bench::report::{self, State, Verdict};
-use bench::results::Results;
-use bench::run::{Progress, default_folder, run};
-use bench::stop_signal;
+pub use library::*;
 use tokio::sync::mpsc;
+
+use crate::args::{CompareArgs, RunArgs, Verb};
+use crate::cluster::Outcome;
+use crate::faults::scenarios::{self, LANGUAGE, SHIPPED, heading};
+use crate::report::live::{Live, View};
+use crate::report::{State, Verdict};
+use crate::results::Results;
+use crate::run::{Progress, default_folder, run};
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().collect();
-    let done = match args::parse(words.clone()) {
-        Ok(cli) => match cli.verb {
-            Some(Verb::Run(args)) => start(&args, &words),
-            Some(Verb::Compare(args)) => compare(&args),
-            Some(Verb::Scenarios { name }) => scenarios(name.as_deref()),
-            None => scenarios(None),
+    let done = match tools::run(&words) {
+        Some(done) => done.map(|()| true),
+        None => match args::parse(words.clone()) {
+            Ok(cli) => match cli.verb {
+                Some(Verb::Run(args)) => start(&args, &words),
+                Some(Verb::Compare(args)) => compare(&args),
+                Some(Verb::Scenarios { name }) => scenarios(name.as_deref()),
+                None => scenarios(None),
+            },
+            Err(message) => {
+                eprintln!("tidewater-bench: {message}");
+                return ExitCode::from(2);
+            }
         },
-        Err(message) => {
-            eprintln!("tidewater-bench: {message}");
-            return ExitCode::from(2);
-        }
     };
     match done {
         Ok(passed) => ExitCode::from(u8::from(!passed)),

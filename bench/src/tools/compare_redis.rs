@@ -14,11 +14,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use bench::cluster::Outcome;
-use bench::{Arguments, median, report, stop_signal, unless};
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::sleep;
+
+use crate::cluster::Outcome;
+use crate::{Arguments, median, report, stop_signal, unless};
 
 const PRIMARIES: usize = 3;
 const COPIES: usize = 3;
@@ -133,17 +134,14 @@ struct Run {
     load_thread_share: f64,
 }
 
-fn main() -> Outcome<()> {
-    let arguments = Arguments::read("Runs the same load on Tidewater and Redis Cluster, alternately.", 3);
+pub(super) fn main(words: &[String]) -> Outcome<()> {
+    let arguments = Arguments::parse(words, "Runs the same load on Tidewater and Redis Cluster, alternately.", 3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(unless(stop_signal(), compare(&arguments)))
 }
 
 async fn compare(arguments: &Arguments) -> Outcome<()> {
-    let program = std::env::current_exe()?.with_file_name("tidewater-bench");
-    if !program.exists() {
-        return Err(format!("{} is missing: `cargo build --workspace` makes it", program.display()).into());
-    }
+    let program = std::env::current_exe()?;
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs();
     let kept = PathBuf::from("bench-out").join(format!("compare-{started}"));
     let mut rows = Vec::new();

@@ -8,17 +8,16 @@
 //! A `SET` at `quorum` on three nodes costs at least one RESP round trip, two QUIC echoes and three storage writes. A
 //! `GET` at `one` costs at least one RESP round trip and one get. Each round takes one second.
 
-use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bench::{Arguments, Cpu, Figure, Machine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+use crate::cluster::Outcome;
+use crate::{Arguments, Cpu, Figure, Machine};
 
 /// Typical size of a replication message: key, 100-byte value, dot and header.
 const MESSAGE_BYTES: usize = 140;
@@ -28,8 +27,8 @@ const CONNECTIONS: usize = 64;
 const WARM_UP: Duration = Duration::from_millis(500);
 const ROUND: Duration = Duration::from_secs(1);
 
-fn main() -> Outcome<()> {
-    let arguments = Arguments::read("Measures a lower bound on the CPU cost of a request.", 7);
+pub(super) fn main(words: &[String]) -> Outcome<()> {
+    let arguments = Arguments::parse(words, "Measures a lower bound on the CPU cost of a request.", 7);
     let machine = Machine::watch();
     let mut figures = Vec::new();
     let mut parts = Parts::default();
@@ -44,7 +43,7 @@ fn main() -> Outcome<()> {
     }
     figures.extend(parts.sums());
     let title = "Lower bound on the cost of a request, in microseconds of CPU (user + system)";
-    bench::print(title, &figures, &machine, arguments.json);
+    crate::print(title, &figures, &machine, arguments.json);
     Ok(())
 }
 

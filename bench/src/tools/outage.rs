@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bench::cluster::{Cluster, NODES, Outcome};
-use bench::{stop_signal, unless};
 use tidewater::Client;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use crate::cluster::{Cluster, NODES, Outcome};
+use crate::{stop_signal, unless};
 
 /// Index of the node that has the outage.
 const VICTIM: usize = 2;
@@ -34,9 +35,9 @@ struct Options {
 }
 
 impl Options {
-    fn read() -> Self {
+    fn parse(words: &[String]) -> Self {
         let mut read = Self { away: Duration::from_secs(60), rate: 2_000, keys: 20_000, only: None, wipe: false };
-        let mut words = std::env::args().skip(1);
+        let mut words = words.iter().skip(1).cloned();
         while let Some(word) = words.next() {
             let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).filter(|number| *number > 0);
             let understood = match word.as_str() {
@@ -87,8 +88,8 @@ impl OutageKind {
     }
 }
 
-fn main() -> Outcome<()> {
-    let options = Options::read();
+pub(super) fn main(words: &[String]) -> Outcome<()> {
+    let options = Options::parse(words);
     tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(&options)))
 }
 

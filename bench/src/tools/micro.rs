@@ -8,7 +8,6 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bench::{Arguments, Figure, Machine};
 use bytes::Bytes;
 use tidewater::data::clock::{Hlc, Now, Stamp};
 use tidewater::data::context::Context;
@@ -28,13 +27,16 @@ use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::codec;
 use tidewater::wire::message::PeerMessage;
 
+use crate::cluster::Outcome;
+use crate::{Arguments, Figure, Machine};
+
 /// Requests per batch.
 const TURN: usize = 32;
 /// Number of keys, which are overwritten repeatedly.
 const KEYS: usize = 16 << 10;
 
-fn main() {
-    let arguments = Arguments::read("Measures the cost of single calls.", 200);
+pub(super) fn main(words: &[String]) -> Outcome<()> {
+    let arguments = Arguments::parse(words, "Measures the cost of single calls.", 200);
     let machine = Machine::watch();
     let mut figures = Vec::new();
     ids(&arguments, &mut figures);
@@ -55,12 +57,13 @@ fn main() {
     }
     membership(&arguments, &mut figures);
     exchange(&arguments, &mut figures);
-    bench::print("Cost of one call", &figures, &machine, arguments.json);
+    crate::print("Cost of one call", &figures, &machine, arguments.json);
+    Ok(())
 }
 
 fn measure<T>(arguments: &Arguments, figures: &mut Vec<Figure>, name: &str, work: impl FnMut() -> T) {
     if arguments.wants(name) {
-        figures.push(bench::time(name, arguments.rounds, work));
+        figures.push(crate::time(name, arguments.rounds, work));
     }
 }
 
@@ -123,7 +126,7 @@ fn membership(arguments: &Arguments, figures: &mut Vec<Figure>) {
         }
         now_us = end_us;
     };
-    let mut figure = bench::time(name, arguments.rounds, &mut second);
+    let mut figure = crate::time(name, arguments.rounds, &mut second);
     figure.least /= 3.0;
     figure.median /= 3.0;
     figures.push(figure);
@@ -397,7 +400,7 @@ fn coding(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let bytes = codec::encode(&frame);
     let mut each = |name: &str, work: &mut dyn FnMut() -> usize| {
         if arguments.wants(name) {
-            let mut figure = bench::time(name, arguments.rounds, work);
+            let mut figure = crate::time(name, arguments.rounds, work);
             figure.least /= TURN as f64;
             figure.median /= TURN as f64;
             figures.push(figure.noting(format!("{} bytes a message", bytes.len() / TURN)));

@@ -7,11 +7,6 @@
 
 use std::time::{Duration, Instant};
 
-use bench::cluster::{Cluster, ClusterOptions, NODES, Outcome};
-use bench::each::{Each, key, noise};
-use bench::machine::Meter;
-use bench::target::wire::{Wire, command};
-use bench::{median, stop_signal, unless};
 use clap::{Parser, value_parser};
 use futures_util::future::try_join_all;
 use redis_protocol::resp2::types::RangeFrame;
@@ -21,6 +16,12 @@ use tidewater::data::path::PLACES;
 use tidewater::wire::status::NodeStatus;
 use tidewater::{Client, ClientError};
 use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, ClusterOptions, NODES, Outcome};
+use crate::each::{Each, key, noise};
+use crate::machine::Meter;
+use crate::target::wire::{Wire, command};
+use crate::{median, stop_signal, unless};
 
 const VALUE_BYTES: usize = 100;
 /// Keys or members written at once during the preload.
@@ -57,8 +58,8 @@ struct Options {
     port: u16,
 }
 
-fn main() -> Outcome<()> {
-    let options = Options::parse();
+pub(super) fn main(words: &[String]) -> Outcome<()> {
+    let options = Options::parse_from(words);
     let both = async {
         members(&options).await?;
         keys(&options).await

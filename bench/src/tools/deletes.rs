@@ -8,13 +8,14 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bench::cluster::{Cluster, NODES, Outcome};
-use bench::each::{Each, noise};
-use bench::{stop_signal, unless};
 use tidewater::cli::status::Census;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
 use tokio::time::sleep;
+
+use crate::cluster::{Cluster, NODES, Outcome};
+use crate::each::{Each, noise};
+use crate::{stop_signal, unless};
 
 /// Index of the node that is killed.
 const VICTIM: usize = 2;
@@ -23,9 +24,9 @@ const ENGINE: &str = "store";
 /// Time allowed for garbage-collecting all tombstones.
 const GONE_WITHIN: Duration = Duration::from_secs(300);
 
-fn main() -> Outcome<()> {
+pub(super) fn main(words: &[String]) -> Outcome<()> {
     let (mut keys, mut value_bytes) = (100_000, 1_000);
-    let mut words = std::env::args().skip(1);
+    let mut words = words.iter().skip(1).cloned();
     while let Some(word) = words.next() {
         let number = words.next().and_then(|word| word.parse::<usize>().ok()).filter(|number| *number > 0);
         match (word.as_str(), number) {

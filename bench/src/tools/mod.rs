@@ -1,0 +1,34 @@
+//! The developer tools. Each answers one question about performance and parses its own options.
+//!
+//! They are subcommands of `tidewater-bench` so that `cargo install` adds no programs with generic names.
+
+mod compare_redis;
+#[cfg(feature = "rocks")]
+mod deletes;
+mod floor;
+mod growth;
+mod micro;
+mod outage;
+
+use crate::cluster::Outcome;
+
+/// A tool's entry point. The first argument is the name to show in usage messages.
+type Main = fn(&[String]) -> Outcome<()>;
+
+const TOOLS: &[(&str, Main)] = &[
+    ("compare-redis", compare_redis::main),
+    #[cfg(feature = "rocks")]
+    ("deletes", deletes::main),
+    ("floor", floor::main),
+    ("growth", growth::main),
+    ("micro", micro::main),
+    ("outage", outage::main),
+];
+
+/// Runs the tool named by the first argument of the command line `words`. Returns `None` if it names no tool.
+pub(crate) fn run(words: &[String]) -> Option<Outcome<()>> {
+    let [_, name, options @ ..] = words else { return None };
+    let (_, main) = TOOLS.iter().find(|(known, _)| known == name)?;
+    let words: Vec<String> = std::iter::once(format!("tidewater-bench {name}")).chain(options.to_vec()).collect();
+    Some(main(&words))
+}
