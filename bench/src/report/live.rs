@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn warming_up_is_said() {
+    fn warm_up_shows_the_time_left() {
         assert_eq!(progress(&live(-2.4)), "warm-up, 3 s left");
     }
 }

@@ -119,7 +119,7 @@ fn text_of_a_run_cannot_become_markup() {
 }
 
 #[test]
-fn empty_results_are_said_to_be_empty() {
+fn empty_results_are_labelled() {
     let page = page_of(&[Results { format: FORMAT, ..Results::default() }]);
     let document = parse(&page);
     for output in
