@@ -28,7 +28,7 @@ setup: setup-build setup-test ## install missing build and test dependencies
 # RocksDB needs a C++ compiler, and generating its bindings needs libclang.
 setup-build:
 	@ls $(TARGET_DIR)/debug/build/librocksdb-sys-*/out/librocksdb.a >/dev/null 2>&1 \
-		|| echo "The first build compiles RocksDB and takes about 30 minutes on two cores. Later builds reuse it."
+		|| echo "The first build compiles RocksDB and takes about 31 minutes on two cores. Later builds reuse it."
 	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust from https://rustup.rs, then try again"; exit 1; }
 	@missing=""; \
 	command -v g++ >/dev/null || command -v clang++ >/dev/null || missing="$$missing g++"; \
