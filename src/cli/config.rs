@@ -1,5 +1,5 @@
-//! What a node's settings mean: file, environment and `--set` become one [`NodeConfig`], or an error that names the line, the
-//! setting and what is allowed. deploy/node.toml tells every setting; a test holds the two together.
+//! Builds a [`NodeConfig`] from the configuration file, the environment and `--set`. Errors name the line, the setting
+//! and the allowed values. `deploy/node.toml` documents every setting, and a test keeps it in step with this module.
 
 use std::path::Path;
 
@@ -19,22 +19,23 @@ use super::settings::{
     passwords, path, place_in, size, switch, text_kind, time_ms, whole,
 };
 
-/// Settings longer than this are no settings.
+/// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const MEMBERS_MAX: usize = 1_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// Settings that were found good.
+/// A validated configuration.
 #[derive(Debug)]
 pub struct Loaded {
     pub config: NodeConfig,
-    /// Every setting, what it is and where that comes from; secrets left out.
+    /// The effective value and source of every setting, without secrets.
     pub meanings: Vec<Meaning>,
-    /// What is allowed and yet probably not meant.
+    /// Messages about settings that are allowed but probably unintended.
     pub warnings: Vec<String>,
 }
 
-/// Reads and judges the settings of a node. `environment` is that of the process; `flags` are `name=value`.
+/// Reads and validates a node's configuration file. `environment` holds the process's variables, and `flags` the
+/// `name=value` overrides.
 pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> Result<Loaded, CliError> {
     let unreadable =
         |error: std::io::Error| CliError::usage(format!("cannot read the settings in {}: {error}", file.display()));
@@ -48,7 +49,7 @@ pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> 
         .map_err(|error| CliError::usage(format!("these settings cannot be used\n{error}")))
 }
 
-/// The same from a text. Relative paths in it begin at `base`.
+/// Parses and validates configuration text. `origin` names it in errors, and relative paths in it start at `base`.
 pub fn parse(
     origin: &str,
     text: &str,
@@ -77,7 +78,7 @@ pub fn parse(
     Ok(Loaded { config, meanings, warnings })
 }
 
-/// The name of every setting there is, without the numbers of members: `layout.members.zone`.
+/// Returns the names of all settings, without list indices: for example `layout.members.zone`.
 pub fn settings() -> Vec<String> {
     let document = DeTable::parse("[[layout.members]]").expect("this is TOML");
     let mut reader = Reader::new("", "", &[], &[]);
@@ -88,7 +89,7 @@ pub fn settings() -> Vec<String> {
     known.iter().filter(|name| !is_section(name)).cloned().collect()
 }
 
-/// Asks for every setting. `None` when one that has no default is missing or wrong, which the reader remembers.
+/// Reads every setting. Returns `None` if a required one is missing or invalid; `reader` records the problem.
 fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<NodeConfig> {
     let cluster = reader.required(root, "cluster", name());
     let own_name = reader.required(root, "name", name());
@@ -231,7 +232,7 @@ fn count(least: u64, most: u64) -> super::settings::Kind<u64> {
     whole(least, most)
 }
 
-/// Allowed, and yet worth a word.
+/// Returns warnings about settings that are allowed but risky.
 fn doubts(config: &NodeConfig) -> Vec<String> {
     let mut doubts = Vec::new();
     if config.allow_faults {
@@ -297,7 +298,7 @@ http = "10.0.0.3:8001"
         judged(text).expect_err("this is to be refused").to_string()
     }
 
-    /// `SMALL` with its first `from` made `to`.
+    /// Returns `SMALL` with the first `from` replaced by `to`.
     fn changed(from: &str, to: &str) -> String {
         assert!(SMALL.contains(from), "{from}");
         SMALL.replacen(from, to, 1)
@@ -328,7 +329,7 @@ http = "10.0.0.3:8001"
     #[test]
     fn what_is_wrong_is_told_with_line_field_and_what_is_allowed() {
         for (text, told) in [
-            // Unknown, and what was meant.
+            // Unknown settings, with suggestions.
             (changed("cluster", "clustre"), "node.toml:1:1: clustre: there is no such setting; did you mean cluster?"),
             (
                 changed("replicas", "replicaz"),
@@ -421,7 +422,7 @@ http = "10.0.0.3:8001"
                 changed("[tls]", "[log]\nfilter = \"a=b=c\"\n[tls]"),
                 "log.filter: \"a=b=c\" is not allowed: use a level or levels by room",
             ),
-            // What does not fit together.
+            // Settings that contradict each other.
             (
                 changed("name = \"n1\"", "name = \"n9\""),
                 "node.toml:2:1: name: 'n9' is not among the members of the layout: n1, n2, n3",
@@ -479,7 +480,7 @@ http = "10.0.0.3:8001"
                 changed("passwords = [\"secret\"]", ""),
                 "resp.listen: 0.0.0.0:7001 can be reached from other machines and asks for no password",
             ),
-            // No TOML.
+            // Invalid TOML.
             (changed("[tls]", "[tls"), "node.toml:5:5: this is no TOML: "),
             (changed("name = \"n1\"", "cluster = \"n1\""), "node.toml:2:1: this is no TOML: duplicate key"),
         ] {

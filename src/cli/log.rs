@@ -1,7 +1,7 @@
-//! A node's log: lines for people on the standard error, written by a thread of its own.
+//! A node's log: text lines on standard error, written by a dedicated thread.
 //!
-//! Who reads them may stand still: a terminal that is held, a program that hangs. A write then lasts as long, and no other thread may wait for
-//! that. So lines wait in a queue, and those that find it full are dropped and counted.
+//! A write blocks for as long as the reader is stalled (a paused terminal, a hung program), and no other thread may
+//! wait for that. So lines go through a bounded queue; when it is full they are dropped and counted.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
@@ -15,19 +15,19 @@ use tracing_subscriber::EnvFilter;
 
 use super::CliError;
 
-/// Lines that wait to be written, at most.
+/// Capacity of the queue, in lines.
 const LINES_MAX: usize = 8_192;
-/// How long a node that has ended waits for its last lines to be written.
+/// How long an exiting node waits for queued lines to be written.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 
-/// The log of this process, until it ends.
+/// The process-wide logger.
 pub struct Log {
     lines: NonBlocking,
     writer: WorkerGuard,
 }
 
 impl Log {
-    /// RUST_LOG wins over the settings.
+    /// Installs the logger and a panic hook. `RUST_LOG` overrides `filter`.
     pub fn start(filter: &str) -> Result<Self, CliError> {
         let filter = match std::env::var("RUST_LOG") {
             Ok(text) if !text.is_empty() => EnvFilter::try_new(&text).map_err(|error| {
@@ -40,30 +40,30 @@ impl Log {
             .with_env_filter(filter)
             .with_writer(lines.clone())
             .with_ansi(io::stderr().is_terminal())
-            // It would tell of them on the standard error itself.
+            // The subscriber would write its internal errors directly to standard error, which can block.
             .log_internal_errors(false);
         log.try_init().map_err(|error| CliError::failed(format!("cannot start the log: {error}")))?;
-        // So would a thread that panics, and a lane must not wait there but end the process.
+        // So would the default panic hook, and a panicking lane must reach the code that ends the process.
         let told = lines.clone();
         std::panic::set_hook(Box::new(move |panic| {
             let trace = Backtrace::capture();
             let trace = if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
-            // Whatever the filter lets through. A queue takes everything or counts it.
+            // Bypasses the filter. The write cannot fail: the queue accepts the line or counts it as dropped.
             let _ = told.clone().write_all(format!("{panic}\n{trace}").as_bytes());
         }));
         Ok(Self { lines, writer })
     }
 
-    /// Says why the node has failed, if it has, and gives what still waits a moment to be written.
+    /// Logs the error, if the node ended with one, waits briefly for the queue to drain, and returns the exit code.
     pub fn end(self, ended: Result<ExitCode, CliError>) -> ExitCode {
         let Self { mut lines, writer } = self;
         let code = ended.unwrap_or_else(|error| {
-            // A queue takes everything or counts it.
+            // The write cannot fail: the queue accepts the line or counts it as dropped.
             let _ = lines.write_all(format!("tidewater: {error}\n").as_bytes());
             ExitCode::from(error.exit_code())
         });
         let (written, wait) = mpsc::channel::<()>();
-        // Not here: where nobody reads, it says so on the standard output, and nobody may read that either.
+        // Drop the guard on another thread. If its flush times out it prints to standard output, which can block too.
         let _ = thread::Builder::new().spawn(move || {
             drop(writer);
             drop(written);
@@ -73,7 +73,7 @@ impl Log {
     }
 }
 
-/// A queue, and the thread that writes what is in it.
+/// Creates the line queue and starts the thread that writes it to `out`.
 fn queue(out: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     let dropped = Arc::new(OnceLock::new());
     let out = Counted { out, dropped: dropped.clone(), told: 0 };
@@ -82,7 +82,7 @@ fn queue(out: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     (lines, writer)
 }
 
-/// Where lines are written, and how many are missing there.
+/// The log's output, plus the count of dropped lines to report there.
 struct Counted<W> {
     out: W,
     dropped: Arc<OnceLock<ErrorCounter>>,
@@ -94,7 +94,7 @@ impl<W: Write> Write for Counted<W> {
         self.out.write(bytes)
     }
 
-    /// Comes when no line waits any more.
+    /// Called when the queue is empty. Reports the lines dropped since the last call.
     fn flush(&mut self) -> io::Result<()> {
         let dropped = self.dropped.get().map_or(0, ErrorCounter::dropped_lines);
         if dropped > self.told {
@@ -114,7 +114,7 @@ mod tests {
         let (read, write) = io::pipe().unwrap();
         let (mut lines, writer) = queue(write);
         let line = [&[b'.'; 1_023][..], b"\n"].concat();
-        // More than the pipe and the queue hold.
+        // More than the pipe and the queue can hold together.
         for _ in 0..2 * LINES_MAX {
             lines.write_all(&line).unwrap();
         }

@@ -1,4 +1,4 @@
-//! `tidewater node`: one node in the foreground, until it is told to stop.
+//! `tidewater node`: runs one node in the foreground until it receives a stop signal.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -22,14 +22,14 @@ use super::process::ReadyFile;
 use super::settings::Place;
 use super::{CliError, print};
 
-/// Connections that wait to be taken.
+/// Length of the TCP accept queue.
 const BACKLOG: u32 = 1_024;
-/// What a node has open beside its clients' connections, at most: the store's tables and logs, HTTP, its own.
+/// File descriptors reserved for uses other than RESP connections: the store's tables and logs, HTTP and internals.
 const OTHER_FILES: u64 = 1_024;
-/// For what is still under way on other threads when the node has stopped.
+/// Time that work on other threads gets to finish after the node has stopped.
 const LEFT_WORK_WAIT: Duration = Duration::from_secs(1);
 
-/// Makes its own runtime, with as many threads as the settings say.
+/// Runs the subcommand. It builds its own runtime, because the thread count comes from the settings.
 pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     if args.allow_faults {
         args.overrides.push("allow_faults=true".to_owned());
@@ -69,15 +69,15 @@ fn run_to_the_end(loaded: Loaded) -> Result<ExitCode, CliError> {
     }
     let runtime = super::runtime(loaded.config.thread_count())?;
     let result = runtime.block_on(serve(loaded.config));
-    // What is left now is a write that its engine never came back from, and nobody waits for that any more.
+    // Any remaining work is a write stuck in the storage engine, and no task is waiting for it.
     runtime.shutdown_timeout(LEFT_WORK_WAIT);
     result
 }
 
-/// Is a certificate for these hosts also for that of `address`, host:port?
+/// Returns true if a certificate issued for `hosts` is valid for the host in `address` (`host:port`).
 fn covers(hosts: &[String], address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    // Addresses of IPv6 can be written in several ways.
+    // An IPv6 address has several spellings, so normalize it.
     let host = host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string());
     hosts.iter().map(|named| named.to_ascii_lowercase()).any(|named| {
         let wild = named.strip_prefix("*.").zip(host.split_once('.'));
@@ -93,9 +93,9 @@ fn probe(config: &NodeConfig) -> Result<ExitCode, CliError> {
     }
 }
 
-/// Runs the node until a signal comes. The ready file and the word to the service manager come when the doors are open.
+/// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
 async fn serve(config: NodeConfig) -> Result<ExitCode, CliError> {
-    // Before the start, which may be long: a stop that comes meanwhile is obeyed when it can be.
+    // Installed before start-up, which can be slow. A stop signal received meanwhile takes effect after start-up.
     let mut stop = StopSignals::listen()?;
     let data = config.data.clone();
     let host = start(config).await?;
@@ -109,7 +109,7 @@ async fn serve(config: NodeConfig) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A running node with its doors.
+/// A running node with its RESP and HTTP listeners.
 struct Running {
     host: Host,
     resp: tokio::task::JoinHandle<std::io::Result<()>>,
@@ -118,10 +118,10 @@ struct Running {
 }
 
 impl Running {
-    /// Doors first, so that nobody is let in to a node that is going; then the node itself.
+    /// Closes the listeners first, so that no client connects to a stopping node, and then stops the node.
     async fn stop(self) -> Result<(), CliError> {
         let Self { host, resp, http, close } = self;
-        // The door may have closed by itself: then there is nobody to tell.
+        // Fails only if both listeners have already ended.
         let _ = close.send(true);
         let doors = async { (resp.await, http.await) };
         let _ = tokio::time::timeout(std::time::Duration::from_secs(8), doors).await;
@@ -142,13 +142,13 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
     let resp_socket = bind(config.resp.listen).map_err(no_resp)?;
     let http_socket = bind(config.http.listen).map_err(no_http)?;
     let host = Host::start(&config).await.map_err(|error| failed(&error))?;
-    // Only now: what somebody had sent to a node that was still starting would be done when he had long asked another.
+    // Listen only now. A command queued during start-up could run long after its client had retried on another node.
     let listening = resp_socket.listen(BACKLOG).map_err(no_resp);
     let (listener, pages) =
         match listening.and_then(|listener| Ok((listener, http_socket.listen(BACKLOG).map_err(no_http)?))) {
             Ok(listening) => listening,
             Err(error) => {
-                // Another took the address at the same moment. What has been begun ends in good order.
+                // Another process started listening on the address after the bind. Stop the host cleanly.
                 if let Err(error) = host.stop().await {
                     tracing::warn!(%error, "stopping what had been started");
                 }
@@ -182,7 +182,7 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
     Ok(Running { host, resp, http, close })
 }
 
-/// Takes no connections yet, but finds out whether anybody else does there, before anything is begun that would be in vain.
+/// Binds without listening, to detect an address in use before the slow part of start-up.
 fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -190,8 +190,8 @@ fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// How many files this process may have open, after asking for as many as it can get: a shell gives few, and a store that cannot open its next
-/// table has failed.
+/// Raises the open-file limit as far as allowed and returns it. Shells set a low limit, and the store fails if it
+/// cannot open a table.
 fn open_files_max() -> u64 {
     rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot find out how many files this process may open");
@@ -199,7 +199,7 @@ fn open_files_max() -> u64 {
     })
 }
 
-/// How many connections there can be beside the store's files.
+/// Returns `wanted`, reduced if the open-file limit `files` would leave the store too few descriptors.
 fn connections_max(wanted: u32, files: u64) -> u32 {
     let left = files.saturating_sub(OTHER_FILES).max(files / 8);
     let most = u32::try_from(left).unwrap_or(u32::MAX);
@@ -212,7 +212,7 @@ fn connections_max(wanted: u32, files: u64) -> u32 {
     wanted.min(most)
 }
 
-/// TLS around each connection of the RESP door.
+/// Wraps each RESP connection in TLS.
 #[derive(Clone)]
 struct Tls(TlsAcceptor);
 
@@ -224,7 +224,7 @@ impl resp::Accept for Tls {
     }
 }
 
-/// Tells systemd how we are, where it asks (`Type=notify`); best effort, as its protocol wants it.
+/// Sends `state` to systemd if it set `NOTIFY_SOCKET` (`Type=notify`). The protocol is best effort.
 fn notify(state: &str) {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};

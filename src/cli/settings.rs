@@ -1,7 +1,8 @@
-//! The reader behind `config.rs`: takes settings one by one out of a TOML text, the environment and `--set`, and remembers
-//! where each stands, so that whatever is wrong is told with its line, its name and what is allowed. All faults are told at once.
+//! Reads individual settings from a TOML document, the environment and `--set`. The reader records the source of each
+//! value and collects all problems, so that one run reports every error with its line and the allowed values.
 //!
-//! A setting is known because somebody reads it: what remains unread is unknown, and the reader guesses what was meant.
+//! There is no separate schema: a setting is known because the caller reads it. Keys left unread are reported as
+//! unknown, with a suggested spelling.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,42 +18,42 @@ use crate::net::fingerprint::Fingerprint;
 use super::args;
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
-/// Variables of that prefix that mean something to other verbs.
+/// `TIDEWATER_*` variables that are command-line options rather than node settings, and so cause no warning.
 const ENVIRONMENT_OTHERS: [&str; 10] =
     ["CONFIG", "CONNECT", "ZONE", "TLS", "TIMEOUT", "READ", "WRITE", "DURABLE", "ZONES", "OWNERS"];
 
-/// Who has more certificates stolen than this needs a new authority.
+/// Maximum length of `tls.refused`. With more stolen certificates than this, replace the authority.
 const FINGERPRINTS_MAX: usize = 1_000;
 
-/// Where a setting was given.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Counted from 1.
+    /// A position in the configuration file, counted from 1.
     File {
         line: usize,
         column: usize,
     },
     Environment(String),
     Flag,
-    /// Nowhere: the default, or a thing that is missing.
+    /// Not given: the default applies, or a required setting is missing.
     Nowhere,
 }
 
-/// One thing wrong.
+/// One configuration error, with its source and the name of the setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub place: Place,
-    /// Empty when the text is no TOML at all.
+    /// The setting's name. Empty if the problem concerns no single setting, such as a TOML syntax error.
     pub field: String,
     pub message: String,
 }
 
-/// Everything wrong with the settings; nothing was started.
+/// All problems found in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
-    /// The file's name as it was given.
+    /// The file name as the user gave it.
     pub origin: String,
-    /// In the order of their places; never empty.
+    /// Sorted by source position; never empty.
     pub problems: Vec<Problem>,
 }
 
@@ -77,7 +78,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// What one setting means and where that comes from: a line of `tidewater node --check`.
+/// The effective value of one setting and its source: one line of `tidewater node --check`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meaning {
     pub field: String,
@@ -85,30 +86,30 @@ pub struct Meaning {
     pub place: Place,
 }
 
-/// A value as it was given.
+/// A setting's value before it is parsed.
 #[derive(Clone, Copy)]
 pub enum Raw<'a> {
-    /// In the file, with a type of its own.
+    /// A typed value from the TOML file.
     Toml(&'a DeValue<'a>),
-    /// In the environment or a flag: everything is text there.
+    /// Text from an environment variable or `--set`.
     Typed(&'a str),
 }
 
-/// A kind of value: how it is read, how it is shown, what is allowed.
+/// The type of a setting: its parser, its formatter and a description of the allowed values.
 pub struct Kind<T> {
     read: Box<dyn Fn(Raw) -> Option<T>>,
     show: Box<dyn Fn(&T) -> String>,
-    /// As it stands behind "use".
+    /// Completes the phrase "use ..." in error messages.
     allowed: String,
     secret: bool,
 }
 
-/// One table of the file; absent ones read as empty.
+/// One TOML table. A table that is absent reads as empty.
 #[derive(Clone)]
 pub struct Section<'a> {
-    /// As a person would find it: `layout.members[2]`; empty for the top.
+    /// The path shown in errors, such as `layout.members[2]`; empty for the root.
     name: String,
-    /// The same without numbers.
+    /// The path without list indices.
     schema: String,
     table: Option<&'a DeTable<'a>>,
     place: Place,
@@ -119,21 +120,21 @@ struct Override {
     text: String,
 }
 
-/// Goes through one document.
+/// Reads the settings of one document and collects their problems.
 pub struct Reader<'a> {
     origin: String,
     text: &'a str,
     overrides: BTreeMap<String, Override>,
     problems: Vec<Problem>,
-    /// Every setting and section that was asked for, without numbers.
+    /// Names of all settings and sections requested so far, without list indices.
     known: Vec<String>,
     places: BTreeMap<String, Place>,
     meanings: Vec<Meaning>,
 }
 
 impl<'a> Reader<'a> {
-    /// `text` is what `root` was parsed from; `origin` its file's name. `environment` may hold anything; only names that begin
-    /// with `TIDEWATER_` count. `flags` are `name=value` and win over it.
+    /// Creates a reader for the TOML source `text` of the file `origin`. Variables in `environment` that start with
+    /// `TIDEWATER_` override the file, and `flags` (`name=value`) override both.
     pub fn new(origin: &str, text: &'a str, environment: &[(String, String)], flags: &[String]) -> Self {
         let mut reader = Self {
             origin: origin.to_owned(),
@@ -162,12 +163,12 @@ impl<'a> Reader<'a> {
         reader
     }
 
-    /// The whole document.
+    /// Returns the section for the document's top level.
     pub fn root(&self, table: Option<&'a DeTable<'a>>) -> Section<'a> {
         Section { name: String::new(), schema: String::new(), table, place: Place::Nowhere }
     }
 
-    /// A table in a table.
+    /// Returns the table `name` inside `parent`.
     pub fn section(&mut self, parent: &Section<'a>, name: &str) -> Section<'a> {
         let mut section = self.child(parent, name);
         let Some((value, place)) = self.find(parent, name) else { return section };
@@ -183,7 +184,7 @@ impl<'a> Reader<'a> {
         section
     }
 
-    /// A list of tables; each named by its number, from 1.
+    /// Returns the tables of the array `name` inside `parent`. Errors number them from 1.
     pub fn sections(&mut self, parent: &Section<'a>, name: &str) -> Vec<Section<'a>> {
         let list = self.child(parent, name);
         let Some((value, place)) = self.find(parent, name) else { return Vec::new() };
@@ -209,12 +210,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The setting, or `default` when it is not given or wrong (which is remembered).
+    /// Reads an optional setting. Returns `default` if it is absent or invalid; an invalid value is recorded as a
+    /// problem.
     pub fn or<T>(&mut self, section: &Section<'a>, name: &str, kind: Kind<T>, default: T) -> T {
         self.read(section, name, kind, Some(default)).expect("read gives the default back")
     }
 
-    /// The setting, which has to be given.
+    /// Reads a required setting. Records a problem and returns `None` if it is absent or invalid.
     pub fn required<T>(&mut self, section: &Section<'a>, name: &str, kind: Kind<T>) -> Option<T> {
         let allowed = kind.allowed.clone();
         let field = self.child(section, name).name;
@@ -227,7 +229,7 @@ impl<'a> Reader<'a> {
 
     fn read<T>(&mut self, section: &Section<'a>, name: &str, kind: Kind<T>, default: Option<T>) -> Option<T> {
         let Section { name: field, schema, .. } = self.child(section, name);
-        // A setting of a numbered section has no name of its own outside the file.
+        // Settings inside an array of tables cannot be overridden from outside the file.
         let given = if field == schema { self.overrides.remove(&field) } else { None };
         let (value, place) = match (given, self.find(section, name)) {
             (Some(Override { place, text }), _) => ((kind.read)(Raw::Typed(&text)).ok_or(format!("'{text}'")), place),
@@ -253,7 +255,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Says that a setting, wherever it was given, is wrong.
+    /// Records a problem with `field`, located where the setting or its nearest enclosing section was given.
     pub fn fault(&mut self, field: &str, message: String) {
         let mut name = field;
         loop {
@@ -268,7 +270,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// From now on the settings of `section` are also found under `alias`.
+    /// Makes the settings of `section` known under the prefix `alias` as well, so that [`Reader::fault`] can locate
+    /// them.
     pub fn alias(&mut self, section: &Section<'a>, alias: &str) {
         let prefix = format!("{}.", section.name);
         let inner = self.places.iter().filter_map(|(name, place)| Some((name.strip_prefix(&prefix)?, place)));
@@ -278,7 +281,7 @@ impl<'a> Reader<'a> {
         self.places.extend(found);
     }
 
-    /// Tells what nobody asked for, and ends: every problem, or what everything means and what deserves a warning.
+    /// Checks for unknown settings and finishes. Returns the effective values and warnings, or all problems.
     pub fn finish(mut self, root: &Section<'a>) -> Result<(Vec<Meaning>, Vec<String>), ConfigError> {
         if let Some(table) = root.table {
             self.unknown(table, "", "");
@@ -287,7 +290,7 @@ impl<'a> Reader<'a> {
         for (field, given) in std::mem::take(&mut self.overrides) {
             let meant = self.meant(&field, "").map(|meant| format!("; did you mean {meant}?")).unwrap_or_default();
             match given.place {
-                // Other programs may have put it there: container platforms announce services so.
+                // Only a warning: container platforms set such variables to announce services.
                 Place::Environment(variable) => {
                     if !ENVIRONMENT_OTHERS.contains(&&variable[ENVIRONMENT_PREFIX.len()..]) {
                         warnings.push(format!("environment variable {variable} names no setting{meant}"));
@@ -310,12 +313,12 @@ impl<'a> Reader<'a> {
         Err(ConfigError { origin: self.origin, problems })
     }
 
-    /// Every setting that was asked for, by its name without numbers.
+    /// Returns the names of all settings and sections requested so far, without list indices.
     pub fn known(&self) -> &[String] {
         &self.known
     }
 
-    /// Whether anything is wrong so far.
+    /// Returns true if no problem has been recorded so far.
     pub fn is_fine(&self) -> bool {
         self.problems.is_empty()
     }
@@ -347,7 +350,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The known setting most like `field`: of the same section first, then with the same last word anywhere.
+    /// Suggests a known setting for the unknown `field`: one with a similar spelling, else one with the same last
+    /// component, else one with a similar prefix in the same section.
     fn meant(&self, field: &str, schema: &str) -> Option<String> {
         let like = |known: &&String| strsim::damerau_levenshtein(known, field) <= 1 + field.len() / 6;
         let near = self.known.iter().filter(like).min_by_key(|known| strsim::damerau_levenshtein(known, field));
@@ -400,7 +404,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The line and column of a byte, from 1; columns count characters.
+/// Converts the byte offset `at` to a line and column, counted from 1. Columns count characters.
 pub fn place_in(text: &str, at: usize) -> Place {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {
@@ -415,7 +419,7 @@ fn joined(section: &str, name: &str) -> String {
     if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") }
 }
 
-/// A value as an error shows it: short, with its type when that is what is wrong.
+/// Formats a value for an error message: scalars truncated to 60 characters, other values by their type.
 fn shown(value: &DeValue) -> String {
     let cut = |text: &str| match text.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -440,7 +444,7 @@ impl Raw<'_> {
         }
     }
 
-    /// A list of texts; in the environment and in flags parted by commas.
+    /// Reads a list of strings: a TOML array, or comma-separated text from the environment or `--set`.
     fn texts(&self) -> Option<Vec<String>> {
         match self {
             Raw::Typed(text) => Some(text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()),
@@ -461,7 +465,7 @@ impl Raw<'_> {
     }
 }
 
-/// A whole number of `unit` (may be empty).
+/// An integer in the range `least..=most`.
 pub fn whole<T: TryFrom<u64> + fmt::Display + 'static>(least: u64, most: u64) -> Kind<T> {
     Kind {
         read: Box::new(move |raw| T::try_from(raw.whole().filter(|number| (least..=most).contains(number))?).ok()),
@@ -471,7 +475,7 @@ pub fn whole<T: TryFrom<u64> + fmt::Display + 'static>(least: u64, most: u64) ->
     }
 }
 
-/// Bytes: `"8MiB"`, or a whole number of bytes.
+/// A size in bytes, written as `"8MiB"` or as an integer.
 pub fn size(least: u64, most: u64) -> Kind<u64> {
     let read = move |raw: Raw| {
         let bytes = match raw.whole() {
@@ -488,7 +492,7 @@ pub fn size(least: u64, most: u64) -> Kind<u64> {
     Kind { read: Box::new(read), show: Box::new(show_size), allowed, secret: false }
 }
 
-/// Milliseconds: `"250ms"`, `"2s"`, `"10m"`.
+/// A duration in whole milliseconds, written as `"250ms"`, `"2s"` or `"10m"`.
 pub fn time_ms(least: u64, most: u64) -> Kind<u64> {
     let read = move |raw: Raw| {
         let time = args::duration(raw.text()?).ok()?;
@@ -509,7 +513,8 @@ pub fn switch() -> Kind<bool> {
     Kind { read: Box::new(read), show: Box::new(bool::to_string), allowed: "true or false".into(), secret: false }
 }
 
-/// What may stand in a certificate: 1 to 63 letters, digits, `-` and `_`, the last two not at the ends.
+/// A name that can appear in a certificate: 1 to 63 letters, digits, `-` and `_`, starting and ending with a letter or
+/// digit.
 pub fn name() -> Kind<String> {
     let fine = |text: &str| {
         let ends = [text.bytes().next(), text.bytes().next_back()];
@@ -520,13 +525,13 @@ pub fn name() -> Kind<String> {
     text_kind(fine, "a name of 1 to 63 letters, digits, - and _ (the last two not at the ends)")
 }
 
-/// `host:port`, as others dial it.
+/// A `host:port` address that other machines connect to.
 pub fn address() -> Kind<String> {
     let fine = |text: &str| args::host_port(text).is_ok();
     text_kind(fine, "host:port, as \"n1.example.net:9001\", \"10.0.0.1:9001\" or \"[::1]:9001\"")
 }
 
-/// An address of this machine and a port.
+/// A local IP address and port to listen on.
 pub fn listen() -> Kind<SocketAddr> {
     Kind {
         read: Box::new(|raw| raw.text()?.parse().ok().filter(|address: &SocketAddr| address.port() != 0)),
@@ -537,7 +542,7 @@ pub fn listen() -> Kind<SocketAddr> {
     }
 }
 
-/// A level of consistency.
+/// A consistency level.
 pub fn level() -> Kind<Level> {
     Kind {
         read: Box::new(|raw| level_of(&raw)),
@@ -547,7 +552,7 @@ pub fn level() -> Kind<Level> {
     }
 }
 
-/// A level, or none.
+/// A consistency level, or `none`.
 pub fn level_or_none() -> Kind<Option<Level>> {
     Kind {
         read: Box::new(|raw| match raw.text() {
@@ -567,7 +572,8 @@ fn level_of(raw: &Raw) -> Option<Level> {
     }
 }
 
-/// A file or folder; in the file, relative ones begin at `base`, elsewhere where the command was typed.
+/// A path. A relative path in the file starts at `base`; one from the environment or `--set` starts at the working
+/// directory.
 pub fn path(base: &Path) -> Kind<PathBuf> {
     let base = base.to_owned();
     let read = move |raw: Raw| {
@@ -597,7 +603,7 @@ pub fn passwords() -> Kind<Vec<String>> {
     }
 }
 
-/// A list of fingerprints of certificates.
+/// A list of certificate fingerprints.
 pub fn fingerprints() -> Kind<Vec<Fingerprint>> {
     let read = |raw: Raw| {
         let texts = raw.texts().filter(|texts| texts.len() <= FINGERPRINTS_MAX)?;
@@ -614,7 +620,7 @@ pub fn fingerprints() -> Kind<Vec<Fingerprint>> {
     }
 }
 
-/// A text that `fine` accepts.
+/// A string for which `fine` returns true. `allowed` describes such strings in errors.
 pub fn text_kind(fine: impl Fn(&str) -> bool + 'static, allowed: &str) -> Kind<String> {
     Kind {
         read: Box::new(move |raw| raw.text().filter(|text| fine(text)).map(str::to_owned)),

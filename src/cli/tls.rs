@@ -1,9 +1,9 @@
-//! `tidewater tls`: the authority of a cluster and the certificates it issues. The work is done in `net::tls`; here are the
-//! folders and the words.
+//! `tidewater tls`: creates a cluster's certificate authority and issues certificates. `net::tls` does the
+//! cryptography; this module handles files and output.
 //!
 //! ```text
-//!  DIR/ca.crt      the authority, which everybody needs           NAME.crt   who a node or client is
-//!  DIR/ca.key      its key, which no node needs (0600)            NAME.key   the proof of it (0600)
+//!  DIR/ca.crt   authority's certificate, needed everywhere     NAME.crt   certificate of a node or client
+//!  DIR/ca.key   authority's key (0600), needed on no node      NAME.key   its private key (0600)
 //! ```
 
 use std::fs;
@@ -55,7 +55,8 @@ fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Those that were given, else those of the certificate that is replaced: clients of a node whose certificate is renewed still check them.
+/// Returns the `--host` values or, if there are none, the hosts of the certificate being renewed, which clients still
+/// verify.
 fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
     let replaced = out.join(format!("{}.crt", args.name));
     if !args.force || !args.hosts.is_empty() || !replaced.exists() {
@@ -128,7 +129,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
-/// Makes `dir/ca.crt` and `dir/ca.key`; an authority that is there already is an error.
+/// Creates `dir/ca.crt` and `dir/ca.key`. Fails if either exists.
 pub fn create_authority(dir: &Path, cluster: &str, days: u32) -> Result<ClusterAuthority, CliError> {
     create_folder(dir)?;
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
@@ -148,24 +149,24 @@ pub fn create_authority(dir: &Path, cluster: &str, days: u32) -> Result<ClusterA
     Ok(authority)
 }
 
-/// The authority in `dir`.
+/// Loads the authority from `dir/ca.crt` and `dir/ca.key`.
 pub fn open_authority(dir: &Path) -> Result<ClusterAuthority, CliError> {
     ClusterAuthority::load(&dir.join("ca.crt"), &dir.join("ca.key")).map_err(|error| {
         CliError::failed(format!("{error}\nMake one with: tidewater tls init --dir {}", dir.display()))
     })
 }
 
-/// Whom a certificate is for.
+/// The subject and validity of a certificate to issue.
 pub struct Bearer<'a> {
     pub name: &'a str,
     pub role: Role,
-    /// Further names and addresses, for the RESP door.
+    /// Further host names and addresses, for Redis clients that verify the host.
     pub hosts: &'a [String],
     pub days: u32,
 }
 
-/// Writes NAME.crt, NAME.key and, if it is not there, ca.crt into `out`. Without `force` existing ones are an error, and the ca.crt of
-/// another authority always is.
+/// Writes `NAME.crt`, `NAME.key` and, if missing, `ca.crt` into `out`. Fails if the certificate exists and `force` is
+/// false, or if `out` holds the `ca.crt` of a different authority.
 pub fn issue_certificate(
     authority: &ClusterAuthority,
     out: &Path,
@@ -173,7 +174,7 @@ pub fn issue_certificate(
     force: bool,
 ) -> Result<(), CliError> {
     let Bearer { name, role, hosts, days } = bearer;
-    // Made before anything is touched: a bad name is refused here, and is no path then.
+    // Issue first: this validates the name before it is used in a path.
     let issued = authority.issue(name, role, hosts, days, clock::wall_ms()).map_err(failed)?;
     let (certificate, key) = (out.join(format!("{name}.crt")), out.join(format!("{name}.key")));
     if name == "ca" {

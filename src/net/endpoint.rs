@@ -1,4 +1,4 @@
-//! One UDP socket that dials and accepts.
+//! A QUIC endpoint: one UDP socket that dials and accepts links.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
 use super::tls::{Identity, PeerIdentity, Role, TlsError};
 
-/// Stands for the name of a node when any will do.
+/// Placeholder for the expected node name when any node of the cluster is acceptable.
 const ANY: &str = "(any)";
-/// Addresses of one name that are tried.
+/// Maximum number of resolved addresses tried per host name.
 const ADDRESSES_MAX: usize = 4;
 
-/// What can go wrong in opening sockets and links. No link remains.
+/// A failure to open a socket or a link. No half-open link is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     #[error("cannot listen on {addr} (UDP, setting quic.listen): {source}; is another node running there?")]
@@ -55,14 +55,14 @@ fn not(expected: &str) -> String {
     if expected == ANY { "no node".to_owned() } else { format!("not node {expected}") }
 }
 
-/// A handle to an endpoint; clones are the same one. When the last is dropped, its socket and links are closed.
+/// A shared handle to a QUIC endpoint. Dropping the last clone closes the socket and all links.
 #[derive(Clone)]
 pub struct Endpoint(Arc<Inner>);
 
 struct Inner {
     quinn: quinn::Endpoint,
     identity: Identity,
-    /// For dialling without knowing the name.
+    /// Client configuration that accepts any node of the cluster, for dialling an address whose node name is unknown.
     any_node: ClientConfig,
     options: NetOptions,
     stats: Arc<NetStats>,
@@ -71,13 +71,13 @@ struct Inner {
     links: AtomicU64,
 }
 
-/// Somebody of this cluster at the door. Dropping it refuses it.
+/// An authenticated incoming connection that has not been accepted yet. Dropping it refuses the peer.
 pub struct Arrival {
     proven: Option<Proven>,
     endpoint: Endpoint,
 }
 
-/// A connection whose other end has proved who it is.
+/// A connection whose peer has passed the certificate checks.
 struct Proven {
     connection: Connection,
     peer: PeerIdentity,
@@ -96,13 +96,13 @@ impl Endpoint {
         Self::bind_socket(socket, identity, options)
     }
 
-    /// Listens on a socket that is bound already.
+    /// Listens on a socket that is already bound.
     pub fn bind_socket(socket: UdpSocket, identity: Identity, options: NetOptions) -> Result<Self, NetError> {
         let socket = socket::wrap(socket, options.socket_buffer_bytes).map_err(|source| NetError::Socket { source })?;
         Self::bind_with_socket(socket, identity, options)
     }
 
-    /// As [`bind`](Self::bind), on a socket that loses, delays and cuts off as `control` says.
+    /// Like [`bind`](Self::bind), but packets are dropped, duplicated or delayed according to the rules in `control`.
     pub fn bind_with_faults(
         addr: SocketAddr,
         identity: Identity,
@@ -115,7 +115,7 @@ impl Endpoint {
         Self::bind_with_socket(socket, identity, options)
     }
 
-    /// Listens on a socket of the caller's making.
+    /// Listens on a socket implementation supplied by the caller.
     pub fn bind_with_socket(
         socket: Arc<dyn AsyncUdpSocket>,
         identity: Identity,
@@ -128,7 +128,7 @@ impl Endpoint {
         Self::open(socket, Some(server), identity, options)
     }
 
-    /// An endpoint that only dials, from any free port, as a client does.
+    /// Opens a dial-only endpoint on an ephemeral port, as clients use.
     pub fn client(identity: Identity, options: NetOptions) -> Result<Self, NetError> {
         let options = options.clamped();
         let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
@@ -146,8 +146,8 @@ impl Endpoint {
         identity: Identity,
         options: NetOptions,
     ) -> Result<Self, NetError> {
-        // Together these two let a node that was restarted tell its peers so at their next packet: it recognizes the connection ids of
-        // its former life as its own, and its answer is believed. Otherwise they would wait for the idle timeout.
+        // Both keys survive a restart. A restarted node therefore recognizes its old connection IDs and answers with a
+        // stateless reset that the peer accepts. Without them the peer would wait for the idle timeout.
         let mut config = EndpointConfig::new(identity.reset_key());
         let connection_id_key = identity.connection_id_key();
         config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_id_key)));
@@ -172,13 +172,14 @@ impl Endpoint {
         Ok(Self(Arc::new(Inner { quinn, identity, any_node, options, stats, arrivals, misfits, links })))
     }
 
-    /// Opens a link to the node called `expect` at `addr` (`host:port`). It is good when this returns: the other side has checked our
-    /// certificate too and wants us.
+    /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
+    /// side's certificate and accepted the link.
     pub async fn dial(&self, addr: &str, expect: &str, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
         self.dial_expecting(addr, Some(expect), sink).await
     }
 
-    /// Opens a link to whichever node of this cluster is at `addr`: how a client that knows no names begins.
+    /// Opens a link to any node of this cluster at `addr`. Clients use this for seed addresses, before they know node
+    /// names.
     pub async fn dial_any(&self, addr: &str, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
         self.dial_expecting(addr, None, sink).await
     }
@@ -199,18 +200,19 @@ impl Endpoint {
         }
     }
 
-    /// The next peer that has proved to be of this cluster; `None` when the endpoint is closed (or only dials).
+    /// Waits for the next authenticated incoming connection. Returns `None` if the endpoint is closed or dial-only.
     pub async fn accept(&self) -> Option<Arrival> {
         let proven = self.0.arrivals.lock().await.recv().await?;
         Some(Arrival { proven: Some(proven), endpoint: self.clone() })
     }
 
-    /// The next node of this cluster that came with another layout and was sent away; `None` when the endpoint is closed (or only dials).
+    /// Waits for the next node that was refused because its layout differs. Returns `None` if the endpoint is closed or
+    /// dial-only.
     pub async fn misfit(&self) -> Option<PeerIdentity> {
         self.0.misfits.lock().await.recv().await
     }
 
-    /// Where it listens; with port 0 asked, the port given.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> Result<SocketAddr, NetError> {
         self.0.quinn.local_addr().map_err(|source| NetError::Socket { source })
     }
@@ -223,10 +225,10 @@ impl Endpoint {
         &self.0.stats
     }
 
-    /// Closes all links with this reason, and waits up to `wait_ms` for the peers to have heard of it.
+    /// Closes all links with the given reason, and waits up to `wait_ms` for the close to reach the peers.
     pub async fn close(&self, code: CloseCode, text: &str, wait_ms: u64) {
         self.0.quinn.close(VarInt::from_u32(code as u32), text.as_bytes());
-        // Whoever has not heard by then will find out by itself.
+        // A peer that misses the close notices at its idle timeout.
         let _ = timeout(Duration::from_millis(wait_ms), self.0.quinn.wait_idle()).await;
     }
 
@@ -236,7 +238,7 @@ impl Endpoint {
         Link::start(id, connection, peer, welcomed, sink, &self.0.options, self.0.stats.clone())
     }
 
-    /// One address of the name after the other; the last failure is told.
+    /// Tries each address of the host name in turn. If all fail, returns the last error.
     async fn try_addresses(&self, addr: &str, expect: Option<&str>) -> Result<(Proven, RecvStream), NetError> {
         let resolve = |why: String| NetError::Resolve { addr: addr.to_owned(), why };
         let own = self.local_addr()?;
@@ -246,14 +248,14 @@ impl Endpoint {
             .filter(|address| address.is_ipv4() || own.is_ipv6())
             .take(ADDRESSES_MAX)
             .collect();
-        // IPv4 first: where `localhost` has both, nodes listen on 127.0.0.1 more often than not.
+        // IPv4 first: `localhost` often has both kinds of address, and nodes usually listen on 127.0.0.1.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let share_ms = self.0.options.dial_timeout_ms / (addresses.len().max(1) as u64);
         let mut failed = resolve("it has no address that this socket can reach".to_owned());
         for address in addresses {
             match timeout(Duration::from_millis(share_ms), self.try_address(addr, address, expect)).await {
                 Ok(Ok(link)) => return Ok(link),
-                // Who was wanted has been found. That nobody is at its other addresses must not hide what is wrong.
+                // The right node answered. A timeout at one of its other addresses must not hide the layout mismatch.
                 Ok(Err(error @ NetError::Tls(TlsError::OtherLayout { .. }))) => return Err(error),
                 Ok(Err(error)) => failed = error,
                 Err(_) => failed = NetError::Silent { addr: addr.to_owned(), timeout_ms: share_ms },
@@ -272,7 +274,7 @@ impl Endpoint {
         let connecting = match expect {
             Some(name) => self.0.quinn.connect(address, &self.0.identity.server_name(name)?),
             None => {
-                // A name has to be sent; nobody looks at it.
+                // TLS requires a server name, but the any-node verifier ignores it.
                 let server_name = self.0.identity.server_name("any")?;
                 self.0.quinn.connect_with(self.0.any_node.clone(), address, &server_name)
             }
@@ -282,7 +284,7 @@ impl Endpoint {
         let lost = |error: ConnectionError| self.dial_error(addr, expected, error);
         let connection = connecting.await.map_err(lost)?;
         let peer = identify(&connection, &self.0.identity)?;
-        // webpki has compared the names as DNS does, without case; nodes are told apart by case too.
+        // webpki compares names case-insensitively, like DNS, but node names are case-sensitive.
         if peer.role() != Role::Node || expect.is_some_and(|name| name != peer.name()) {
             let (addr, expected, why) = (addr.to_owned(), expected.to_owned(), format!("it is {peer}"));
             return Err(NetError::NotTrusted { addr, expected, why });
@@ -302,7 +304,7 @@ impl Endpoint {
             |why: String| NetError::Refused { addr: addr.clone(), bearer: self.0.identity.bearer().clone(), why };
         match error {
             ConnectionError::TimedOut => NetError::Silent { addr, timeout_ms: self.0.options.dial_timeout_ms },
-            // Our own TLS ended it: we did not like the other's certificate.
+            // The local TLS stack rejected the peer's certificate.
             ConnectionError::TransportError(error) if alert(error.code).is_some() => {
                 let why = if ["UnknownIssuer", "BadSignature"].iter().any(|sign| error.reason.contains(sign)) {
                     "another authority issued its certificate".to_owned()
@@ -341,14 +343,14 @@ impl Arrival {
         self.proven().connection.remote_address()
     }
 
-    /// Lets it in.
+    /// Accepts the connection and starts the link. Incoming frames go to `sink`.
     pub fn welcome(mut self, sink: Arc<dyn Sink>) -> Link {
         let proven = self.proven.take().expect("taken only by the methods that consume the arrival");
         add(&self.endpoint.0.stats.links_accepted, 1);
         self.endpoint.start(proven, None, sink)
     }
 
-    /// Sends it away, saying why.
+    /// Closes the connection and sends the peer the reason.
     pub fn refuse(mut self, code: CloseCode, text: &str) {
         if let Some(proven) = self.proven.take() {
             proven.connection.close(VarInt::from_u32(code as u32), text.as_bytes());
@@ -360,7 +362,7 @@ impl Arrival {
     }
 }
 
-/// Runs the handshakes of those who dial us, some at a time, until the endpoint is closed.
+/// Runs incoming handshakes, a bounded number at a time, until the endpoint is closed.
 async fn accept(
     quinn: quinn::Endpoint,
     identity: Identity,
@@ -375,7 +377,7 @@ async fn accept(
         let place = match places.admit(incoming.remote_address().ip(), incoming.remote_address_validated()) {
             Admission::Begin(place) => place,
             Admission::ProveAddress => {
-                // This takes no place and leaves nothing here: whoever hears it comes again with the proof.
+                // A QUIC Retry keeps no state here. A peer that owns its address comes back with the token.
                 drop(incoming.retry());
                 continue;
             }
@@ -401,7 +403,7 @@ async fn accept(
             if let Err(why) = outcome {
                 add(&stats.handshakes_failed, 1);
                 let failed = stats.handshakes_failed.load(Ordering::Relaxed);
-                // Whoever can reach the port can cause this: told for the 1st, 2nd, 4th, 8th ... time, counted always.
+                // Any host that reaches the port can cause this, so only the 1st, 2nd, 4th, 8th ... failure is logged.
                 if failed.is_power_of_two() {
                     tracing::warn!(%remote, failed, "no link: {why}");
                 }
@@ -421,7 +423,7 @@ async fn handshake(
     })?;
     let peer = identify(&connection, identity).map_err(|error| {
         if let TlsError::OtherLayout { other, .. } = &error {
-            // It will come again: if there is no room now, it is heard of then.
+            // The peer will dial again, so a report dropped on a full channel is only delayed.
             let _ = misfits.try_send(other.clone());
         }
         error.to_string()
@@ -429,7 +431,7 @@ async fn handshake(
     Ok(Proven { connection, peer })
 }
 
-/// Who is at the other end. Whoever must not be spoken to is sent away and told why.
+/// Identifies the peer by its certificate. If the peer is not allowed, closes the connection with the reason.
 fn identify(connection: &Connection, identity: &Identity) -> Result<PeerIdentity, TlsError> {
     let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
     let agreed = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
@@ -443,13 +445,13 @@ fn identify(connection: &Connection, identity: &Identity) -> Result<PeerIdentity
     })
 }
 
-/// The TLS alert in a transport error code (RFC 9001, 4.8).
+/// Extracts the TLS alert from a QUIC transport error code (RFC 9001, 4.8).
 fn alert(code: TransportErrorCode) -> Option<u8> {
     let code = u64::from(code);
     (0x100..0x200).contains(&code).then_some((code & 0xff) as u8)
 }
 
-/// What it means when the other side says this alert (RFC 8446, 6.2).
+/// Describes a TLS alert received from the peer (RFC 8446, 6.2).
 fn alert_sentence(alert: u8) -> &'static str {
     match alert {
         42 | 43 | 46 | 49 => "it does not accept our certificate",

@@ -1,26 +1,27 @@
-//! The clocks and the random bits of a process that is a client and no node.
+//! Clocks and randomness for client processes.
 //!
-//! A client may not see `host`, where a node's clock lives, so what both need stands in the room that both may see. Nothing that
-//! is decided depends on it: the wall clock only dates operation ids, the random bits make them unique and spread retries.
+//! The client layer may not import `host`, where a node's clock lives, so these functions are in a layer that both can
+//! import. No replication decision depends on them: the wall clock only dates operation IDs, and the random bits make
+//! IDs unique and add jitter to retries.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rand::Rng;
 use tokio::time::Instant;
 
-/// A moment on the clock that timeouts are counted by.
+/// Returns the current time on the monotonic clock used for timeouts.
 pub fn instant() -> Instant {
     Instant::now()
 }
 
-/// Milliseconds since 1970 as this machine believes. A clock before 1970 reads 0.
+/// Returns this machine's Unix time in milliseconds, or 0 if the clock is before 1970.
 pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Random bytes, by a generator of this thread that is seeded by the operating system: a call of it for each operation would cost more
-/// than all else that is done with the bytes.
+/// Returns random bytes from a thread-local generator seeded by the operating system. A system call per operation would
+/// cost more than all other work on the bytes.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     rand::rng().fill_bytes(&mut bytes);

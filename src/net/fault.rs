@@ -1,8 +1,7 @@
-//! A UDP socket that misbehaves on demand, under real QUIC: loss, duplication, delay, cuts in either direction, per peer.
+//! Fault injection below QUIC: a UDP socket with per-peer loss, duplication, delay and one-way or two-way partitions.
 //!
-//! A node has one only if it was started with `allow_faults`; without that setting no order can come here. While no rule is set it
-//! passes everything through, batches and all. While one is, packets to the peers that have a rule go one by one; all others are as
-//! fast as before but for a look at the rules.
+//! A node uses this socket only if `allow_faults` is set. Without rules, packets and batches pass through unchanged.
+//! With rules, packets to the affected peers are sent one at a time; other peers pay only for a rule lookup.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -23,27 +22,27 @@ use super::{entropy, socket};
 use crate::data::id::mix64;
 pub use crate::wire::fault::FaultCounts;
 
-/// Delayed packets under way at one moment; more are lost, as in a router.
+/// Maximum number of packets being delayed at once. Further packets are dropped, as in a router with a full queue.
 const DELAYED_MAX: usize = 4096;
 
 const PPM: u64 = 1_000_000;
 
-/// What happens to packets to and from one address. Parts per million, microseconds.
+/// The faults injected into packets to and from one address. Rates are in parts per million, times in microseconds.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Nothing goes out.
+    /// Drop all outgoing packets.
     pub cut_out: bool,
-    /// Nothing comes in.
+    /// Drop all incoming packets.
     pub cut_in: bool,
-    /// Of outgoing packets.
+    /// Share of outgoing packets to drop.
     pub loss_ppm: u32,
     pub duplicate_ppm: u32,
     pub delay_us: u32,
-    /// Added to the delay, between 0 and this: it is what reorders packets.
+    /// Upper bound of a random extra delay per packet, which reorders packets.
     pub jitter_us: u32,
 }
 
-/// The levers. Shared: whoever holds it changes the rules of a running socket.
+/// The shared rules and counters of a [`FaultSocket`]. Rule changes take effect on the running socket.
 #[derive(Debug)]
 pub struct FaultControl {
     active: AtomicBool,
@@ -64,7 +63,8 @@ struct Rules {
 }
 
 impl FaultControl {
-    /// No rules yet. `seed` decides which packets are hit; the timing is the machine's, so a run is only roughly repeatable.
+    /// Creates a control without rules. `seed` selects the affected packets, but timing varies, so a run is only
+    /// roughly repeatable.
     pub fn new(seed: u64) -> Arc<Self> {
         Arc::new(Self {
             active: AtomicBool::new(false),
@@ -79,25 +79,25 @@ impl FaultControl {
         })
     }
 
-    /// The rule for all peers that have none of their own.
+    /// Sets the rule for all peers that have no rule of their own.
     pub fn set_everybody(&self, rule: Rule) {
         self.change(|rules| rules.everybody = rule);
     }
 
-    /// The rule for one peer; a default rule exempts it from the one for everybody.
+    /// Sets the rule for one peer. `Rule::default()` exempts the peer from the general rule.
     pub fn set_peer(&self, peer: SocketAddr, rule: Rule) {
         self.change(|rules| {
             rules.peers.insert(plain(peer), rule);
         });
     }
 
-    /// Just these peers have rules of their own from now on; all at once, so that no packet meets half of it.
+    /// Replaces all per-peer rules atomically, so that no packet sees a partial update.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = (SocketAddr, Rule)>) {
         let peers = peers.into_iter().map(|(peer, rule)| (plain(peer), rule)).collect();
         self.change(|rules| rules.peers = peers);
     }
 
-    /// The network is well again.
+    /// Removes all rules.
     pub fn heal(&self) {
         self.change(|rules| *rules = Rules::default());
     }
@@ -129,7 +129,7 @@ impl FaultControl {
         rules.peers.get(&plain(peer)).copied().unwrap_or(rules.everybody)
     }
 
-    /// A counter through a mixer: splitmix64.
+    /// Returns the next pseudo-random number (splitmix64).
     fn roll(&self) -> u64 {
         mix64(self.dice.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
     }
@@ -139,19 +139,19 @@ impl FaultControl {
     }
 }
 
-/// The socket itself.
+/// A UDP socket that applies the rules of a [`FaultControl`].
 #[derive(Debug)]
 pub struct FaultSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     control: Arc<FaultControl>,
-    /// To those that hold packets back; never more than `DELAYED_MAX` are with them.
+    /// Channel to the task that sends delayed packets. `DELAYED_MAX` bounds its length.
     late: mpsc::UnboundedSender<Late>,
 }
 
-/// A packet that is held back. The first to be sent is the greatest, as a heap wants it.
+/// A delayed packet. The packet due first compares greatest, so that it is on top of a `BinaryHeap`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Late {
-    /// When, and, of packets that are due together, in the order in which they came.
+    /// Send time, then a sequence number that keeps packets with equal times in order.
     due: Reverse<(Instant, u64)>,
     destination: SocketAddr,
     source: Option<IpAddr>,
@@ -171,7 +171,8 @@ impl FaultSocket {
     fn send_one(&self, rule: Rule, packet: &Transmit) -> io::Result<()> {
         if rule.delay_us == 0 && rule.jitter_us == 0 {
             return match self.inner.try_send(packet) {
-                // To say "not now" after part of a batch would have quinn send all of it again: a full buffer is a loss.
+                // `WouldBlock` after part of a batch would make quinn resend the whole batch, so count a full buffer as
+                // loss.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     add(&self.control.overflowed);
                     Ok(())
@@ -194,14 +195,14 @@ impl FaultSocket {
             ecn: packet.ecn.map(|ecn| ecn as u8),
             contents: packet.contents.to_vec(),
         };
-        // It fails only when the runtime ends, and the packet with it.
+        // Fails only when the runtime is shutting down.
         let _ = self.late.send(late);
         Ok(())
     }
 }
 
-/// Holds packets back until they are due, then sends them in order: a delay without jitter must not reorder, which QUIC takes for loss.
-/// Ends with the socket.
+/// Sends delayed packets when they are due, until the socket is dropped. Order is preserved, because a delay without
+/// jitter must not reorder packets: QUIC would treat that as loss.
 async fn send_late(
     inner: Arc<dyn AsyncUdpSocket>,
     control: Arc<FaultControl>,
@@ -287,7 +288,7 @@ impl AsyncUdpSocket for FaultSocket {
             for packets in &mut meta[..count] {
                 if self.control.rule(packets.addr).cut_in {
                     add(&self.control.cut);
-                    // quinn skips what has no bytes.
+                    // quinn skips empty datagrams.
                     packets.len = 0;
                 }
             }
@@ -312,7 +313,7 @@ impl AsyncUdpSocket for FaultSocket {
     }
 }
 
-/// An IPv4 peer of an IPv6 socket has two spellings; rules know the short one.
+/// Converts an IPv4-mapped IPv6 address to plain IPv4, the form in which rules are stored.
 fn plain(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

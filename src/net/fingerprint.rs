@@ -1,10 +1,10 @@
-//! Certificates by their fingerprints: how one that was stolen is named, so that nobody lets it in.
+//! Certificate fingerprints, used to list stolen certificates in the `tls.refused` setting.
 
 use std::fmt;
 
 use rustls::pki_types::CertificateDer;
 
-/// The SHA-256 of a certificate, as `tidewater tls show` and `openssl x509 -noout -fingerprint -sha256` tell it.
+/// The SHA-256 of a certificate, as printed by `tidewater tls show` and `openssl x509 -noout -fingerprint -sha256`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint([u8; 32]);
 
@@ -16,7 +16,7 @@ impl Fingerprint {
         Self(bytes)
     }
 
-    /// From 64 hexadecimal digits; colons among them do not count.
+    /// Parses 64 hexadecimal digits, ignoring colons.
     pub fn parse(text: &str) -> Option<Self> {
         let digits: Option<Vec<u8>> =
             text.chars().filter(|letter| *letter != ':').map(|digit| Some(digit.to_digit(16)? as u8)).collect();
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_fingerprint_is_read_as_others_write_it() {
-        // That of "abc".
+        // The SHA-256 of "abc".
         let told = "BA:78:16:BF:8F:01:CF:EA:41:41:40:DE:5D:AE:22:23:B0:03:61:A3:96:17:7A:9C:B4:10:FF:61:F2:00:15:AD";
         let fingerprint = Fingerprint::of(&CertificateDer::from(b"abc".to_vec()));
         assert_eq!(Fingerprint::parse(told), Some(fingerprint));

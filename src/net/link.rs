@@ -1,17 +1,19 @@
-//! One connection to one peer: frames in three classes, datagrams, and an end with a reason.
+//! A link: one QUIC connection to one peer, carrying frames in three priority classes, plus datagrams.
 //!
 //! ```text
-//!   any thread: send --> [queue: encoded as it comes, bounded] --wake--> writer task --> quinn --> UDP
+//!   any thread: send --> [queue: encoded on entry, bounded] --wake--> writer task --> quinn --> UDP
 //!   reader task per class <-- quinn <-- UDP:   one read, all frames in it, one call of the sink
 //! ```
 //!
-//! What a frame costs is what this file is about. A frame is copied once, under a short lock, behind those already waiting; the writer
-//! takes all of them at once and hands quinn one piece of memory. While it is busy, or blocked, more gather: batches grow by waiting.
+//! The design minimizes the cost per frame. `send` copies a frame once, under a short lock, to the end of the queue.
+//! The writer takes the whole queue and passes it to quinn in one piece. While the writer is busy or blocked, the next
+//! batch grows.
 //!
 //! Invariants:
-//! 1. A class never waits for another. The writer offers each stream its own backlog and goes on when one does not take it.
-//! 2. What waits is bounded by bytes and by count, the batch being written included; one frame may overshoot.
-//! 3. A link ends once, for one reason, and the sink is told exactly once, after which its frames are no longer accepted.
+//! 1. A class never waits for another. The writer offers each stream its own backlog and moves on if the stream is
+//!    blocked.
+//! 2. Each queue is bounded by bytes and by frames, including the batch being written. One frame may overshoot.
+//! 3. A link ends once, with one reason. The sink is notified exactly once, and after that `send` fails.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -28,49 +30,50 @@ use super::stats::{NetStats, add};
 use super::tls::PeerIdentity;
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 
-/// The first bytes on the acceptor's foreground stream. Until they come the dialler does not know whether it has been let in: in TLS 1.3
-/// its own handshake is over before the other side has looked at its certificate.
+/// The first bytes on the acceptor's foreground stream, which confirm that the link was accepted. In TLS 1.3 the
+/// dialler's handshake completes before the acceptor has checked the dialler's certificate.
 pub(super) const WELCOME: &[u8; 8] = b"welcome\n";
 
-/// Rounds of writing before other tasks get a turn.
+/// Write rounds before the writer yields to other tasks.
 const ROUNDS_MAX: usize = 16;
 
-/// Takes what comes over links. Called on the network's own tasks: it must not block, and a panic closes the link.
+/// Receives the frames, datagrams and close events of links. Methods run on network tasks and must not block. A panic
+/// closes the link.
 pub trait Sink: Send + Sync + 'static {
-    /// All frames of one read, at least one, in the order in which they were sent on this link in this class.
+    /// Delivers the frames of one read (at least one), in the order they were sent in this class on this link.
     fn on_frames(&self, link: &Link, class: Class, frames: Vec<Bytes>);
-    /// A datagram; these come in any order or not at all.
+    /// Delivers a datagram. Datagrams may be reordered or lost.
     fn on_datagram(&self, link: &Link, datagram: Bytes);
-    /// The link is over. Nothing more comes from it.
+    /// Reports that the link has ended. No frames follow.
     fn on_closed(&self, link: &Link, end: &LinkEnd);
 }
 
-/// Why a link is closed, as said to the other side.
+/// The reason for closing a link, sent to the peer as the QUIC application error code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum CloseCode {
-    /// No longer needed.
+    /// The link is no longer needed.
     Done = 0,
-    /// The process is going away.
+    /// The process is shutting down.
     Shutdown = 1,
-    /// What was sent is no frame.
+    /// The peer sent a malformed frame.
     BadFrame = 2,
-    /// The bearer of this certificate is not in the layout.
+    /// The peer's certificate or layout does not belong to this cluster.
     NotMember = 3,
-    /// A newer link of the same peer takes its place.
+    /// A newer link to the same peer replaces this one.
     Replaced = 4,
-    /// Too many clients.
+    /// The node has too many clients.
     Overloaded = 5,
-    /// A bug here.
+    /// A bug on the closing side.
     Internal = 6,
 }
 
-/// Who or what ended a link.
+/// The side that ended a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndedBy {
     Us,
     Peer,
-    /// Silence, or packets that make no sense: the peer may be gone.
+    /// An idle timeout or a protocol error; the peer may be down.
     Network,
 }
 
@@ -78,12 +81,12 @@ pub enum EndedBy {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkEnd {
     pub by: EndedBy,
-    /// A [`CloseCode`] as a number, where somebody gave one.
+    /// The numeric [`CloseCode`], if the closing side gave one.
     pub code: Option<u64>,
     pub text: String,
 }
 
-/// Why a frame was not taken. Nothing of it is sent.
+/// The reason a frame or datagram was not queued. No part of it is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {
     #[error("the queue to this peer is full")]
@@ -96,35 +99,35 @@ pub enum SendError {
     DatagramTooLarge { len: usize, max: usize },
 }
 
-/// What one link has carried.
+/// Traffic counters of one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkCounts {
     pub frames_sent: u64,
     pub bytes_sent: u64,
     pub frames_received: u64,
     pub bytes_received: u64,
-    /// Reads that gave at least one frame: frames per read is how well batching works.
+    /// Reads that yielded at least one frame. Frames per read measures how well batching works.
     pub reads: u64,
 }
 
-/// How the network between the two ends does.
+/// QUIC's statistics for the network path of one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PathCounts {
-    /// The smoothed round trip.
+    /// Smoothed round-trip time.
     pub round_trip_us: u64,
     pub packets_sent: u64,
-    /// UDP packets, which may hold several of QUIC's.
+    /// UDP datagrams received; each may hold several QUIC packets.
     pub packets_received: u64,
     pub bytes_received: u64,
-    /// Of the packets sent, those held for lost and sent again.
+    /// Sent packets that were declared lost.
     pub packets_lost: u64,
-    /// Times the sender slowed down because of loss.
+    /// Congestion events: the number of times the sender slowed down because of loss.
     pub slowdowns: u64,
-    /// The largest packet that has proved to pass.
+    /// The current path MTU.
     pub packet_bytes: u16,
 }
 
-/// A handle to a link; clones are the same link. It stays open until somebody closes it, whoever drops handles.
+/// A shared handle to a link. Dropping all handles does not close the link; call [`Link::close`].
 #[derive(Clone)]
 pub struct Link(Arc<Inner>);
 
@@ -148,14 +151,14 @@ struct Inner {
 
 struct Queue {
     classes: [Waiting; Class::COUNT],
-    /// The writer, when it has nothing it could do.
+    /// The writer task's waker, set while the writer has no work it can do.
     writer: Option<Waker>,
     closed: bool,
 }
 
 struct Waiting {
     frames: FrameWriter,
-    /// Taken by the writer, not yet with quinn as a whole.
+    /// Size of the batch that the writer has taken but not yet passed to quinn in full.
     writing_bytes: usize,
     writing_frames: usize,
 }
@@ -174,7 +177,7 @@ impl PartialEq for Link {
 }
 
 impl Link {
-    /// Unique among the links of one endpoint.
+    /// Returns an ID that is unique among the links of one endpoint.
     pub fn id(&self) -> u64 {
         self.0.id
     }
@@ -183,17 +186,17 @@ impl Link {
         &self.0.peer
     }
 
-    /// This side opened it.
+    /// Returns true if this side opened the link.
     pub fn dialled(&self) -> bool {
         self.0.dialled
     }
 
-    /// Where the peer is now.
+    /// Returns the peer's current address.
     pub fn remote(&self) -> std::net::SocketAddr {
         self.0.connection.remote_address()
     }
 
-    /// How the way to the peer does.
+    /// Returns statistics for the network path to the peer.
     pub fn path(&self) -> PathCounts {
         let ConnectionStats { path, udp_rx, .. } = self.0.connection.stats();
         PathCounts {
@@ -207,12 +210,13 @@ impl Link {
         }
     }
 
-    /// Takes one frame for sending; never waits. Frames of one class arrive in the order in which they were taken, if they arrive.
+    /// Queues one frame without blocking. Frames of one class arrive in order, unless the link breaks first.
     pub fn send(&self, class: Class, frame: &Bytes) -> Result<(), SendError> {
         self.send_all(class, std::slice::from_ref(frame)).1
     }
 
-    /// Takes frames in order until one is refused; returns how many were taken, and why not all. One lock and one wake-up for all.
+    /// Queues frames in order until one is refused, with a single lock and wake-up. Returns the number queued and the
+    /// error that stopped it, if any.
     pub fn send_all(&self, class: Class, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
         let mut queue = self.0.lock();
         if queue.closed {
@@ -245,14 +249,14 @@ impl Link {
         (taken, outcome)
     }
 
-    /// Bytes and frames that wait in a class.
+    /// Returns the bytes and frames queued in `class`, including the batch being written.
     pub fn waiting(&self, class: Class) -> (usize, usize) {
         let queue = self.0.lock();
         let waiting = &queue.classes[class.index()];
         (waiting.frames.bytes() + waiting.writing_bytes, waiting.frames.frames() + waiting.writing_frames)
     }
 
-    /// Sends a datagram: at once, unordered, perhaps never arriving. When too many wait the oldest is given up.
+    /// Sends an unreliable, unordered datagram. If the send buffer is full, the oldest datagram is dropped.
     pub fn send_datagram(&self, datagram: Bytes) -> Result<(), SendError> {
         let len = datagram.len();
         self.0.connection.send_datagram(datagram).map_err(|error| match error {
@@ -264,14 +268,14 @@ impl Link {
         })
     }
 
-    /// The largest datagram that goes over this link now: at least about 1,100 bytes, more when the path carries more.
+    /// Returns the current maximum datagram size: about 1,100 bytes, or more if the path MTU allows.
     pub fn datagram_bytes_max(&self) -> usize {
         self.0.connection.max_datagram_size().unwrap_or(0)
     }
 
-    /// Closes the link and says why. What waits is lost. Does nothing when it is over already.
+    /// Closes the link with a reason and discards queued frames. Does nothing if the link has already ended.
     pub fn close(&self, code: CloseCode, text: &str) {
-        // quinn would forget the reason it has if asked to close a second time.
+        // A second close would overwrite quinn's close reason.
         if self.0.connection.close_reason().is_none() {
             let end = LinkEnd { by: EndedBy::Us, code: Some(u64::from(code as u32)), text: text.to_owned() };
             self.0.end.get_or_init(|| end);
@@ -279,13 +283,13 @@ impl Link {
         }
     }
 
-    /// Waits for the end.
+    /// Waits until the link has ended.
     pub async fn closed(&self) -> LinkEnd {
         let reason = self.0.connection.closed().await;
         self.0.end.get_or_init(|| ending(reason)).clone()
     }
 
-    /// How it ended, if it has.
+    /// Returns how the link ended, or `None` while it is open.
     pub fn end(&self) -> Option<&LinkEnd> {
         self.0.end.get()
     }
@@ -301,8 +305,8 @@ impl Link {
         }
     }
 
-    /// Starts the tasks of a link whose handshake is done. `welcomed`: on the dialling side, the peer's foreground stream after its
-    /// welcome; on the accepting side nothing, and the welcome is sent.
+    /// Starts the tasks of a link after its handshake. The dialler passes the peer's foreground stream, positioned
+    /// after the welcome, as `welcomed`. The acceptor passes `None` and sends the welcome.
     pub(super) fn start(
         id: u64,
         connection: Connection,
@@ -344,13 +348,14 @@ impl Inner {
     }
 }
 
-/// Reads until the end, then tells it. The sink is told after all its readers have stopped, so nothing comes after the end.
+/// Runs the link's readers until the link ends, then notifies the sink. All readers stop first, so no frame follows
+/// `on_closed`.
 async fn live(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
     let mut readers = tokio::task::JoinSet::new();
     if let Some(stream) = welcomed {
         readers.spawn(read(link.clone(), Class::Foreground, stream, sink.clone()));
     }
-    // quinn gives streams in order of their numbers, and the transport settings allow no fourth.
+    // quinn yields streams in index order, and the transport settings allow no fourth stream.
     while let Ok(stream) = link.0.connection.accept_uni().await {
         let Some(class) = Class::ALL.get(stream.id().index() as usize) else { break };
         readers.spawn(read(link.clone(), *class, stream, sink.clone()));
@@ -370,7 +375,7 @@ async fn live(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
     sink.on_closed(&link, &end);
 }
 
-/// Closes the link if its task ends by a panic: otherwise the peer would wait for a reader that is no more.
+/// Closes the link if its task panics. Otherwise the peer would wait for a reader that no longer exists.
 struct Guard<'a>(&'a Link);
 
 impl Drop for Guard<'_> {
@@ -390,7 +395,8 @@ async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Si
                 return link.close(CloseCode::BadFrame, "a stream was finished; they stay open as long as the link");
             }
             Ok(_) => {}
-            // Either the link is over, and `live` knows why, or the peer reset a stream, which none of ours does.
+            // Either the link has ended, and `supervise` reports why, or the peer reset a stream, which Tidewater never
+            // does.
             Err(_) => return link.close(CloseCode::BadFrame, "a stream was reset"),
         }
         let mut frames = Vec::new();
@@ -442,20 +448,20 @@ struct Outgoing([Stream; Class::COUNT]);
 
 struct Stream {
     stream: SendStream,
-    /// Being written: `pieces[at..]` is what is left.
+    /// The batch being written; `pieces[at..]` remains.
     batch: Gathered,
     at: usize,
-    /// quinn takes no more now and will wake the writer when it does.
+    /// quinn accepts no more data now and will wake the writer when it does.
     blocked: bool,
 }
 
 impl Outgoing {
-    /// Opens all three at once, which costs nothing until something is written; `None` when the link is over.
+    /// Opens all three streams, which is free until data is written. Returns `None` if the link has ended.
     async fn open(link: &Link) -> Option<Self> {
         let mut streams = Vec::with_capacity(Class::COUNT);
         for class in Class::ALL {
             let stream = link.0.connection.open_uni().await.ok()?;
-            // Even what quinn holds already goes out in order of urgency.
+            // Priorities also order the data that quinn has already buffered.
             stream.set_priority(-(class.index() as i32)).ok()?;
             streams.push(Stream { stream, batch: Gathered::default(), at: 0, blocked: false });
         }
@@ -465,7 +471,7 @@ impl Outgoing {
         streams.try_into().ok().map(Self)
     }
 
-    /// Writes until nothing waits or nothing is taken. Ready when the link is over.
+    /// Writes until the queues are empty or all streams are blocked. Returns `Ready` when the link has ended.
     fn poll(&mut self, link: &Link, context: &mut Context<'_>) -> Poll<()> {
         for stream in &mut self.0 {
             stream.blocked = false;
@@ -488,7 +494,8 @@ impl Outgoing {
         Poll::Pending
     }
 
-    /// Takes what waits for streams that have nothing left. Ready(true): there is something to write. Ready(false): the link is over.
+    /// Gives each stream that has finished its batch the next one. Returns `Ready(true)` if there is data to write, and
+    /// `Ready(false)` if the link has ended.
     fn poll_refill(&mut self, link: &Link, context: &Context<'_>) -> Poll<bool> {
         let (mut frames, mut bytes, mut work) = (0, 0, false);
         let mut queue = link.0.lock();
@@ -530,10 +537,11 @@ impl Stream {
         self.at >= self.batch.pieces.len()
     }
 
-    /// Writes what quinn takes. An error means that the link is over or that the peer wants no more, which none of ours does.
+    /// Writes as much as quinn accepts. Fails if the link has ended or the peer stopped the stream, which Tidewater
+    /// never does.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Result<(), quinn::WriteError> {
         while !self.is_done() && !self.blocked {
-            // Cancel-safe: what has not resolved has written nothing, and its waker stays with the stream.
+            // Cancel-safe: a pending write has written nothing, and its waker stays registered with the stream.
             match pin!(self.stream.write_chunks(&mut self.batch.pieces[self.at..])).poll(context) {
                 Poll::Ready(written) => self.at += written?.chunks,
                 Poll::Pending => self.blocked = true,

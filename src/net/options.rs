@@ -1,4 +1,4 @@
-//! How QUIC is tuned, and why so.
+//! QUIC tuning parameters and the reasons for their values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,37 +8,40 @@ use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig
 
 use crate::wire::frame::{Class, FRAME_BYTES_MAX_DEFAULT};
 
-/// What may be set about links. Sizes in bytes, times in milliseconds; the limits say what [`NetOptions::clamped`] makes of a value
-/// outside them.
+/// Transport settings for an endpoint's links. Sizes are in bytes and times in milliseconds. [`NetOptions::clamped`]
+/// enforces the stated ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetOptions {
-    /// The largest payload of one frame, both ways. All nodes and clients of a cluster must agree. 1 KiB to 256 MiB.
+    /// Maximum payload of one frame, sent or received. Must be equal on all nodes and clients. 1 KiB to 256 MiB.
     pub frame_bytes_max: usize,
-    /// How much may wait per link and class before `Full`; one frame may overshoot it. At least 64 KiB, and well above the largest
-    /// frame: what comes behind a frame that fills the queue is dropped, and whoever asked waits for its deadline.
+    /// Bytes that may be queued per link and class before `send` returns `Full`; one frame may overshoot. At least 64
+    /// KiB. Keep it well above the largest frame: frames that find the queue full are dropped, and their requests time
+    /// out.
     pub queue_bytes_max: usize,
-    /// How many frames may wait per link and class before `Full`. At least 16.
+    /// Frames that may be queued per link and class before `send` returns `Full`. At least 16.
     pub queue_frames_max: usize,
-    /// How long dialling may take, all of it: name, handshake, welcome. 10 to 60,000.
+    /// Time limit for the handshake and the peer's welcome when dialling. 10 to 60,000.
     pub dial_timeout_ms: u64,
-    /// How many handshakes of others may be under way, and a quarter of them from one host; more are refused. A quarter is more than a
-    /// local cluster and its clients begin at once. 1 to 4096.
+    /// Maximum concurrent incoming handshakes; more are refused. One host may use a quarter of them, which by default
+    /// is more than a local cluster and its clients start at once. 1 to 4096.
     pub handshakes_max: usize,
-    /// Silence after which a keep-alive is sent. Less than a third of the idle timeout.
+    /// Idle time after which a keep-alive is sent. At most a third of the idle timeout.
     pub keep_alive_ms: u64,
-    /// Silence after which a link counts as gone. Never a failure detector: SWIM is, and it is quicker. 1,000 to 600,000.
+    /// Idle time after which a link is closed. This is not the failure detector; SWIM is, and it reacts sooner. 1,000
+    /// to 600,000.
     pub idle_timeout_ms: u64,
-    /// How much one stream may have under way unread. At least bandwidth times round trip, or a transfer does not fill the network; not much
-    /// more, since what a transfer has under way stands in line before everybody's next packet. 64 KiB to 256 MiB.
+    /// Flow-control window of one stream. It should be at least the bandwidth-delay product, so that a transfer fills
+    /// the network, but not much more, because a transfer's packets in flight delay all other packets. 64 KiB to 256
+    /// MiB.
     pub stream_window_bytes: u32,
-    /// The largest UDP payload that is tried for (1,200 to 32,000). What the path really carries is found out by probing; a network with
-    /// plain Ethernet frames settles near 1,472 whatever stands here.
+    /// Upper bound for path MTU discovery (1,200 to 32,000). On plain Ethernet, discovery settles near 1,472 regardless
+    /// of this value.
     pub udp_bytes_max: u16,
-    /// An acknowledgement is owed after this many packets ... 1 to 64.
+    /// Number of received packets that triggers an acknowledgement. 1 to 64.
     pub ack_packets: u32,
-    /// ... or after this time, whichever comes first. 1 to 25.
+    /// Longest time an acknowledgement is delayed while fewer than `ack_packets` packets have arrived. 1 to 25.
     pub ack_delay_ms: u64,
-    /// Send and receive buffers asked of the kernel for the one UDP socket; it gives no more than `net.core.{r,w}mem_max`.
+    /// Send and receive buffer size requested for the UDP socket. The kernel caps it at `net.core.{r,w}mem_max`.
     pub socket_buffer_bytes: usize,
 }
 
@@ -62,13 +65,13 @@ impl Default for NetOptions {
 }
 
 impl NetOptions {
-    /// The defaults for links that carry frames of up to this size: a few of them fit the queue.
+    /// Returns the defaults for the given maximum frame size, with a queue that holds at least four such frames.
     pub fn for_frames(frame_bytes_max: usize) -> Self {
         let default = Self::default();
         Self { frame_bytes_max, queue_bytes_max: default.queue_bytes_max.max(4 * frame_bytes_max), ..default }
     }
 
-    /// The same with every value within its limits.
+    /// Returns these options with every value clamped to its range.
     pub fn clamped(mut self) -> Self {
         self.frame_bytes_max = self.frame_bytes_max.clamp(1 << 10, 256 << 20);
         self.queue_bytes_max = self.queue_bytes_max.max(64 << 10);
@@ -84,48 +87,51 @@ impl NetOptions {
         self
     }
 
-    /// quinn's settings for these options, which must be clamped.
+    /// Builds quinn's transport configuration. The options must already be clamped.
     pub(super) fn transport(&self) -> TransportConfig {
         let mut transport = TransportConfig::default();
         let idle = IdleTimeout::from(VarInt::from_u32(self.idle_timeout_ms as u32));
         transport.max_idle_timeout(Some(idle)).keep_alive_interval(Some(Duration::from_millis(self.keep_alive_ms)));
 
-        // One stream each way per class, and no more: a peer that opens another is not one of ours.
+        // Exactly one stream per direction and class. Tidewater peers never open more.
         transport.max_concurrent_uni_streams(VarInt::from_u32(Class::COUNT as u32));
         transport.max_concurrent_bidi_streams(VarInt::from_u32(0));
 
-        // The bulkhead between classes. A stream can have at most its own window under way, and the link's windows hold those of all
-        // classes twice (quinn keeps a piece until all of it is acknowledged), so a class that is stuck cannot use up another's room.
+        // This isolates the classes. Each stream is limited to its own window, and the connection windows hold all
+        // stream windows twice (quinn keeps a chunk until all of it is acknowledged). So a stuck class cannot use up
+        // another's capacity.
         let stream = u64::from(self.stream_window_bytes);
         let link = stream * Class::COUNT as u64 * 2;
         transport.stream_receive_window(VarInt::from_u32(self.stream_window_bytes));
         transport.receive_window(VarInt::from_u64(link).expect("three clamped windows fit in 62 bits"));
         transport.send_window(link);
-        // Classes have different priorities and one stream each, so there is nobody to be fair to.
+        // Each stream has its own priority, so fairness between equal priorities never applies.
         transport.send_fairness(false);
 
-        // Membership speaks by datagrams of about a kilobyte, a few a second; old ones are worth nothing.
+        // SWIM sends a few datagrams of about a kilobyte per second, and old ones are worthless, so small buffers
+        // suffice.
         transport.datagram_receive_buffer_size(Some(256 << 10)).datagram_send_buffer_size(256 << 10);
 
-        // Each packet costs its own encryption, header and turn through quinn, so fewer and larger are cheaper wherever the path carries
-        // them; loopback and data-centre networks do.
+        // Encryption, headers and quinn's processing are paid per packet, so larger packets are cheaper where the path
+        // carries them, as loopback and data-centre networks do.
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(self.udp_bytes_max);
         transport.mtu_discovery_config(Some(mtu));
 
-        // By default every second packet is acknowledged at once, by a system call of its own. Answers mostly carry the acknowledgement
-        // along if it may wait for them.
+        // By default every second packet is acknowledged at once, with a system call of its own. A delayed
+        // acknowledgement can usually ride on the reply.
         let mut acks = AckFrequencyConfig::default();
         acks.ack_eliciting_threshold(VarInt::from_u32(self.ack_packets));
         acks.max_ack_delay(Some(Duration::from_millis(self.ack_delay_ms)));
         transport.ack_frequency_config(Some(acks));
 
-        // Cubic, which quinn calls ready; its BBR is marked experimental. The initial window is large because acknowledgements come
-        // seldom (above) and because peers sit in one data centre: the internet's cautious ten packets would stall on both.
+        // Cubic, because quinn marks its BBR as experimental. The initial window is large because acknowledgements are
+        // infrequent (see above) and peers share a data centre; the usual ten packets would stall.
         let mut cubic = CubicConfig::default();
         cubic.initial_window(1 << 20);
         transport.congestion_controller_factory(Arc::new(cubic));
-        // Nodes know each other's round trip to be short; the standard's guess of 333 ms would delay the first retransmission.
+        // Round trips between nodes are short. The standard's initial guess of 333 ms would delay the first
+        // retransmission.
         transport.initial_rtt(Duration::from_millis(50));
         transport.allow_spin(false);
         transport

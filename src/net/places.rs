@@ -1,13 +1,13 @@
-//! How many may shake hands at a time, and how many of them from one host.
+//! Limits concurrent incoming handshakes, in total and per host.
 //!
-//! Whoever reaches the port can begin handshakes and never end them, with no certificate at all. Each takes a place until its time is over,
-//! so no host gets so many that nodes and clients elsewhere find none.
+//! Any host that reaches the port can start handshakes and never finish them, even without a certificate. Each one
+//! holds a slot until it times out, so the per-host limit keeps slots free for nodes and clients elsewhere.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One host gets one of so many places.
+/// One host may hold at most `1 / HOSTS` of the slots.
 const HOSTS: usize = 4;
 
 pub(super) struct Places {
@@ -21,16 +21,16 @@ struct Taken {
     by_host: BTreeMap<IpAddr, usize>,
 }
 
-/// That of one handshake, until it is dropped.
+/// The slot of one handshake. Dropping it frees the slot.
 pub(super) struct Place {
     places: Arc<Places>,
     host: IpAddr,
 }
 
-/// What becomes of somebody who begins a handshake.
+/// The decision on an incoming handshake.
 pub(super) enum Admission {
     Begin(Place),
-    /// He may come again with the proof that he hears what is sent to his address.
+    /// The peer must first validate its source address with a QUIC Retry.
     ProveAddress,
     Refuse,
 }
@@ -40,8 +40,8 @@ impl Places {
         Arc::new(Self { count, taken: Mutex::default() })
     }
 
-    /// Anybody can begin handshakes in the name of addresses that are not his. So half of all places, and half of those of each host, are for
-    /// those who have proved theirs.
+    /// Decides whether a handshake from `address` may start. Source addresses can be spoofed, so half of all slots, and
+    /// half of each host's slots, are reserved for validated addresses.
     pub fn admit(self: &Arc<Self>, address: IpAddr, is_proven: bool) -> Admission {
         let host = host_of(address);
         let host_max = (self.count / HOSTS).max(2);
@@ -58,7 +58,7 @@ impl Places {
         Admission::Begin(Place { places: self.clone(), host })
     }
 
-    /// A poisoned lock means that a holder panicked between two plain assignments: what it guards is still good enough to count by.
+    /// Ignores lock poisoning: after a panic between two assignments the counts are still accurate enough.
     fn taken(&self) -> MutexGuard<'_, Taken> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,7 +77,7 @@ impl Drop for Place {
     }
 }
 
-/// By IPv6 a host has the last 64 bits to itself.
+/// Maps an address to its host. For IPv6 that is the /64 prefix, because one host can use every address in it.
 fn host_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -119,16 +119,16 @@ mod tests {
     #[test]
     fn half_of_the_places_are_for_proven_addresses() {
         let places = Places::new(16);
-        // In the name of one host, which still gets its own.
+        // A host whose address is being spoofed still gets its reserved slots.
         let forged = begin(&places, "10.0.0.1", false, 2);
         assert!(matches!(admit(&places, "10.0.0.1", false), Admission::ProveAddress));
         let own = begin(&places, "10.0.0.1", true, 2);
-        // In the name of many.
+        // Many spoofed addresses.
         let more = ["10.0.0.2", "10.0.0.3"].map(|address| begin(&places, address, false, 2));
         assert!(matches!(admit(&places, "10.0.0.4", false), Admission::ProveAddress));
         begin(&places, "10.0.0.4", true, 4);
         drop((forged, own, more));
-        // However few there are, one who comes alone gets in.
+        // Even with a single slot, a lone peer is admitted.
         begin(&Places::new(1), "10.0.0.1", false, 1);
     }
 }

@@ -1,8 +1,8 @@
-//! Whom a newcomer trusts: any node of the cluster, whatever its name.
+//! Certificate verification for seed addresses, where any node of the cluster is acceptable.
 //!
-//! A client begins with addresses and knows no names. It may take any node's word for the layout, but only a node's: the
-//! certificate must be of the cluster's authority, valid, made for a server, and name a node of this very cluster. All later
-//! links ask for a node by its name.
+//! A new client knows addresses but no node names. It may fetch the layout from any node, but only from a node: the
+//! certificate must be valid, issued by the cluster's authority for server use, and name a node of this cluster. Later
+//! links expect a specific node name.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::tls::{PeerIdentity, Role, bearer_name, bearer_of};
 
-/// Judges the certificate by the name that it tells itself; everything else is left to webpki.
+/// A server certificate verifier that accepts any node of `cluster`. It reads the node name from the certificate itself
+/// and leaves all other checks to webpki.
 #[derive(Debug)]
 pub(super) struct AnyNode {
     pub inner: Arc<WebPkiServerVerifier>,

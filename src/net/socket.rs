@@ -1,4 +1,4 @@
-//! The UDP socket under quinn: binding it, its buffers, and how many packets go into one system call. And what TCP does by itself.
+//! Socket tuning: buffer sizes and send batching for the UDP socket under quinn, and TCP keep-alive.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -15,37 +15,39 @@ use tokio::net::TcpStream;
 
 use super::udp::Udp;
 
-/// After so much silence the other end of a connection is asked whether it is still there, as Redis does it, and again after a third of that.
+/// Idle time before the first TCP keep-alive probe, the same as in Redis. Further probes follow every third of this
+/// time.
 const KEEPALIVE: Duration = Duration::from_secs(300);
-/// So often, before the connection counts as broken.
+/// Number of unanswered keep-alive probes after which the connection is closed.
 const KEEPALIVE_ASKS: u32 = 3;
 
-/// Ends a connection whose client has gone without a word, with its machine or the way there: it would hold its place for ever.
+/// Enables TCP keep-alive. Without it, a client whose machine or network disappears would hold a connection slot
+/// forever.
 pub fn keep_alive(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(KEEPALIVE_ASKS);
-    // Refused, it is as it was.
+    // Best effort: the connection also works without keep-alive.
     let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }
 
-/// What the kernel takes and gives in one segmented send or receive: the length field of UDP.
+/// Maximum bytes in one segmented (GSO or GRO) send or receive, set by UDP's length field.
 const SEGMENTED_BYTES_MAX: usize = 65_507;
 
-/// Wraps `socket` for quinn after asking for larger buffers: a burst that finds the receive buffer full is lost, and retransmitting
-/// costs far more than memory.
+/// Requests larger buffers and wraps `socket` for quinn. A burst that overflows the receive buffer is lost, and
+/// retransmission costs far more than the memory.
 pub(super) fn wrap(socket: UdpSocket, buffer_bytes: usize) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let options = socket2::SockRef::from(&socket);
-    // The kernel clips these to its own limit; a refusal leaves its default, with which everything still works.
+    // The kernel caps these at its own limit. On an error the default size stays, which also works.
     let _ = options.set_recv_buffer_size(buffer_bytes);
     let _ = options.set_send_buffer_size(buffer_bytes);
     Ok(Arc::new(Udp::new(socket)?))
 }
 
-/// Keeps segmented sends within what the kernel takes. quinn puts ten packets into one whatever their size, which beyond 6.5 KB a packet
-/// the kernel refuses as too long, and then all ten are lost.
+/// A socket wrapper that keeps segmented sends within the kernel's size limit. quinn batches ten packets regardless of
+/// their size; above 6.5 KB per packet the kernel rejects the batch and all ten are lost.
 #[derive(Debug)]
 pub(super) struct Segmented {
     inner: Arc<dyn AsyncUdpSocket>,
-    /// Of the packets in segmented sends so far: it grows when probing finds that a path carries more.
+    /// Largest packet size seen in a segmented send. It grows as MTU discovery finds larger sizes.
     largest: AtomicUsize,
     packets_received: usize,
 }
@@ -57,7 +59,7 @@ impl Segmented {
         Self { inner, largest: AtomicUsize::new(1), packets_received }
     }
 
-    /// The few sends that were made up before it was known that packets had become larger.
+    /// Sends an oversized batch in parts. Needed only for the few batches that quinn built before `largest` grew.
     fn split(&self, transmit: &Transmit, packet: usize) -> io::Result<()> {
         let together = (SEGMENTED_BYTES_MAX / packet).max(1) * packet;
         for (at, contents) in transmit.contents.chunks(together).enumerate() {
@@ -69,7 +71,8 @@ impl Segmented {
                 src_ip: transmit.src_ip,
             };
             match self.inner.try_send(&part) {
-                // To say so now would have quinn send all of it again: the rest is lost, which QUIC is made for.
+                // Returning `WouldBlock` now would make quinn resend the whole batch. Drop the rest; QUIC retransmits
+                // it.
                 Err(error) if at > 0 && error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 other => other?,
             }

@@ -1,4 +1,4 @@
-//! What an endpoint has counted since it was bound. Written by tasks, read by whoever reports.
+//! Counters of an endpoint since it was bound. Network tasks update them and status reports read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,19 +19,19 @@ pub struct NetStats {
     pub(super) queue_full: AtomicU64,
 }
 
-/// The counters at one moment.
+/// A snapshot of an endpoint's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetCounts {
     pub links_dialled: u64,
     pub links_accepted: u64,
-    /// Links open now: dialled + accepted - closed.
+    /// Links that have ended. The number of open links is dialled + accepted - closed.
     pub links_closed: u64,
     pub dials_failed: u64,
-    /// Others' handshakes that failed: foreign certificates, port scans, silence.
+    /// Incoming handshakes that failed, for example through foreign certificates, port scans or timeouts.
     pub handshakes_failed: u64,
-    /// Others' handshakes not begun because too many were under way.
+    /// Incoming handshakes refused because too many were in progress.
     pub handshakes_refused: u64,
-    /// Links closed because of a frame that was none.
+    /// Links closed because of a malformed frame.
     pub bad_frames: u64,
     pub frames_sent: u64,
     pub bytes_sent: u64,

@@ -1,4 +1,4 @@
-//! Real endpoints on loopback: what they carry, whom they refuse, what a fault costs. Every wait is bounded.
+//! Tests with real endpoints on loopback: delivery, authentication and injected faults. Every wait is bounded.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use crate::wire::frame::Class;
 
 pub(crate) const NOW_MS: u64 = 1_790_000_000_000;
 
-/// An authority whose certificates are valid whenever this test runs: rustls looks at the machine's clock.
+/// An authority valid for a century, because rustls checks certificates against the machine's clock.
 pub(crate) fn authority(cluster: &str) -> ClusterAuthority {
     ClusterAuthority::create(cluster, 36_500, 1_000_000_000_000).unwrap()
 }
@@ -48,7 +48,7 @@ enum Seen {
     Closed(LinkEnd),
 }
 
-/// A sink that passes everything on.
+/// A sink that forwards every event to a channel.
 struct Tell(mpsc::UnboundedSender<Seen>);
 
 impl Tell {
@@ -72,7 +72,7 @@ impl Sink for Tell {
     }
 }
 
-/// A link between two endpoints, with what each side's sink is told.
+/// A link between two endpoints, with the events of each side's sink.
 struct Pair {
     dialled: Link,
     dialler_told: mpsc::UnboundedReceiver<Seen>,
@@ -99,7 +99,7 @@ async fn next_end(told: &mut mpsc::UnboundedReceiver<Seen>) -> LinkEnd {
     .await
 }
 
-/// Sends with patience: full is an answer here, not an error.
+/// Sends a frame, retrying while the queue is full.
 async fn send(link: &Link, class: Class, frame: &Bytes) {
     while let Err(error) = link.send(class, frame) {
         assert_eq!(error, SendError::Full);
@@ -194,7 +194,7 @@ async fn a_big_frame_does_not_hold_up_small_ones_of_another_class() {
 
 #[tokio::test]
 async fn a_stuck_class_fills_its_own_queue_and_no_other() {
-    /// Never comes back from its first background frame until told.
+    /// A sink that blocks on its first background frame until it is released.
     struct Stuck(Mutex<std::sync::mpsc::Receiver<()>>, mpsc::UnboundedSender<()>);
     impl Sink for Stuck {
         fn on_frames(&self, _: &Link, class: Class, _: Vec<Bytes>) {
@@ -208,7 +208,7 @@ async fn a_stuck_class_fills_its_own_queue_and_no_other() {
         fn on_datagram(&self, _: &Link, _: Bytes) {}
         fn on_closed(&self, _: &Link, _: &LinkEnd) {}
     }
-    // The stuck reader occupies a thread of its own runtime, as a stopped process would its own.
+    // The blocked reader gets a runtime of its own, like a separate process.
     let other = tokio::runtime::Builder::new_multi_thread().worker_threads(3).enable_all().build().unwrap();
     let authority = authority("shop");
     let options = NetOptions { queue_bytes_max: 64 << 10, stream_window_bytes: 64 << 10, ..NetOptions::default() };
@@ -229,7 +229,7 @@ async fn a_stuck_class_fills_its_own_queue_and_no_other() {
     let full = soon(async {
         for sent in 0.. {
             if let Err(error) = link.send(Class::Background, &frame) {
-                // Once the peer takes no more, it stays full.
+                // Once the peer stops reading, the queue stays full.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 if link.send(Class::Background, &frame).is_err() {
                     return (sent, error);
@@ -273,10 +273,10 @@ async fn strangers_are_refused_both_ways_and_told_why() {
     let (foreign, foreign_addr) = bind(&theirs, "c", NetOptions::default());
     let (sink, _told) = Tell::new();
 
-    // The one who is dialled is foreign: we see it.
+    // The dialler rejects an acceptor from another authority.
     let error = soon(a.dial(&foreign_addr, "c", sink.clone())).await.unwrap_err();
     assert!(matches!(&error, NetError::NotTrusted { why, .. } if why.contains("another authority")), "{error}");
-    // Both are foreign to each other, so make the dialler one that trusts b but whom b does not trust.
+    // To test the acceptor's check, use a dialler that trusts b but that b does not trust.
     let issued = theirs.issue("d", Role::Node, &[], 36_500, 1_000_000_000_000).unwrap();
     let both = format!("{}{}", ours.certificate_pem(), theirs.certificate_pem());
     let spy = Identity::from_pem(&both, &issued.certificate_pem, &issued.key_pem, NOW_MS).unwrap();
@@ -293,7 +293,7 @@ async fn strangers_are_refused_both_ways_and_told_why() {
     let error = soon(a.dial(&addr, "B", sink.clone())).await.unwrap_err();
     assert!(matches!(&error, NetError::NotTrusted { .. }), "{error}");
     assert_eq!(a.stats().counts().dials_failed, 3);
-    // a's refusals of b count at b, the spy's too; the foreign one saw a's.
+    // b counts the handshakes that a aborted and the spy's; the foreign node counts a's.
     soon(async {
         while b.stats().counts().handshakes_failed < 2 || foreign.stats().counts().handshakes_failed < 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -319,7 +319,7 @@ async fn a_stolen_certificate_opens_no_link() {
     let client = Endpoint::client(new, NetOptions::default()).unwrap();
     pair(&client, &b, &addr, "b").await;
 
-    // Nor does it where its thief is dialled.
+    // A stolen certificate is also refused when its holder is the acceptor.
     let (_c, addr) = bind_as(thief.clone(), NetOptions::default());
     let error = soon(b.dial(&addr, "c", sink)).await.unwrap_err();
     assert!(matches!(error, NetError::Tls(TlsError::Refused { .. })), "{error}");
@@ -335,7 +335,7 @@ async fn an_authority_is_replaced_node_by_node() {
         let identity = Identity::from_pem(believed, &issued.certificate_pem, &issued.key_pem, NOW_MS).unwrap();
         bind_as(identity, NetOptions::default())
     };
-    // First all believe both, then all get new certificates, then the old authority is forgotten.
+    // All nodes trust both authorities, then get new certificates, then drop the old authority.
     let steps = [(&old, old.certificate_pem()), (&old, &both[..]), (&new, &both), (&new, new.certificate_pem())];
     for step in steps.windows(2) {
         let (a, a_addr) = node(step[0].0, step[0].1, "a");
@@ -353,7 +353,7 @@ async fn a_client_is_a_client_and_never_a_node() {
     let link = pair(&client, &b, &addr, "b").await;
     assert_eq!(link.accepted.peer(), &PeerIdentity::Client("n1".into()), "whatever node is called so");
 
-    // A client's certificate cannot serve: neither its name nor its purpose fits.
+    // A client certificate cannot be used by a server: neither its name nor its key usage fits.
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let poser = Endpoint::bind(any, identity(&authority, "n1", Role::Client), NetOptions::default()).unwrap();
     let (sink, _told) = Tell::new();
@@ -387,7 +387,7 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
         Endpoint::bind(any, identity, NetOptions::default()).unwrap()
     };
     let (a, b, stray) = (placed("a", 7), placed("b", 7), placed("c", 8));
-    // Knows nothing of layouts, as a client does, and as a node of an older version.
+    // This endpoint has no layout hash, like a client or a node of an older version.
     let (old, old_addr) = bind(&authority, "old", NetOptions::default());
     let addr = b.local_addr().unwrap().to_string();
     let (sink, _told) = Tell::new();
@@ -409,7 +409,7 @@ async fn who_begins_and_never_answers_does_not_shut_out_others() {
     let (sink, _told) = Tell::new();
     let mut deaf = tokio::task::JoinSet::new();
     for name in ["x", "y", "z"] {
-        // Hears nothing of what it is told, as if it had begun in the name of another's address.
+        // This dialler receives no replies, as if it had spoofed its source address.
         let control = FaultControl::new(1);
         control.set_everybody(Rule { cut_in: true, ..Rule::default() });
         let socket = FaultSocket::wrap(UdpSocket::bind("127.0.0.1:0").unwrap(), 1 << 20, control).unwrap();
@@ -448,7 +448,7 @@ async fn a_corrupt_frame_closes_its_link_and_no_other() {
     let (a, _) = bind(&authority, "a", NetOptions::default());
     let mut good = pair(&a, &b, &addr, "b").await;
 
-    // A node whose frames may be larger than b allows: the same as one that sends rubbish.
+    // To b, a frame above its size limit is as malformed as garbage.
     let lavish = NetOptions { frame_bytes_max: 64 << 20, queue_bytes_max: 64 << 20, ..NetOptions::default() };
     let (c, _) = bind(&authority, "c", lavish);
     let mut bad = pair(&c, &b, &addr, "b").await;
@@ -466,7 +466,7 @@ async fn a_corrupt_frame_closes_its_link_and_no_other() {
     assert_eq!(frames, [numbered(3, 10)]);
 }
 
-/// Binds where a process that has just died was listening.
+/// Binds the address of a process that has just died, retrying until the port is free.
 pub(crate) async fn bind_again(addr: SocketAddr) -> UdpSocket {
     soon(async {
         loop {
@@ -486,7 +486,7 @@ async fn a_restarted_peer_is_noticed_at_the_next_packet() {
     let b_identity = identity(&authority, "b", Role::Node);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let addr = socket.local_addr().unwrap();
-    // b's process: a runtime of its own, which dies without a word.
+    // b runs on its own runtime, which is shut down without closing its links.
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let control = FaultControl::new(1);
     let (b_control, first_identity) = (control.clone(), b_identity.clone());

@@ -1,6 +1,6 @@
-//! Who may speak: one certificate authority per cluster, one certificate per node and per client, both sides always shown.
+//! Mutual TLS: one certificate authority per cluster, and one certificate per node and per client.
 //!
-//! A certificate names its bearer in exactly one DNS name under `.tidewater`:
+//! A certificate names its subject in exactly one DNS name under `.tidewater`:
 //!
 //! ```text
 //!   n1.node.shop.tidewater         ops.client.shop.tidewater
@@ -8,13 +8,14 @@
 //!      ^^^^ role                       ^^^^^^ role
 //! ```
 //!
-//! so that the ordinary name check of webpki already refuses the wrong node, a client posing as a node, and another cluster's node
-//! even where two clusters were made from one authority. Other host names and addresses may stand beside it for the RESP door.
+//! webpki's ordinary name check therefore rejects the wrong node, a client posing as a node, and a node of another
+//! cluster, even if both clusters share an authority. A certificate may list further host names and addresses for the
+//! RESP listener.
 //!
-//! Keys are ECDSA P-256. Ed25519 would do for QUIC, but the same certificate serves TLS on the RESP door, and there are Redis clients
-//! whose TLS stack knows no Ed25519; links are few and long-lived, so what a signature costs does not matter.
+//! Keys are ECDSA P-256. Ed25519 would work for QUIC, but the RESP listener uses the same certificate, and some Redis
+//! clients do not support Ed25519. Links are few and long-lived, so signature cost does not matter.
 //!
-//! Sessions are never resumed: a handshake is rare, and each one is to prove both certificates anew.
+//! Session resumption is disabled: handshakes are rare, and each must verify both certificates again.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -43,19 +44,19 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::fingerprint::Fingerprint;
 use super::seed::AnyNode;
 
-/// The version of all that is said over links, between nodes and with clients. Whoever changes a message or a type in one raises it: it is agreed
-/// on in the handshake, so that versions that cannot talk never exchange a byte.
+/// The wire protocol version, for node-to-node and client links. It must change whenever the encoding of a message
+/// changes. It is negotiated by ALPN, so incompatible versions never exchange application data.
 pub const PROTOCOL: u32 = 5;
 
 const DOMAIN: &str = "tidewater";
 const SECONDS_A_DAY: u64 = 86_400;
-/// A certificate is good from two days before it was made: machines disagree about the time, and by many hours where somebody took local time
-/// for UTC.
+/// Certificates are valid from two days before their creation, because clocks can differ by many hours when local time
+/// is mistaken for UTC.
 const BACKDATE_SECONDS: u64 = 2 * SECONDS_A_DAY;
-/// A hundred years: longer is a typing mistake, and bounded dates cannot overflow.
+/// A hundred years. A longer validity is a typing mistake, and the bound keeps dates from overflowing.
 const VALID_DAYS_MAX: u32 = 36_525;
 
-/// What a certificate is for.
+/// The kind of process that a certificate identifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     Node,
@@ -71,7 +72,7 @@ impl Role {
     }
 }
 
-/// Who is at the other end of a link, as its certificate says.
+/// The role and name in a certificate, which identify one end of a link.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum PeerIdentity {
     Node(String),
@@ -99,7 +100,7 @@ impl std::fmt::Display for PeerIdentity {
     }
 }
 
-/// What is wrong with certificates and keys. Nothing was changed or opened.
+/// A failure to load, create or verify a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read {what} {path}: {source}")]
@@ -156,7 +157,7 @@ pub struct IssuedCertificate {
     pub key_pem: String,
 }
 
-/// The authority of one cluster: whoever holds its key can make nodes and clients.
+/// A cluster's certificate authority, including the private key that signs node and client certificates.
 pub struct ClusterAuthority {
     cluster: String,
     certificate_pem: String,
@@ -164,7 +165,8 @@ pub struct ClusterAuthority {
 }
 
 impl ClusterAuthority {
-    /// Makes a new authority. `cluster` becomes part of every certificate it issues. `wall_ms`: now.
+    /// Creates an authority, valid for `valid_days` from `wall_ms` (Unix time). Every certificate it issues names
+    /// `cluster`.
     pub fn create(cluster: &str, valid_days: u32, wall_ms: u64) -> Result<Self, TlsError> {
         check_name("cluster", cluster)?;
         let key = new_key()?;
@@ -176,13 +178,13 @@ impl ClusterAuthority {
         Ok(Self { cluster: cluster.to_owned(), certificate_pem, issuer: Issuer::new(params, key) })
     }
 
-    /// The authority whose PEM texts these are.
+    /// Parses an authority from its PEM certificate and key.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         let (certificate_origin, key_origin) = ("the given text".to_owned(), "the given text".to_owned());
         Self::parse(certificate_pem, key_pem, certificate_origin, key_origin)
     }
 
-    /// The authority whose PEM files these are.
+    /// Loads an authority from its PEM certificate and key files.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let certificate_pem = read("the authority's certificate", certificate)?;
         let key_pem = read("the authority's key", key)?;
@@ -204,17 +206,18 @@ impl ClusterAuthority {
         &self.cluster
     }
 
-    /// What every node and client needs beside its own certificate; no secret.
+    /// Returns the authority's public certificate, which every node and client must trust.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The secret.
+    /// Returns the authority's private key. Keep it secret.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// Issues a certificate for `name`. `hosts`: further host names and IP addresses that Redis clients may check on the RESP door.
+    /// Issues a certificate for `name`. `hosts` lists further host names and IP addresses, for Redis clients that
+    /// verify the host.
     pub fn issue(
         &self,
         name: &str,
@@ -246,7 +249,7 @@ impl ClusterAuthority {
     }
 }
 
-/// Who this process is: its certificate, the key to it, and the authority it trusts.
+/// The TLS credentials of a node or client: its certificate, its private key and the authorities it trusts.
 #[derive(Clone)]
 pub struct Identity {
     cluster: Arc<str>,
@@ -256,7 +259,7 @@ pub struct Identity {
     provider: Arc<CryptoProvider>,
     reset_key: Arc<::ring::hmac::Key>,
     not_after_s: i64,
-    /// A node's, as a hash.
+    /// Hash of the node's layout; `None` for clients.
     layout: Option<u64>,
     refused: Arc<[Fingerprint]>,
 }
@@ -268,7 +271,8 @@ impl std::fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// From PEM texts. Checks all that can be known now: the key fits, the authority issued it, it is valid at `wall_ms`.
+    /// Parses PEM texts. Checks that the key matches the certificate, that the authority issued the certificate, and
+    /// that it is valid at `wall_ms` (Unix time).
     pub fn from_pem(authority_pem: &str, certificate_pem: &str, key_pem: &str, wall_ms: u64) -> Result<Self, TlsError> {
         let origins = Origins {
             authority: "the given authority".to_owned(),
@@ -278,7 +282,7 @@ impl Identity {
         Self::parse(authority_pem, certificate_pem, key_pem, origins, wall_ms)
     }
 
-    /// From PEM files; see [`Identity::from_pem`].
+    /// Loads PEM files, with the checks of [`Identity::from_pem`].
     pub fn load(authority: &Path, certificate: &Path, key: &Path, wall_ms: u64) -> Result<Self, TlsError> {
         let authority_pem = read("the authority's certificate", authority)?;
         let certificate_pem = read("the certificate", certificate)?;
@@ -319,24 +323,25 @@ impl Identity {
         Ok(Self { cluster, bearer, certified, roots, provider, reset_key, not_after_s, layout: None, refused })
     }
 
-    /// For a node whose layout has this hash: it exchanges nothing with nodes that have another.
+    /// Sets this node's layout hash. Links to nodes with a different hash are refused.
     pub fn with_layout(self, hash: u64) -> Self {
         Self { layout: Some(hash), ..self }
     }
 
-    /// For who exchanges nothing with the bearers of these certificates. An error if this one is among them.
+    /// Sets the fingerprints of certificates whose links are refused. Fails if this identity's own certificate is
+    /// listed.
     pub fn refusing(self, refused: &[Fingerprint]) -> Result<Self, TlsError> {
         let identity = Self { refused: refused.into(), ..self };
         identity.check_refused(&identity.certified.cert[0], &identity.bearer)?;
         Ok(identity)
     }
 
-    /// Of this certificate.
+    /// Returns the fingerprint of this identity's certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.certified.cert[0])
     }
 
-    /// Whom this certificate names.
+    /// Returns the role and name in this identity's certificate.
     pub fn bearer(&self) -> &PeerIdentity {
         &self.bearer
     }
@@ -345,18 +350,19 @@ impl Identity {
         &self.cluster
     }
 
-    /// Whole days from `wall_ms` until the certificate expires; negative when it has.
+    /// Returns the whole days from `wall_ms` until the certificate expires; negative after expiry.
     pub fn days_left(&self, wall_ms: u64) -> i64 {
         (self.not_after_s - (wall_ms / 1000) as i64).div_euclid(SECONDS_A_DAY as i64)
     }
 
-    /// The name to ask for when dialling the node called `name`.
+    /// Returns the TLS server name to request when dialling the node `name`.
     pub(super) fn server_name(&self, name: &str) -> Result<String, TlsError> {
         check_name("node", name)?;
         Ok(bearer_name(name, Role::Node, &self.cluster))
     }
 
-    /// Whom the certificate that a peer has proved names. The handshake has checked its issuer; here its cluster is.
+    /// Returns the subject of a peer's certificate, after checking its cluster and the refused list. The handshake has
+    /// already checked the issuer.
     pub(super) fn identify(&self, certificate: &CertificateDer<'_>) -> Result<PeerIdentity, TlsError> {
         let origin = "of the peer";
         let (cluster, bearer) = bearer_of(certificate, origin)?;
@@ -375,7 +381,7 @@ impl Identity {
         Ok(())
     }
 
-    /// That the peer with whom `protocol` was agreed on has no other layout.
+    /// Fails if the negotiated ALPN `protocol` shows that the peer's layout differs (see `node_alpn`).
     pub(super) fn check_layout(&self, peer: &PeerIdentity, protocol: Option<&[u8]>) -> Result<(), TlsError> {
         if protocol != Some(node_alpn().as_bytes()) {
             return Ok(());
@@ -383,19 +389,20 @@ impl Identity {
         Err(TlsError::OtherLayout { one: self.bearer.clone(), other: peer.clone() })
     }
 
-    /// What is offered and taken, the best first.
+    /// Returns the ALPN protocols to offer and accept, most preferred first.
     fn protocols(&self) -> Vec<Vec<u8>> {
         let of_nodes = self.layout.map(|hash| [format!("{} {hash:016x}", node_alpn()), node_alpn()]);
         of_nodes.into_iter().flatten().chain([alpn()]).map(String::into_bytes).collect()
     }
 
-    /// Signs "I know nothing of this link". A node that has been restarted is believed only with the key it had before, so that key is
-    /// derived from the private key.
+    /// Returns the key that signs QUIC stateless resets. Peers accept a restarted node's reset only under the key it
+    /// used before, so the key is derived from the private key.
     pub(super) fn reset_key(&self) -> Arc<::ring::hmac::Key> {
         self.reset_key.clone()
     }
 
-    /// Marks connection ids as this node's. No secret, but the same after a restart.
+    /// Returns the key by which this node recognizes its own connection IDs. It is not secret, but stable across
+    /// restarts.
     pub(super) fn connection_id_key(&self) -> u64 {
         let mark = ::ring::hmac::sign(&self.reset_key, b"connection ids");
         mark.as_ref().iter().take(8).fold(0, |key, byte| key << 8 | u64::from(*byte))
@@ -416,7 +423,7 @@ impl Identity {
         QuicServerConfig::try_from(config).map_err(setup)
     }
 
-    /// For dialling one node by its name.
+    /// Builds the client configuration for dialling a node by name.
     pub(super) fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
         let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
@@ -424,7 +431,7 @@ impl Identity {
         self.quic_client_with(verifier)
     }
 
-    /// For dialling an address at which some node of this cluster must be, whichever it is.
+    /// Builds the client configuration that accepts any node of this cluster.
     pub(super) fn quic_client_of_any_node(&self) -> Result<QuicClientConfig, TlsError> {
         let inner = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
@@ -445,11 +452,11 @@ impl Identity {
     }
 }
 
-/// Shakes hands with Redis clients that speak TLS.
+/// Performs the server side of TLS handshakes with Redis clients.
 #[derive(Clone)]
 pub struct TlsAcceptor(tokio_rustls::TlsAcceptor);
 
-/// A Redis client's stream under TLS.
+/// A TLS connection with a Redis client.
 pub type TlsStream = tokio_rustls::server::TlsStream<tokio::net::TcpStream>;
 
 impl TlsAcceptor {
@@ -458,7 +465,8 @@ impl TlsAcceptor {
     }
 }
 
-/// TLS for the RESP door. `require_client_cert`: only bearers of a certificate of this cluster get in.
+/// Builds the TLS acceptor for the RESP listener. With `require_client_cert`, clients need a certificate from the
+/// cluster's authority.
 pub fn resp_server_config(identity: &Identity, require_client_cert: bool) -> Result<TlsAcceptor, TlsError> {
     let builder = rustls::ServerConfig::builder_with_provider(identity.provider.clone())
         .with_safe_default_protocol_versions()
@@ -477,7 +485,8 @@ pub fn resp_server_config(identity: &Identity, require_client_cert: bool) -> Res
     Ok(TlsAcceptor(tokio_rustls::TlsAcceptor::from(Arc::new(config))))
 }
 
-/// The host names and addresses in the certificate at `path`, as [`ClusterAuthority::issue`] takes them.
+/// Returns the host names and addresses in the certificate at `path`, in the form that [`ClusterAuthority::issue`]
+/// takes.
 pub fn hosts_of(path: &Path) -> Result<Vec<String>, TlsError> {
     let origin = path.display().to_string();
     let chain = certificates(&read("the certificate", path)?, &origin)?;
@@ -489,12 +498,12 @@ pub fn hosts_of(path: &Path) -> Result<Vec<String>, TlsError> {
     Ok(names.value.general_names.iter().filter_map(host_of).collect())
 }
 
-/// Writes a new file that everybody may read.
+/// Writes a new world-readable file. Fails if the file exists.
 pub fn write_certificate(path: &Path, pem: &str) -> Result<(), TlsError> {
     write_new(path, pem, 0o644)
 }
 
-/// Writes a new file that only its owner may read (0600 from its first moment on).
+/// Writes a new file that has mode 0600 from its creation. Fails if the file exists.
 pub fn write_key(path: &Path, pem: &str) -> Result<(), TlsError> {
     write_new(path, pem, 0o600)
 }
@@ -505,18 +514,18 @@ struct Origins {
     key: String,
 }
 
-/// What everybody offers and takes; clients nothing else.
+/// The base ALPN protocol, which all endpoints offer. Clients offer only this one.
 fn alpn() -> String {
     format!("{DOMAIN}/{PROTOCOL}")
 }
 
-/// Nodes offer this too, and before it the same with the hash of their layout. The first that both sides have is agreed on, so whoever ends up
-/// with just this has met a node with another layout.
+/// The ALPN protocol that signals a layout mismatch. Nodes offer it directly after the same string extended by their
+/// layout hash. The first common entry wins, so it is selected exactly when two nodes have different hashes.
 fn node_alpn() -> String {
     format!("{} layout", alpn())
 }
 
-/// AES-128 before AES-256: the same security for our purpose and fewer rounds for each packet.
+/// The cipher suites, AES-128 before AES-256: it is secure enough here and needs fewer rounds per packet.
 fn provider() -> CryptoProvider {
     use rustls::crypto::ring::{cipher_suite, default_provider};
     let mut provider = default_provider();
@@ -535,7 +544,7 @@ pub(super) fn bearer_name(name: &str, role: Role, cluster: &str) -> String {
     format!("{name}.{}.{cluster}.{DOMAIN}", role.label())
 }
 
-/// The cluster and the bearer that the one name under `.tidewater` tells.
+/// Parses the cluster and the subject from the certificate's single name under `.tidewater`.
 pub(super) fn bearer_of(certificate: &CertificateDer<'_>, origin: &str) -> Result<(String, PeerIdentity), TlsError> {
     let certificate = parsed(certificate, origin)?;
     let mut found = Vec::new();
@@ -560,7 +569,7 @@ pub(super) fn bearer_of(certificate: &CertificateDer<'_>, origin: &str) -> Resul
     Err(TlsError::NoBearer { origin: origin.to_owned(), found })
 }
 
-/// Whom the certificate names is no host.
+/// Returns the host name or address in a subject alternative name, skipping the `.tidewater` name.
 fn host_of(name: &GeneralName) -> Option<String> {
     match name {
         GeneralName::DNSName(name) if !name.ends_with(&format!(".{DOMAIN}")) => Some((*name).to_owned()),
@@ -583,7 +592,7 @@ fn cluster_of_authority(certificate: &CertificateDer<'_>, origin: &str) -> Resul
     cluster.map(str::to_owned).ok_or_else(|| wrong("names no cluster as its organization"))
 }
 
-/// That `certified` is of this authority and valid now, as every peer is going to check.
+/// Checks that one of `roots` issued `certified` and that it is valid at `wall_ms`, as every peer will.
 fn check_issued(
     certified: &CertifiedKey,
     roots: &Arc<RootCertStore>,
@@ -629,7 +638,7 @@ fn certified(
     })
 }
 
-/// All certificates of a PEM text; at least one.
+/// Parses all certificates in a PEM text. Fails if there are none.
 fn certificates(pem: &str, origin: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let not_pem = |why: String| TlsError::NotPem { what: "certificate", origin: origin.to_owned(), why };
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -665,7 +674,7 @@ fn dated(valid_days: u32, wall_ms: u64) -> Result<CertificateParams, TlsError> {
     if !(1..=VALID_DAYS_MAX).contains(&valid_days) {
         return Err(TlsError::BadValidity { days: valid_days });
     }
-    // A wall clock beyond the year 5000 is broken; the bound keeps date arithmetic from overflowing.
+    // A clock beyond the year 5000 is broken; the bound keeps the date arithmetic from overflowing.
     let now_s = (wall_ms / 1000).min(95_617_584_000);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let mut params = CertificateParams::default();
@@ -687,7 +696,7 @@ fn dns_name(name: &str) -> Result<SanType, TlsError> {
 
 fn further_host(host: &str) -> Result<SanType, TlsError> {
     let lower = host.to_ascii_lowercase();
-    // A wildcard is checked as the name it stands for.
+    // For a wildcard, validate the domain that it covers.
     let plain = lower.strip_prefix("*.").unwrap_or(&lower);
     if plain.ends_with(&format!(".{DOMAIN}")) || plain == DOMAIN || ServerName::try_from(plain).is_err() {
         return Err(TlsError::BadHost { host: host.to_owned() });
@@ -695,7 +704,7 @@ fn further_host(host: &str) -> Result<SanType, TlsError> {
     dns_name(host)
 }
 
-/// One label of a DNS name.
+/// Checks that `name` can be used as one DNS label.
 fn check_name(what: &'static str, name: &str) -> Result<(), TlsError> {
     let inner = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let ends = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
@@ -830,7 +839,7 @@ mod tests {
         use rustls::ClientConfig;
         use tokio::io::AsyncReadExt;
 
-        // rustls looks at the machine's clock, so these are valid for long.
+        // rustls checks against the machine's clock, so these certificates are valid for a century.
         let authority = ClusterAuthority::create("shop", 36_500, 1_000_000_000_000).unwrap();
         let issued = authority.issue("n1", Role::Node, &["localhost".to_owned()], 36_500, 1_000_000_000_000).unwrap();
         let identity =

@@ -1,8 +1,9 @@
-//! A UDP socket for quinn that asks the kernel for less than quinn's own for tokio, as every packet costs one or two system calls anyway:
+//! A UDP socket for quinn that needs fewer system calls and wake-ups than quinn's own tokio socket:
 //!
-//! - It is watched for packets that come, and for room to send only while there is none. A packet on its way out frees room, and each would
-//!   wake this process to tell it so.
-//! - A read that finds fewer packets than it has place for has emptied the queue, and is not repeated to hear that.
+//! - The socket is polled for writability only while the send buffer is full. Otherwise every sent packet would free
+//!   buffer space and wake the process.
+//! - A read that returns fewer packets than requested has drained the queue, so it is not repeated just to get
+//!   `WouldBlock`.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -20,7 +21,7 @@ use tokio::io::unix::AsyncFd;
 pub(super) struct Udp {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// The kernel had no room for a packet, and nobody waits for some yet.
+    /// Set when a send found the kernel's buffer full; cleared when a poller starts waiting for writability.
     is_full: AtomicBool,
 }
 
@@ -35,7 +36,8 @@ impl Udp {
 }
 
 fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
-    // SAFETY: a socket of the standard library owns its descriptor and keeps it until it is dropped, and here nobody puts another in its place.
+    // SAFETY: a standard library socket owns its descriptor until it is dropped, and this module never replaces the
+    // socket.
     Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
 }
 
@@ -65,7 +67,7 @@ impl AsyncUdpSocket for Udp {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         loop {
-            // It knows of what had come by now: what comes later is told anew, whatever is cleared below.
+            // The guard covers only readiness seen so far. Clearing it below does not lose packets that arrive later.
             let mut ready = ready!(self.socket.poll_read_ready(context))?;
             match self.state.recv(self.socket.get_ref().into(), buffers, meta) {
                 Ok(count) => {
@@ -75,7 +77,8 @@ impl AsyncUdpSocket for Udp {
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
-                // Of a packet sent earlier, as when its port is closed: the link finds out by itself.
+                // The error concerns an earlier send, for example to a closed port. The affected link detects that
+                // itself.
                 Err(_) => {}
             }
         }
@@ -98,11 +101,11 @@ impl AsyncUdpSocket for Udp {
     }
 }
 
-/// Who waits for room to send.
+/// A poller that waits for space in the socket's send buffer.
 #[derive(Debug)]
 struct Room {
     of: Arc<Udp>,
-    /// The same socket, watched for that alone.
+    /// A duplicate of the socket, registered for writability only while this poller waits.
     awaited: Option<AsyncFd<UdpSocket>>,
 }
 
@@ -112,7 +115,8 @@ impl UdpPoller for Room {
         let awaited = match &this.awaited {
             Some(awaited) => awaited,
             None => {
-                // Whoever comes upon what another met waits in its place: that one sends in vain once more, and then waits too.
+                // This poller may consume a flag set by another connection's send. That connection then fails one more
+                // send, sets the flag again and waits too.
                 let is_full = &this.of.is_full;
                 if !is_full.load(Ordering::Relaxed) || !is_full.swap(false, Ordering::Relaxed) {
                     return Poll::Ready(Ok(()));
@@ -120,7 +124,7 @@ impl UdpPoller for Room {
                 let same = this.of.socket.get_ref().try_clone();
                 match same.and_then(|same| watch(same, Interest::WRITABLE)) {
                     Ok(awaited) => this.awaited.insert(awaited),
-                    // Too many files are open, say. An error would end the link: it looks again in a moment instead.
+                    // For example, too many open files. An error would close the link, so poll again instead.
                     Err(_) => {
                         is_full.store(true, Ordering::Relaxed);
                         context.waker().wake_by_ref();

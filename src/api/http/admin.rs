@@ -1,4 +1,4 @@
-//! For people and programs: the paths, the node's account of itself, where a key lives.
+//! Informational routes: the index page, the node's status, and the location of a key.
 
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
@@ -12,7 +12,7 @@ use crate::api::door::Door;
 use crate::data::op::{Key, Whereabouts};
 use crate::wire::status::NodeStatus;
 
-/// Who this is and what can be asked.
+/// Serves an HTML page with the node's name and links to the other routes.
 pub async fn index<D: Door>(State(site): State<Site<D>>) -> Response {
     let me = site.door.me();
     let (layout, _) = site.door.layout();
@@ -36,7 +36,7 @@ pub async fn status<D: Door>(State(site): State<Site<D>>) -> Response {
     answer::json(StatusCode::OK, &status_json(&site.door.status().await))
 }
 
-/// All of it as it stands, but ids as 16 hexadecimal digits: most JSON readers round integers above 2^53.
+/// Converts the status to JSON. IDs become 16 hexadecimal digits, because most JSON readers round integers above 2^53.
 fn status_json(status: &NodeStatus) -> Value {
     let mut page = serde_json::to_value(status).expect("structs whose map keys are strings are always JSON");
     page["node"] = status.node.to_string().into();
@@ -62,7 +62,7 @@ struct WherePage {
     slot: u16,
     partition: u16,
     layout: u64,
-    /// Owners first, then stand-ins, in order of preference.
+    /// Owners first, then fallback nodes, in order of preference.
     nodes: Vec<WhereNode>,
 }
 
@@ -88,7 +88,7 @@ impl WherePage {
     }
 }
 
-/// Why a query names no key. Nothing was looked up.
+/// The reason a `/where` query string does not specify exactly one valid key.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 enum QueryError {
     #[error("no key was given: ask /where?key=..., any byte as %xx")]
@@ -103,7 +103,7 @@ enum QueryError {
     Long { size: usize, max: usize },
 }
 
-/// The bytes of `key=...`, which need not be text. As in a form, `+` is a space.
+/// Decodes the `key` parameter into bytes, which need not be UTF-8. As in an HTML form, `+` is a space.
 fn key_of(query: &str, size_max: usize) -> Result<Vec<u8>, QueryError> {
     let mut key = None;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -162,7 +162,7 @@ mod tests {
             ("key=123456789", Err(QueryError::Long { size: 9, max: 8 })),
         ];
         for (query, expected) in cases {
-            // The longest good case is 10 bytes; only the last is told to fit into 8.
+            // The longest valid case has 10 bytes. Only the last case gets the limit of 8.
             let size_max = if query.ends_with('9') { 8 } else { 64 };
             assert_eq!(key_of(query, size_max), expected.map(<[u8]>::to_vec), "{query}");
         }

@@ -1,4 +1,4 @@
-//! What an answer looks like: a status code, a type, a body, and never from a cache.
+//! Builds HTTP responses. All of them forbid caching.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderName, StatusCode};
@@ -15,14 +15,14 @@ pub fn page(code: StatusCode, content_type: &'static str, body: impl IntoRespons
     (code, headers, body).into_response()
 }
 
-/// One line of JSON.
+/// Responds with one line of JSON.
 pub fn json(code: StatusCode, value: &impl Serialize) -> Response {
     let mut body = serde_json::to_vec(value).expect("structs whose map keys are strings are always JSON");
     body.push(b'\n');
     page(code, JSON, body)
 }
 
-/// Anything but success: `status` for programs, `reason` for people.
+/// Responds with an error: `status` is a stable word for programs, and `reason` is a sentence for people.
 pub fn refusal(code: StatusCode, status: &'static str, reason: &str) -> Response {
     #[derive(Serialize)]
     struct Refusal<'a> {

@@ -1,7 +1,8 @@
-//! For probes. `/health`: would a restart help? `/ready`: should requests be sent here?
+//! Health probes. `/health` reports whether the store works, and `/ready` whether clients should use this node.
 //!
-//! A node that others see as down is healthy, and a node that waits for others is ready: every live node answers. Only one whose layout may be
-//! wrong does not, and no restart helps it before that is corrected.
+//! A node that is cut off from its peers is still healthy and ready, because it can serve weak consistency levels. A
+//! node whose layout may be wrong is healthy but not ready: a restart does not help until the configuration is
+//! corrected.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -10,7 +11,7 @@ use axum::response::Response;
 use super::{Site, answer};
 use crate::api::door::Door;
 
-/// 200 while the process runs and its store is not fenced.
+/// Responds with 200 unless the store has fail-stopped.
 pub async fn health<D: Door>(State(site): State<Site<D>>) -> Response {
     match site.door.fenced() {
         None => answer::page(StatusCode::OK, answer::PLAIN, "ok"),
@@ -18,7 +19,8 @@ pub async fn health<D: Door>(State(site): State<Site<D>>) -> Response {
     }
 }
 
-/// 200 while this node is a member that its own view has up, its store is open, and it takes requests by its layout.
+/// Responds with 200 if the store is open, the layout is not in dispute, and this node is a member that sees itself as
+/// up.
 pub async fn ready<D: Door>(State(site): State<Site<D>>) -> Response {
     if let Some(reason) = site.door.fenced() {
         return fenced(&reason);

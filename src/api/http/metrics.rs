@@ -1,6 +1,7 @@
-//! `/metrics`: the node's account of itself in Prometheus's text format, version 0.0.4.
+//! `/metrics`: the node's status in the Prometheus text format, version 0.0.4.
 //!
-//! Written by hand: a registry would have to be filled from the account at every scrape, only to print what is at hand.
+//! The text is written directly. A metrics registry would only be filled from the status at each scrape and then
+//! printed.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -20,7 +21,7 @@ pub async fn metrics<D: Door>(State(site): State<Site<D>>) -> Response {
     answer::page(StatusCode::OK, PROMETHEUS, text(&site.door.status().await))
 }
 
-/// Everything in `status`, each family with its help and type.
+/// Renders `status` as metric families, each with its help text and type.
 pub fn text(status: &NodeStatus) -> String {
     let mut page = Page::default();
     let (node, incarnation) = (status.node.to_string(), status.incarnation.to_string());
@@ -95,7 +96,7 @@ fn requests(page: &mut Page, requests: &RequestStatus) {
     took.part("_count", &[], sum);
 }
 
-/// With a capital letter and a full stop.
+/// Capitalizes the first letter and appends a full stop.
 fn sentence(words: &str) -> String {
     let mut letters = words.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
@@ -117,14 +118,14 @@ enum Kind {
     Histogram,
 }
 
-/// The text so far, and the families in it: a scrape with one twice is refused as a whole.
+/// The page being built. It tracks family names, because Prometheus rejects a whole scrape that repeats one.
 #[derive(Default)]
 struct Page {
     text: String,
     names: BTreeSet<String>,
 }
 
-/// A family that has its help and type; its samples come next.
+/// A metric family whose header has been written. Its samples follow.
 struct Family<'a> {
     text: &'a mut String,
     name: String,
@@ -151,7 +152,7 @@ impl Page {
         self.family(name, Kind::Gauge, help).sample(&[], value);
     }
 
-    /// One sample for each value of one label.
+    /// Writes a gauge family with one sample per value of `label`.
     fn by<'v>(&mut self, name: &str, help: &str, label: &str, samples: impl Iterator<Item = (&'v str, u64)>) {
         let mut family = self.family(name, Kind::Gauge, help);
         for (value, count) in samples {
@@ -165,7 +166,7 @@ impl Family<'_> {
         self.part("", labels, value);
     }
 
-    /// Of a histogram, whose samples have names of their own.
+    /// Writes a sample whose name is the family's name plus the suffix `end`, as histograms need.
     fn part(&mut self, end: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
         let name = &self.name;

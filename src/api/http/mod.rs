@@ -1,18 +1,18 @@
-//! The HTTP door: how a node is, for people, probes and Prometheus. Read only.
+//! The read-only HTTP frontend: node status for operators, health probes and Prometheus.
 //!
 //! ```text
 //!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /  /status  /where
-//!                                                       -> health  /health  /ready       -> Door
+//!                                                       -> health  /health  /ready       -> the node
 //!                                                       -> metrics /metrics
 //! ```
-//! hyper is driven here rather than by `axum::serve`, which can bound neither the wait for a request nor the number of connections.
-//! Whatever a client does or leaves undone, a connection ends by itself:
-//! 1. The next request's head has to come within the timeout, and to be short.
-//! 2. A request is answered within the timeout, if only by saying that the node did not answer. Bodies are not read.
-//! 3. A connection takes no more requests after [`CONNECTION_AGE_MAX`], and has the timeout to end what is under way.
+//! This module drives hyper itself, because `axum::serve` can limit neither the wait for a request nor the number of
+//! connections. Every connection ends, regardless of the client's behaviour:
+//! 1. The head of the next request must be short and arrive within the timeout.
+//! 2. Each request is answered within the timeout, with 503 if the node has not replied. Request bodies are not read.
+//! 3. After [`CONNECTION_AGE_MAX`] a connection accepts no more requests, and gets one timeout to finish the current
+//!    one.
 //!
-//! Trusts: those who can reach the address; there is no password, since nothing here changes or shows data. Does not: serve keys,
-//! keep anything, or speak TLS.
+//! There is no password and no TLS, because no route changes or reveals stored data.
 
 mod admin;
 mod answer;
@@ -43,14 +43,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::door::Door;
 
-/// Settings of the HTTP door.
+/// Settings of the HTTP listener.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// Connections served at once; one more is told so and closed.
+    /// Maximum concurrent connections. Further connections get a 503 and are closed.
     pub max_connections: usize,
-    /// How long a client may take to ask, the node to answer and the client to take the answer, each, in milliseconds.
+    /// Time limit in milliseconds for each of: receiving a request, getting the node's reply, and sending the response.
     pub timeout_ms: u64,
-    /// Largest key that `/where` takes, in bytes.
+    /// Largest key that `/where` accepts, in bytes.
     pub key_size_max: usize,
 }
 
@@ -66,19 +66,19 @@ impl HttpOptions {
     }
 }
 
-/// After this long a connection takes no more requests, so that none holds its place for ever.
+/// Age after which a connection accepts no more requests, so that no client holds a slot forever.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
-/// Longest request line and headers, in bytes. A longer path than 64 KiB hyper refuses by itself.
+/// Maximum size of the request line and headers, in bytes. hyper itself refuses paths over 64 KiB.
 const HEAD_BYTES_MAX: usize = 80 << 10;
-/// Connections being told at once that there are too many; beyond these they are closed without a word.
+/// Maximum excess connections being sent a 503 at once. Further ones are closed without a response.
 const TURNED_AWAY_MAX: usize = 64;
-/// How long telling that may take.
+/// Time limit for sending that 503.
 const TURN_AWAY: Duration = Duration::from_secs(1);
-/// Pause after the machine refused a connection (no more file descriptors): trying at once would only burn CPU.
+/// Pause after `accept` fails, for example when file descriptors run out. Retrying at once would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves HTTP/1.1 on `listener` until `shutdown` turns true (or its sender is gone); then takes no more, answers what is under way
-/// and returns, at the latest after the timeout.
+/// Serves HTTP/1.1 on `listener` until `shutdown` becomes true or its sender is dropped. Then finishes the requests in
+/// flight and returns, within the timeout.
 pub async fn serve<D: Door>(
     listener: TcpListener,
     door: D,
@@ -122,7 +122,7 @@ pub async fn serve<D: Door>(
         }
     }
     drop(listener);
-    // Each ends by itself, see above.
+    // Every connection ends by itself; see the module comment.
     while let Some(ended) = connections.join_next().await {
         report(ended);
     }
@@ -136,7 +136,7 @@ fn report(ended: Result<(), tokio::task::JoinError>) {
 }
 
 async fn serve_one(stream: TcpStream, router: Router, patience: Duration, mut stop: watch::Receiver<bool>) {
-    // Answers are written whole: waiting for more would only delay them.
+    // Responses are written in one piece, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let mut connection = pin!(
         http1::Builder::new()
@@ -164,7 +164,7 @@ async fn serve_one(stream: TcpStream, router: Router, patience: Duration, mut st
     }
 }
 
-/// Says that there are too many, so that a probe can tell it from a dead node.
+/// Sends a 503 to a connection over the limit, so that a probe can distinguish a busy node from a dead one.
 async fn turn_away(mut stream: TcpStream) {
     let body = "{\"status\":\"overloaded\",\"reason\":\"too many HTTP connections at this node: try again\"}\n";
     let answer = format!(
@@ -174,7 +174,7 @@ async fn turn_away(mut stream: TcpStream) {
     );
     let mut heard = [0; 4096];
     let told = timeout(TURN_AWAY, async {
-        // Closing while bytes are unread resets the connection, which may take the answer along.
+        // Closing with unread bytes resets the connection, which can discard the response.
         if stream.read(&mut heard).await? > 0 {
             stream.write_all(answer.as_bytes()).await?;
             stream.shutdown().await?;
@@ -185,7 +185,7 @@ async fn turn_away(mut stream: TcpStream) {
     let _ = told.await;
 }
 
-/// What every path may use.
+/// State shared by all route handlers.
 #[derive(Clone)]
 struct Site<D> {
     door: D,
@@ -217,7 +217,7 @@ async fn wrong_method(method: Method) -> Response {
     answer::refusal(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", &reason)
 }
 
-/// Answers for a node that does not.
+/// Middleware that responds with 503 if the handler does not finish within the timeout.
 async fn in_time(State(patience): State<Duration>, request: Request, next: Next) -> Response {
     timeout(patience, next.run(request)).await.unwrap_or_else(|_| {
         let reason = format!("the node gave no account of itself within {} ms", patience.as_millis());

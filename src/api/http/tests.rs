@@ -1,4 +1,4 @@
-//! The door over real sockets, against a node that is what a test says it is.
+//! Tests of the HTTP frontend over real sockets, against a fake node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,13 +21,13 @@ use crate::host::reply::{HungUp, Reply};
 use crate::ring::layout::{Layout, Member};
 use crate::wire::status::{AbsenceStatus, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, SyncStatus, TOOK_US};
 
-/// What the node is at the moment.
+/// The fake node's current state.
 struct State {
     status: NodeStatus,
     layout: Layout,
     up: Vec<bool>,
     asked: Vec<Key>,
-    /// The node gives no account of itself.
+    /// If true, status requests never complete.
     silent: bool,
 }
 
@@ -237,7 +237,7 @@ struct Answer {
 }
 
 impl Answer {
-    /// The only answer on `stream`, up to its end.
+    /// Reads `stream` to its end and parses it as one response.
     async fn read(mut stream: TcpStream) -> Self {
         let mut bytes = Vec::new();
         within(stream.read_to_end(&mut bytes)).await.unwrap();
@@ -255,7 +255,7 @@ impl Answer {
         serde_json::from_str(&self.body).unwrap()
     }
 
-    /// Code, and `status` and `reason` of the JSON.
+    /// Returns the status code and the JSON fields `status` and `reason`.
     fn refusal(&self) -> (u16, String, String) {
         let json = self.json();
         (self.code, json["status"].as_str().unwrap().into(), json["reason"].as_str().unwrap().into())
@@ -366,8 +366,8 @@ fn assert_small(value: &Value) {
     }
 }
 
-/// Reads a scrape as a strict scraper would: every sample's family has been announced, once; none comes twice. Samples by name and
-/// labels as they are written.
+/// Parses a scrape strictly: each family must be declared exactly once, and no sample may repeat. Returns the samples,
+/// keyed by name and labels as written.
 fn scrape(text: &str) -> BTreeMap<String, f64> {
     let name_ok = |name: &str| {
         !name.is_empty()
@@ -405,7 +405,7 @@ fn scrape(text: &str) -> BTreeMap<String, f64> {
     samples
 }
 
-/// `name="value",...` with `\\`, `\"` and `\n` escaped.
+/// Checks the syntax `name="value",...`, with `\\`, `\"` and `\n` as the only escapes.
 fn assert_labels(mut labels: &str, name_ok: impl Fn(&str) -> bool) {
     loop {
         let (name, value) = labels.split_once("=\"").unwrap();
@@ -495,7 +495,7 @@ fn names_of_any_letters_do_not_break_a_scrape() {
     let mut status = status();
     status.name = "a \"quoted\"\\\nname} 1".into();
     status.hints_for = [("\\".into(), 1), ("\"".into(), 2), ("\n".into(), 3), ("é,x=\"".into(), 4)].into();
-    // One that is taken, two that become one, one with a line's end.
+    // A name already in use, two names that collide after sanitizing, and a name with a newline.
     status.counters = [("hints", 1), ("a-b_total", 2), ("a.b_total", 3), ("c\nd", u64::MAX)]
         .map(|(name, count)| (name.to_string(), count))
         .into();
@@ -568,7 +568,7 @@ async fn one_connection_too_many_is_told_so_and_places_come_free() {
     let site = Site::open(HttpOptions { max_connections: 2, ..HttpOptions::default() }).await;
     let mut held = Vec::new();
     for _ in 0..2 {
-        // A first answer proves that the connection has its place.
+        // The first response proves that the connection holds a slot.
         let mut stream = site.connect().await;
         stream.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
         let mut first = [0; 15];
@@ -593,7 +593,7 @@ async fn clients_that_dawdle_or_talk_nonsense_lose_only_their_connection() {
     let mut idle = site.connect().await;
     idle.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
     for stream in [&mut dawdler, &mut idle] {
-        // Closed by the node: the read ends.
+        // The read ends because the node closes the connection.
         within(stream.read_to_end(&mut Vec::new())).await.unwrap();
     }
     let long = format!("/{}", "x".repeat(70_000));
@@ -603,7 +603,7 @@ async fn clients_that_dawdle_or_talk_nonsense_lose_only_their_connection() {
     assert_eq!(Answer::read(stream).await.code, 400);
     let mut stream = site.connect().await;
     let request = format!("GET / HTTP/1.1\r\nhost: node\r\nx: {}\r\n\r\n", "x".repeat(super::HEAD_BYTES_MAX));
-    // The node need not hear all of it.
+    // The node may close the connection before the write completes.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut answer = [0; 12];
     within(stream.read_exact(&mut answer)).await.unwrap();
@@ -634,7 +634,7 @@ async fn a_client_that_takes_no_answers_does_not_hold_up_the_end() {
     let site = Site::open(quick()).await;
     let mut deaf = site.connect().await;
     let requests = b"GET /metrics HTTP/1.1\r\nhost: node\r\n\r\n".repeat(1_000);
-    // Until both directions are full.
+    // Write until the buffers in both directions are full.
     while let Ok(written) = tokio::time::timeout(Duration::from_millis(500), deaf.write_all(&requests)).await {
         written.unwrap();
     }

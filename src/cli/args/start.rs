@@ -1,4 +1,4 @@
-//! The verbs that start nodes: `dev`, `node` and `demo`.
+//! Arguments of the subcommands that start nodes: `dev`, `node` and `demo`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,10 +20,10 @@ Examples:
 Ctrl-C stops all nodes in an orderly way. A node that is killed stays down until it is started
 again, by --restart or by its own command line `tidewater node --config DIR/nK/node.toml`.")]
 pub struct DevArgs {
-    /// How many nodes [default: 3, or what the data folder was made with]
+    /// Number of nodes [default: 3, or the number the data directory was created with]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub nodes: Option<u16>,
-    /// Where certificates, settings, stores and logs are kept
+    /// Directory for certificates, settings, stores and logs
     #[arg(long, value_name = "DIR", default_value = "./tidewater-data")]
     pub data: PathBuf,
     /// RESP port of the first node; the others count up [default: 7001]
@@ -35,13 +35,13 @@ pub struct DevArgs {
     /// HTTP port of the first node; the others count up [default: 8001]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub http_port: Option<u16>,
-    /// Owners of each key [default: 3, or as many as there are nodes]
+    /// Replicas of each key [default: 3, or the number of nodes if that is smaller]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub replicas: Option<u8>,
-    /// Spread the nodes over this many zones, turn by turn [default: 1]
+    /// Assign the nodes to this many zones, round-robin [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub zones: Option<u16>,
-    /// Start node K again in a cluster that runs already, and return
+    /// Restart node K of a running cluster, then exit
     #[arg(
         long,
         value_name = "K",
@@ -49,7 +49,7 @@ pub struct DevArgs {
         value_parser = clap::value_parser!(u16).range(1..=64)
     )]
     pub restart: Option<u16>,
-    /// Let `tidewater faults` hurt the nodes that are started now
+    /// Allow `tidewater faults` to inject faults into the nodes started now
     #[arg(long)]
     pub allow_faults: bool,
     /// How long to wait until every node is ready
@@ -68,19 +68,19 @@ Examples:
 Every setting may also be given in the environment: TIDEWATER_MEMORY=1GiB, or, with two underscores
 for the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set wins over it, and it over the file.")]
 pub struct NodeArgs {
-    /// The settings; deploy/node.toml tells them all
+    /// The configuration file; deploy/node.toml describes every setting
     #[arg(long, value_name = "FILE", env = "TIDEWATER_CONFIG")]
     pub config: PathBuf,
-    /// Give one setting another value, as name=value or section.name=value
+    /// Override one setting, as name=value or section.name=value
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub overrides: Vec<String>,
-    /// Let every client hurt this node on purpose (`tidewater faults`); the same as --set allow_faults=true
+    /// Allow any client to inject faults (`tidewater faults`); the same as --set allow_faults=true
     #[arg(long)]
     pub allow_faults: bool,
-    /// Judge the settings, print what they mean, load the certificates and stop
+    /// Validate the settings and certificates, print the effective values, and exit
     #[arg(long, conflicts_with = "probe")]
     pub check: bool,
-    /// Say whether the node of these settings is open on this machine (exit code 0: it is; 1: it is not)
+    /// Check whether this node is running on this machine (exit code 0: yes; 1: no)
     #[arg(long)]
     pub probe: bool,
 }
@@ -88,10 +88,10 @@ pub struct NodeArgs {
 /// `tidewater demo`
 #[derive(Args, Clone, Debug)]
 pub struct DemoArgs {
-    /// Where the demo's cluster is kept
+    /// Directory for the demo cluster
     #[arg(long, value_name = "DIR", default_value = "./tidewater-demo")]
     pub data: PathBuf,
-    /// Files and folders to import [default: the sources of the crates in the local cargo registry]
+    /// Files and directories to import [default: the crate sources in the local cargo registry]
     #[arg(long = "from", value_name = "PATH")]
     pub from: Vec<PathBuf>,
     /// Import at most this many files
@@ -106,7 +106,7 @@ pub struct DemoArgs {
     /// HTTP port of the first node
     #[arg(long, value_name = "PORT", default_value_t = 8401)]
     pub http_port: u16,
-    /// Keep the data folder when done
+    /// Keep the data directory afterwards
     #[arg(long)]
     pub keep: bool,
 }

@@ -1,4 +1,4 @@
-//! `tidewater tls`: which certificates, for whom.
+//! Arguments of `tidewater tls`.
 
 use std::path::PathBuf;
 
@@ -25,48 +25,48 @@ pub struct TlsArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum TlsVerb {
-    /// Make the authority of a new cluster: ca.crt and ca.key
+    /// Create the certificate authority of a new cluster: ca.crt and ca.key
     Init(TlsInitArgs),
     /// Issue a certificate for a node or a client: NAME.crt and NAME.key
     Issue(TlsIssueArgs),
-    /// Show the certificates of a folder: names, roles, when they end, fingerprints
+    /// List the certificates in a directory: names, roles, expiry, fingerprints
     Show(TlsShowArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct TlsInitArgs {
-    /// Where ca.crt and ca.key are written
+    /// Directory to write ca.crt and ca.key to
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The cluster's name; certificates of another name are refused
+    /// The cluster's name; nodes refuse certificates of other clusters
     #[arg(long, value_name = "NAME")]
     pub cluster: String,
-    /// How many days the authority lasts
+    /// Validity of the authority, in days
     #[arg(long, value_name = "COUNT", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub days: u32,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct TlsIssueArgs {
-    /// The folder that holds ca.crt and ca.key
+    /// Directory that holds ca.crt and ca.key
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The node's name as in node.toml, or the client's
+    /// The node's name as in node.toml, or a name for the client
     #[arg(long, value_name = "NAME")]
     pub name: String,
-    /// What the certificate is for
+    /// Whether the certificate is for a node or a client
     #[arg(long, value_enum, value_name = "ROLE")]
     pub role: TlsRole,
     /// A host name or address at which Redis clients reach the node over TLS; may be repeated
     #[arg(long = "host", value_name = "HOST")]
     pub hosts: Vec<String>,
-    /// Where NAME.crt, NAME.key and a copy of ca.crt are written [default: --dir]
+    /// Directory to write NAME.crt, NAME.key and a copy of ca.crt to [default: --dir]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// How many days it lasts
+    /// Validity of the certificate, in days
     #[arg(long, value_name = "COUNT", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub days: u32,
-    /// Replace a certificate of this name; without --host its hosts stay
+    /// Replace an existing certificate; without --host, its hosts are kept
     #[arg(long)]
     pub force: bool,
 }
@@ -79,9 +79,10 @@ pub enum TlsRole {
 
 #[derive(Args, Clone, Debug)]
 pub struct TlsShowArgs {
+    /// Directory that holds ca.crt and the certificates with their keys
     #[arg(long, value_name = "DIR", default_value = "./tidewater-data/tls")]
     pub dir: PathBuf,
-    /// The form of what is printed
+    /// Output format
     #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
     pub output: Output,
 }
