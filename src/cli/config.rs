@@ -41,12 +41,15 @@ pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> 
         |error: std::io::Error| CliError::usage(format!("cannot read the settings in {}: {error}", file.display()));
     let length = std::fs::metadata(file).map_err(unreadable)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(CliError::usage(format!("{} has {length} bytes: that is no settings file", file.display())));
+        return Err(CliError::usage(format!(
+            "{} has {length} bytes, which is too large for a configuration file",
+            file.display()
+        )));
     }
     let text = std::fs::read_to_string(file).map_err(unreadable)?;
     let base = file.parent().unwrap_or(Path::new(""));
     parse(&file.display().to_string(), &text, base, environment, flags)
-        .map_err(|error| CliError::usage(format!("these settings cannot be used\n{error}")))
+        .map_err(|error| CliError::usage(format!("invalid configuration\n{error}")))
 }
 
 /// Parses and validates configuration text. `origin` names it in errors, and relative paths in it start at `base`.
@@ -59,7 +62,7 @@ pub fn parse(
 ) -> Result<Loaded, ConfigError> {
     let document = DeTable::parse(text).map_err(|error| {
         let place = error.span().map_or(Place::Nowhere, |span| place_in(text, span.start));
-        let message = format!("this is no TOML: {}", error.message());
+        let message = format!("invalid TOML: {}", error.message());
         ConfigError { origin: origin.to_owned(), problems: vec![Problem { place, field: String::new(), message }] }
     })?;
     let mut reader = Reader::new(origin, text, environment, flags);
@@ -73,8 +76,8 @@ pub fn parse(
         }
     }
     let (meanings, mut warnings) = reader.finish(&root)?;
-    let config = config.expect("a setting that is missing is a problem, and problems have ended this");
-    warnings.extend(doubts(&config));
+    let config = config.expect("`finish` fails if a required setting is missing");
+    warnings.extend(risky_settings(&config));
     Ok(Loaded { config, meanings, warnings })
 }
 
@@ -116,13 +119,13 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<
     config.horizon_ms = reader.or(root, "horizon", time_ms(0, 3_650 * DAY_MS), config.horizon_ms);
     config.sync_bytes_per_second = reader.or(root, "sync_rate", size(0, 1 << 40), config.sync_bytes_per_second);
     config.allow_faults = reader.or(root, "allow_faults", switch(), config.allow_faults);
-    read_doors(reader, root, &mut config);
+    read_listeners(reader, root, &mut config);
     read_limits(reader, root, &mut config);
     read_consistency(reader, root, &mut config);
     config.swim = read_swim(reader, root);
     let log = reader.section(root, "log");
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
-    let filter = text_kind(is_filter, "a level or levels by room, as \"info\" or \"info,tidewater::node=debug\"");
+    let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");
     config.log = LogConfig { filter: reader.or(&log, "filter", filter, config.log.filter) };
     is_complete.then_some(config)
 }
@@ -167,7 +170,7 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
     Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
 }
 
-fn read_doors<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
     let quic = reader.section(root, "quic");
     config.quic.listen = reader.or(&quic, "listen", listen(), config.quic.listen);
     config.quic.frame_bytes_max =
@@ -233,21 +236,23 @@ fn count(least: u64, most: u64) -> super::settings::Kind<u64> {
 }
 
 /// Returns warnings about settings that are allowed but risky.
-fn doubts(config: &NodeConfig) -> Vec<String> {
-    let mut doubts = Vec::new();
+fn risky_settings(config: &NodeConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
     if config.allow_faults {
-        doubts.push(
-            "allow_faults = true: EVERY CLIENT MAY CUT OFF, STOP, KILL AND WIPE THIS NODE (`tidewater faults`); not for production".into(),
+        warnings.push(
+            "allow_faults = true: ANY CLIENT CAN PARTITION, PAUSE, KILL AND WIPE THIS NODE (`tidewater faults`); not for production".into(),
         );
     }
     if !config.resp.passwords.is_empty() && !config.resp.tls && !config.resp.listen.ip().is_loopback() {
-        doubts.push("resp.passwords travel in the clear: set resp.tls = true, or keep the network private".into());
+        warnings.push("resp.passwords are sent unencrypted: set resp.tls = true, or keep the network private".into());
     }
     if config.layout.replicas < 3 && config.layout.members.len() >= 3 {
         let replicas = config.layout.replicas;
-        doubts.push(format!("layout.replicas = {replicas}: a quorum of {replicas} does without no owner; 3 is usual"));
+        warnings.push(format!(
+            "layout.replicas = {replicas}: a quorum needs every owner, so it tolerates no failure; 3 is usual"
+        ));
     }
-    doubts
+    warnings
 }
 
 #[cfg(test)]
@@ -290,12 +295,12 @@ resp = "10.0.0.3:7001"
 http = "10.0.0.3:8001"
 "#;
 
-    fn judged(text: &str) -> Result<Loaded, ConfigError> {
+    fn parsed(text: &str) -> Result<Loaded, ConfigError> {
         parse("node.toml", text, Path::new("/etc/tidewater"), &[], &[])
     }
 
     fn refused(text: &str) -> String {
-        judged(text).expect_err("this is to be refused").to_string()
+        parsed(text).expect_err("invalid configuration").to_string()
     }
 
     /// Returns `SMALL` with the first `from` replaced by `to`.
@@ -314,7 +319,7 @@ http = "10.0.0.3:8001"
 
     #[test]
     fn a_small_file_gets_the_defaults() {
-        let config = judged(SMALL).expect("fine").config;
+        let config = parsed(SMALL).expect("fine").config;
         assert_eq!(config.data, Path::new("/etc/tidewater/store"));
         assert_eq!(config.tls.key, Path::new("/etc/tidewater/tls/n1.key"));
         assert_eq!(config.memory_bytes, 256 << 20);
@@ -327,8 +332,8 @@ http = "10.0.0.3:8001"
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_line_field_and_what_is_allowed() {
-        for (text, told) in [
+    fn errors_name_the_line_the_setting_and_the_allowed_values() {
+        for (text, expected) in [
             // Unknown settings, with suggestions.
             (changed("cluster", "clustre"), "node.toml:1:1: clustre: there is no such setting; did you mean cluster?"),
             (
@@ -349,7 +354,7 @@ http = "10.0.0.3:8001"
             ),
             (
                 changed("[resp]", "[resp]\nbananas = 1"),
-                "there are: listen, tls, passwords, open, connections_max, pipeline_max",
+                "valid names: listen, tls, passwords, open, connections_max, pipeline_max",
             ),
             // Missing.
             (changed("cluster = \"shop\"", ""), "node.toml: cluster: is missing: use a name of 1 to 63 letters"),
@@ -367,10 +372,10 @@ http = "10.0.0.3:8001"
             (changed("data = \"store\"", "data = 5"), "node.toml:3:1: data: 5 is not allowed: use a path"),
             (changed("[resp]", "[resp]\ntls = \"yes\""), "resp.tls: \"yes\" is not allowed: use true or false"),
             (changed("[tls]", "[http]\nlisten = {}\n[tls]"), "http.listen: a section is not allowed: use an address"),
-            (changed("name = \"n1\"", "name = \"n1\"\nlog = \"info\""), "log: \"info\" is no section: use [log]"),
+            (changed("name = \"n1\"", "name = \"n1\"\nlog = \"info\""), "log: \"info\" is not a section: use [log]"),
             (
                 changed("replicas = 3", "members = 7").replace("[[layout.members]]", "[[other]]"),
-                "layout.members: 7 is no list of sections: use [[layout.members]]",
+                "layout.members: 7 is not a list of sections: use [[layout.members]]",
             ),
             // Out of range, or of the wrong form.
             (
@@ -420,7 +425,7 @@ http = "10.0.0.3:8001"
             ),
             (
                 changed("[tls]", "[log]\nfilter = \"a=b=c\"\n[tls]"),
-                "log.filter: \"a=b=c\" is not allowed: use a level or levels by room",
+                "log.filter: \"a=b=c\" is not allowed: use a level or levels by module",
             ),
             // Settings that contradict each other.
             (
@@ -481,16 +486,16 @@ http = "10.0.0.3:8001"
                 "resp.listen: 0.0.0.0:7001 can be reached from other machines and asks for no password",
             ),
             // Invalid TOML.
-            (changed("[tls]", "[tls"), "node.toml:5:5: this is no TOML: "),
-            (changed("name = \"n1\"", "cluster = \"n1\""), "node.toml:2:1: this is no TOML: duplicate key"),
+            (changed("[tls]", "[tls"), "node.toml:5:5: invalid TOML: "),
+            (changed("name = \"n1\"", "cluster = \"n1\""), "node.toml:2:1: invalid TOML: duplicate key"),
         ] {
             let error = refused(&text);
-            assert!(error.contains(told), "wanted: {told}\ngot:    {error}");
+            assert!(error.contains(expected), "wanted: {expected}\ngot:    {error}");
         }
     }
 
     #[test]
-    fn everything_wrong_is_told_at_once_in_the_order_of_the_file() {
+    fn all_errors_are_reported_in_file_order() {
         let error =
             refused(&changed("replicas = 3", "replicas = 0\ncolour = 1").replace("data = \"store\"", "data = 5"));
         let lines: Vec<&str> = error.lines().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
@@ -498,11 +503,11 @@ http = "10.0.0.3:8001"
     }
 
     #[test]
-    fn a_password_is_never_told() {
+    fn passwords_are_never_printed() {
         let error = refused(&changed("[\"secret\"]", "\"secret\""));
-        assert!(error.contains("resp.passwords: what is given is not allowed: use a list"), "{error}");
+        assert!(error.contains("resp.passwords: the given value is not allowed: use a list"), "{error}");
         assert!(!error.contains("secret"));
-        let meanings = judged(SMALL).expect("fine").meanings;
+        let meanings = parsed(SMALL).expect("fine").meanings;
         assert!(meanings.iter().all(|meaning| !meaning.value.contains("secret")), "{meanings:?}");
     }
 
@@ -513,7 +518,7 @@ http = "10.0.0.3:8001"
         assert_eq!(loaded.config.layout.replicas, 2);
         let loaded = parse("node.toml", SMALL, Path::new(""), &variables, &["layout.replicas=1".into()]).expect("fine");
         assert_eq!(loaded.config.layout.replicas, 1);
-        let meaning = loaded.meanings.iter().find(|meaning| meaning.field == "layout.replicas").expect("it is told");
+        let meaning = loaded.meanings.iter().find(|meaning| meaning.field == "layout.replicas").expect("listed");
         assert_eq!(meaning.place, Place::Flag);
         let config = with_variable("TIDEWATER_CONSISTENCY__WRITE", "ALL").expect("fine").config;
         assert_eq!(config.consistency.write, Level::All);
@@ -524,29 +529,29 @@ http = "10.0.0.3:8001"
     }
 
     #[test]
-    fn wrong_overrides_are_told_with_their_source() {
-        for (result, told) in [
+    fn invalid_overrides_are_reported_with_their_source() {
+        for (result, expected) in [
             (
                 with_variable("TIDEWATER_MEMORY", "lots"),
                 "environment variable TIDEWATER_MEMORY: memory: 'lots' is not allowed: use a size",
             ),
             (with_flag("memory=lots"), "--set: memory: 'lots' is not allowed: use a size"),
             (with_flag("memry=1GiB"), "--set: memry: there is no such setting; did you mean memory?"),
-            (with_flag("memory"), "--set: 'memory' sets nothing: use name=value"),
+            (with_flag("memory"), "--set: 'memory' is not an assignment: use name=value"),
             (with_flag("resp.password=x"), "did you mean resp.passwords?"),
             (with_flag("replicas=2"), "did you mean layout.replicas?"),
         ] {
-            let error = result.expect_err(told).to_string();
-            assert!(error.contains(told), "wanted: {told}\ngot:    {error}");
+            let error = result.expect_err(expected).to_string();
+            assert!(error.contains(expected), "wanted: {expected}\ngot:    {error}");
         }
     }
 
     #[test]
-    fn a_strange_variable_is_a_warning_and_the_clients_own_are_none() {
+    fn an_unknown_variable_warns_but_a_client_variable_does_not() {
         let loaded = with_variable("TIDEWATER_MEMROY", "1GiB").expect("fine");
-        let told = "environment variable TIDEWATER_MEMROY names no setting; did you mean memory?";
-        assert!(loaded.warnings.iter().any(|warning| warning == told), "{:?}", loaded.warnings);
-        let quiet = judged(SMALL).expect("fine").warnings.len();
+        let expected = "environment variable TIDEWATER_MEMROY is not a setting; did you mean memory?";
+        assert!(loaded.warnings.iter().any(|warning| warning == expected), "{:?}", loaded.warnings);
+        let quiet = parsed(SMALL).expect("fine").warnings.len();
         assert_eq!(with_variable("TIDEWATER_CONNECT", "a:1").expect("fine").warnings.len(), quiet);
     }
 
@@ -558,7 +563,7 @@ http = "10.0.0.3:8001"
     }
 
     #[test]
-    fn hostile_text_is_refused_and_nothing_worse() {
+    fn malformed_documents_are_refused_without_panicking() {
         let deep = format!("a = {}{}", "[".repeat(100_000), "]".repeat(100_000));
         for text in [
             "",

@@ -31,7 +31,7 @@ impl Log {
     pub fn start(filter: &str) -> Result<Self, CliError> {
         let filter = match std::env::var("RUST_LOG") {
             Ok(text) if !text.is_empty() => EnvFilter::try_new(&text).map_err(|error| {
-                CliError::usage(format!("environment variable RUST_LOG: '{text}' is no filter: {error}"))
+                CliError::usage(format!("environment variable RUST_LOG: '{text}' is not a valid filter: {error}"))
             })?,
             _ => EnvFilter::try_new(filter).map_err(|error| CliError::usage(format!("log.filter: {error}")))?,
         };
@@ -44,12 +44,12 @@ impl Log {
             .log_internal_errors(false);
         log.try_init().map_err(|error| CliError::failed(format!("cannot start the log: {error}")))?;
         // So would the default panic hook, and a panicking lane must reach the code that ends the process.
-        let told = lines.clone();
+        let panic_lines = lines.clone();
         std::panic::set_hook(Box::new(move |panic| {
             let trace = Backtrace::capture();
             let trace = if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
             // Bypasses the filter. The write cannot fail: the queue accepts the line or counts it as dropped.
-            let _ = told.clone().write_all(format!("{panic}\n{trace}").as_bytes());
+            let _ = panic_lines.clone().write_all(format!("{panic}\n{trace}").as_bytes());
         }));
         Ok(Self { lines, writer })
     }
@@ -76,7 +76,7 @@ impl Log {
 /// Creates the line queue and starts the thread that writes it to `out`.
 fn queue(out: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     let dropped = Arc::new(OnceLock::new());
-    let out = Counted { out, dropped: dropped.clone(), told: 0 };
+    let out = Counted { out, dropped: dropped.clone(), reported: 0 };
     let (lines, writer) = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).thread_name("log").finish(out);
     dropped.get_or_init(|| lines.error_counter());
     (lines, writer)
@@ -86,7 +86,7 @@ fn queue(out: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
 struct Counted<W> {
     out: W,
     dropped: Arc<OnceLock<ErrorCounter>>,
-    told: usize,
+    reported: usize,
 }
 
 impl<W: Write> Write for Counted<W> {
@@ -97,9 +97,13 @@ impl<W: Write> Write for Counted<W> {
     /// Called when the queue is empty. Reports the lines dropped since the last call.
     fn flush(&mut self) -> io::Result<()> {
         let dropped = self.dropped.get().map_or(0, ErrorCounter::dropped_lines);
-        if dropped > self.told {
-            writeln!(self.out, "{} lines are missing here: the log was not read for a while", dropped - self.told)?;
-            self.told = dropped;
+        if dropped > self.reported {
+            writeln!(
+                self.out,
+                "{} log lines were dropped because standard error was not being read",
+                dropped - self.reported
+            )?;
+            self.reported = dropped;
         }
         self.out.flush()
     }
@@ -110,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_writes_does_not_wait_for_who_reads_and_what_is_missing_is_told() {
+    fn logging_never_blocks_and_dropped_lines_are_reported() {
         let (read, write) = io::pipe().unwrap();
         let (mut lines, writer) = queue(write);
         let line = [&[b'.'; 1_023][..], b"\n"].concat();
@@ -124,6 +128,8 @@ mod tests {
         drop((lines, writer));
         let text = reader.join().unwrap();
         assert_eq!(text.matches(".\n").count(), 2 * LINES_MAX - dropped);
-        assert!(text.ends_with(&format!("\n{dropped} lines are missing here: the log was not read for a while\n")));
+        assert!(
+            text.ends_with(&format!("\n{dropped} log lines were dropped because standard error was not being read\n"))
+        );
     }
 }

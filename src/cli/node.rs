@@ -27,7 +27,7 @@ const BACKLOG: u32 = 1_024;
 /// File descriptors reserved for uses other than RESP connections: the store's tables and logs, HTTP and internals.
 const OTHER_FILES: u64 = 1_024;
 /// Time that work on other threads gets to finish after the node has stopped.
-const LEFT_WORK_WAIT: Duration = Duration::from_secs(1);
+const RUNTIME_SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs the subcommand. It builds its own runtime, because the thread count comes from the settings.
 pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
@@ -39,16 +39,16 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
         .collect();
     let loaded = config::load(&args.config, &environment, &args.overrides)?;
     if args.check {
-        print(&told(&loaded))?;
-        let unfit = |error: TlsError| {
-            CliError::failed(format!("the settings are fine, but the node cannot start with its certificate: {error}"))
+        print(&describe_settings(&loaded))?;
+        let unusable = |error: TlsError| {
+            CliError::failed(format!("the settings are valid, but the node cannot start with its certificate: {error}"))
         };
-        let identity = identity(&loaded.config.tls).map_err(unfit)?;
+        let identity = identity(&loaded.config.tls).map_err(unusable)?;
         if let Some(member) = loaded.config.member().filter(|_| loaded.config.resp.tls)
-            && !covers(&hosts_of(&loaded.config.tls.certificate).map_err(unfit)?, &member.resp)
+            && !covers(&hosts_of(&loaded.config.tls.certificate).map_err(unusable)?, &member.resp)
         {
             print(&format!(
-                "# warning: tls.certificate is not for the host of {}, to which cluster-aware clients are sent: those that check it refuse \
+                "# warning: tls.certificate does not cover the host of {}, the address given to cluster clients: clients that verify it will refuse \
                  this node (`tidewater tls issue --host`)\n",
                 member.resp
             ))?;
@@ -70,7 +70,7 @@ fn run_to_the_end(loaded: Loaded) -> Result<ExitCode, CliError> {
     let runtime = super::runtime(loaded.config.thread_count())?;
     let result = runtime.block_on(serve(loaded.config));
     // Any remaining work is a write stuck in the storage engine, and no task is waiting for it.
-    runtime.shutdown_timeout(LEFT_WORK_WAIT);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WAIT);
     result
 }
 
@@ -123,8 +123,8 @@ impl Running {
         let Self { host, resp, http, close } = self;
         // Fails only if both listeners have already ended.
         let _ = close.send(true);
-        let doors = async { (resp.await, http.await) };
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(8), doors).await;
+        let listeners = async { (resp.await, http.await) };
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(8), listeners).await;
         host.stop().await.map_err(|error| CliError::failed(error.to_string()))
     }
 }
@@ -144,13 +144,13 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
     let host = Host::start(&config).await.map_err(|error| failed(&error))?;
     // Listen only now. A command queued during start-up could run long after its client had retried on another node.
     let listening = resp_socket.listen(BACKLOG).map_err(no_resp);
-    let (listener, pages) =
+    let (listener, http_listener) =
         match listening.and_then(|listener| Ok((listener, http_socket.listen(BACKLOG).map_err(no_http)?))) {
             Ok(listening) => listening,
             Err(error) => {
                 // Another process started listening on the address after the bind. Stop the host cleanly.
                 if let Err(error) = host.stop().await {
-                    tracing::warn!(%error, "stopping what had been started");
+                    tracing::warn!(%error, "the node did not stop cleanly after the failed start");
                 }
                 return Err(error);
             }
@@ -169,7 +169,7 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
         ..RespOptions::default()
     };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
-    let http = tokio::spawn(http::serve(pages, host.handle().clone(), http_options, closed.clone()));
+    let http = tokio::spawn(http::serve(http_listener, host.handle().clone(), http_options, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let identity = identity(&config.tls).map_err(|error| failed(&error))?;
@@ -194,7 +194,7 @@ fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
 /// cannot open a table.
 fn open_files_max() -> u64 {
     rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot find out how many files this process may open");
+        tracing::warn!(%error, "cannot read the open-file limit");
         u64::MAX
     })
 }
@@ -205,7 +205,7 @@ fn connections_max(wanted: u32, files: u64) -> u32 {
     let most = u32::try_from(left).unwrap_or(u32::MAX);
     if most < wanted {
         tracing::warn!(
-            "this process may open {files} files, so it takes {most} connections of Redis clients at once, and not {wanted} \
+            "the open-file limit is {files}, so this node accepts {most} Redis connections instead of {wanted} \
              (resp.connections_max): raise the limit (LimitNOFILE= in a unit, ulimit -n in a shell)"
         );
     }
@@ -238,11 +238,11 @@ fn notify(state: &str) {
         Ok(())
     };
     if let Err(error) = send() {
-        tracing::warn!("the service manager could not be told '{state}': {error}");
+        tracing::warn!("cannot send '{state}' to the service manager: {error}");
     }
 }
 
-fn told(loaded: &Loaded) -> String {
+fn describe_settings(loaded: &Loaded) -> String {
     let width = loaded.meanings.iter().map(|meaning| meaning.field.len()).max().unwrap_or(0);
     let mut text = String::new();
     for meaning in &loaded.meanings {
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_covers_the_hosts_that_it_names() {
+    fn a_certificate_covers_only_its_hosts() {
         let hosts = ["n1.example.net", "*.example.org", "10.0.0.1", "2001:db8::1"].map(str::to_owned);
         for covered in ["N1.example.net:7001", "n1.example.org:7001", "10.0.0.1:7001", "[2001:DB8:0::1]:7001"] {
             assert!(covers(&hosts, covered), "{covered}");

@@ -19,7 +19,7 @@ use super::args;
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
 /// `TIDEWATER_*` variables that are command-line options rather than node settings, and so cause no warning.
-const ENVIRONMENT_OTHERS: [&str; 10] =
+const CLI_VARIABLES: [&str; 10] =
     ["CONFIG", "CONNECT", "ZONE", "TLS", "TIMEOUT", "READ", "WRITE", "DURABLE", "ZONES", "OWNERS"];
 
 /// Maximum length of `tls.refused`. With more stolen certificates than this, replace the authority.
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
                     let given = Override { place: Place::Flag, text: text.to_owned() };
                     reader.overrides.insert(field.trim().to_owned(), given);
                 }
-                None => reader.problem(Place::Flag, "", format!("'{flag}' sets nothing: use name=value")),
+                None => reader.problem(Place::Flag, "", format!("'{flag}' is not an assignment: use name=value")),
             }
         }
         reader
@@ -176,7 +176,7 @@ impl<'a> Reader<'a> {
             Some(table) => section.table = Some(table),
             None => {
                 let given = shown(value);
-                self.problem(place.clone(), &section.name, format!("{given} is no section: use [{}]", section.name));
+                self.problem(place.clone(), &section.name, format!("{given} is not a section: use [{}]", section.name));
             }
         }
         self.places.insert(section.name.clone(), place.clone());
@@ -203,7 +203,7 @@ impl<'a> Reader<'a> {
                 tables.into_iter().enumerate().map(number).collect()
             }
             _ => {
-                let message = format!("{} is no list of sections: use [[{}]]", shown(value), list.name);
+                let message = format!("{} is not a list of sections: use [[{}]]", shown(value), list.name);
                 self.problem(place, &list.name, message);
                 Vec::new()
             }
@@ -213,7 +213,7 @@ impl<'a> Reader<'a> {
     /// Reads an optional setting. Returns `default` if it is absent or invalid; an invalid value is recorded as a
     /// problem.
     pub fn or<T>(&mut self, section: &Section<'a>, name: &str, kind: Kind<T>, default: T) -> T {
-        self.read(section, name, kind, Some(default)).expect("read gives the default back")
+        self.read(section, name, kind, Some(default)).expect("`read` returns the default if there is no valid value")
     }
 
     /// Reads a required setting. Records a problem and returns `None` if it is absent or invalid.
@@ -248,7 +248,7 @@ impl<'a> Reader<'a> {
                 Some(value)
             }
             Err(given) => {
-                let given = if kind.secret { "what is given".into() } else { given };
+                let given = if kind.secret { "the given value".into() } else { given };
                 self.problem(place, &field, format!("{given} is not allowed: use {}", kind.allowed));
                 default
             }
@@ -288,15 +288,15 @@ impl<'a> Reader<'a> {
         }
         let mut warnings = Vec::new();
         for (field, given) in std::mem::take(&mut self.overrides) {
-            let meant = self.meant(&field, "").map(|meant| format!("; did you mean {meant}?")).unwrap_or_default();
+            let hint = self.suggest(&field, "").map(|hint| format!("; did you mean {hint}?")).unwrap_or_default();
             match given.place {
                 // Only a warning: container platforms set such variables to announce services.
                 Place::Environment(variable) => {
-                    if !ENVIRONMENT_OTHERS.contains(&&variable[ENVIRONMENT_PREFIX.len()..]) {
-                        warnings.push(format!("environment variable {variable} names no setting{meant}"));
+                    if !CLI_VARIABLES.contains(&&variable[ENVIRONMENT_PREFIX.len()..]) {
+                        warnings.push(format!("environment variable {variable} is not a setting{hint}"));
                     }
                 }
-                place => self.problem(place, &field, format!("there is no such setting{meant}")),
+                place => self.problem(place, &field, format!("there is no such setting{hint}")),
             }
         }
         if self.problems.is_empty() {
@@ -330,9 +330,9 @@ impl<'a> Reader<'a> {
             let prefix = format!("{inner}.");
             let is_section = self.known.iter().any(|known| known.starts_with(&prefix));
             if !is_section && !self.known.contains(&inner) {
-                let meant = self.meant(&inner, schema).map(|meant| format!("; did you mean {meant}?"));
-                let allowed = || format!("; there are: {}", self.siblings(schema).join(", "));
-                let message = format!("there is no such setting{}", meant.unwrap_or_else(allowed));
+                let hint = self.suggest(&inner, schema).map(|hint| format!("; did you mean {hint}?"));
+                let allowed = || format!("; valid names: {}", self.names_in(schema).join(", "));
+                let message = format!("there is no such setting{}", hint.unwrap_or_else(allowed));
                 self.problem(self.place(key.span()), &field, message);
                 continue;
             }
@@ -352,7 +352,7 @@ impl<'a> Reader<'a> {
 
     /// Suggests a known setting for the unknown `field`: one with a similar spelling, else one with the same last
     /// component, else one with a similar prefix in the same section.
-    fn meant(&self, field: &str, schema: &str) -> Option<String> {
+    fn suggest(&self, field: &str, schema: &str) -> Option<String> {
         let like = |known: &&String| strsim::damerau_levenshtein(known, field) <= 1 + field.len() / 6;
         let near = self.known.iter().filter(like).min_by_key(|known| strsim::damerau_levenshtein(known, field));
         let last = field.rsplit('.').next().unwrap_or(field);
@@ -369,7 +369,7 @@ impl<'a> Reader<'a> {
         near.or_else(elsewhere).or_else(beginning).cloned()
     }
 
-    fn siblings(&self, schema: &str) -> Vec<&str> {
+    fn names_in(&self, schema: &str) -> Vec<&str> {
         let prefix = joined(schema, "");
         let mut names: Vec<&str> = self
             .known
@@ -522,7 +522,7 @@ pub fn name() -> Kind<String> {
             && ends.iter().all(|end| end.is_some_and(|byte| byte.is_ascii_alphanumeric()))
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
-    text_kind(fine, "a name of 1 to 63 letters, digits, - and _ (the last two not at the ends)")
+    text_kind(fine, "a name of 1 to 63 letters, digits, - and _ that starts and ends with a letter or digit")
 }
 
 /// A `host:port` address that other machines connect to.
@@ -598,7 +598,7 @@ pub fn passwords() -> Kind<Vec<String>> {
     Kind {
         read: Box::new(read),
         show: Box::new(|list: &Vec<String>| format!("({} given)", list.len())),
-        allowed: "a list of at most 16 texts of 1 to 512 bytes, as [\"one\", \"two\"]".into(),
+        allowed: "a list of at most 16 strings of 1 to 512 bytes, as [\"one\", \"two\"]".into(),
         secret: true,
     }
 }
@@ -613,7 +613,7 @@ pub fn fingerprints() -> Kind<Vec<Fingerprint>> {
         read: Box::new(read),
         show: Box::new(|list: &Vec<Fingerprint>| format!("({} given)", list.len())),
         allowed: format!(
-            "a list of fingerprints of certificates (SHA-256, 64 hexadecimal digits each, as `tidewater tls show` tells them), at most \
+            "a list of fingerprints of certificates (SHA-256, 64 hexadecimal digits each, as `tidewater tls show` prints them), at most \
              {FINGERPRINTS_MAX}"
         ),
         secret: false,
@@ -658,7 +658,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_times_are_shown_as_they_are_read() {
+    fn sizes_and_times_round_trip() {
         for text in ["1B", "1000B", "32KiB", "8MiB", "1GiB", "3TiB", "1025KiB"] {
             assert_eq!(show_size(&parse_size(text).expect(text)), text);
         }
@@ -674,7 +674,7 @@ mod tests {
     fn places_count_lines_and_characters_from_one() {
         let text = "a = 1\nbéé = 2\n";
         assert_eq!(place_in(text, 0), Place::File { line: 1, column: 1 });
-        assert_eq!(place_in(text, text.find('2').expect("it is there")), Place::File { line: 2, column: 7 });
+        assert_eq!(place_in(text, text.find('2').unwrap()), Place::File { line: 2, column: 7 });
         assert_eq!(place_in(text, 9_999), Place::File { line: 3, column: 1 });
     }
 }

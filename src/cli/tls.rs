@@ -32,7 +32,7 @@ fn init(args: &TlsInitArgs) -> Result<ExitCode, CliError> {
     create_authority(&args.dir, &args.cluster, args.days)?;
     let dir = args.dir.display();
     print(&format!(
-        "The authority of the cluster '{}' is in {dir}: ca.crt for everybody, ca.key for you alone.\n\
+        "The authority of the cluster '{}' is in {dir}: distribute ca.crt, keep ca.key secret.\n\
          Next, for each node and client:\n\
          \x20 tidewater tls issue --dir {dir} --name n1 --role node\n\
          \x20 tidewater tls issue --dir {dir} --name client --role client\n",
@@ -50,7 +50,7 @@ fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
     let (name, out, days) = (&args.name, out.display(), args.days);
     let hosts = if hosts.is_empty() { String::new() } else { format!("Hosts: {}.\n", hosts.join(", ")) };
     print(&format!(
-        "{out}/{name}.crt and {out}/{name}.key are good for {days} days; they go with {out}/ca.crt.\n{hosts}"
+        "{out}/{name}.crt and {out}/{name}.key are good for {days} days; use them with {out}/ca.crt.\n{hosts}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -63,7 +63,9 @@ fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
         return Ok(args.hosts.clone());
     }
     hosts_of(&replaced).map_err(|error| {
-        CliError::failed(format!("{error}\nIts hosts cannot be kept: name them with --host, or remove the file"))
+        CliError::failed(format!(
+            "{error}\nThe hosts of the old certificate cannot be read: give them with --host, or remove the file"
+        ))
     })
 }
 
@@ -83,7 +85,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
         .iter()
         .map(|path| (path, Identity::load(&authority, path, &path.with_extension("key"), wall_ms)))
         .collect();
-    let is_fine = shown.iter().all(|(_, identity)| identity.is_ok());
+    let all_valid = shown.iter().all(|(_, identity)| identity.is_ok());
     match args.output {
         Output::Json => {
             let certificates: Vec<_> = shown
@@ -103,7 +105,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
             print(&format!("{}\n", json!({ "certificates": certificates })))?;
         }
         Output::Text if shown.is_empty() => {
-            print(&format!("{} holds no certificates of nodes or clients.\n", args.dir.display()))?;
+            print(&format!("{} contains no node or client certificates.\n", args.dir.display()))?;
         }
         Output::Text => {
             let mut text = format!(
@@ -126,7 +128,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
             print(&text)?;
         }
     }
-    Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    Ok(if all_valid { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
 /// Creates `dir/ca.crt` and `dir/ca.key`. Fails if either exists.
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_renewed_keeps_its_hosts_unless_others_are_named() {
+    fn renewal_keeps_the_hosts_unless_new_ones_are_given() {
         let folder = tempfile::tempdir().expect("a folder");
         let out = folder.path();
         let authority = create_authority(out, "shop", 365).expect("an authority");

@@ -16,9 +16,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
 use super::fault::{FaultControl, FaultSocket};
+use super::handshake_limit::{Admission, HandshakeLimit};
 use super::link::{CloseCode, Link, Sink, WELCOME};
 use super::options::NetOptions;
-use super::places::{Admission, Places};
 use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
 use super::tls::{Identity, PeerIdentity, Role, TlsError};
@@ -37,11 +37,11 @@ pub enum NetError {
     Socket { source: std::io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("{addr} is no address: {why}")]
+    #[error("cannot resolve {addr}: {why}")]
     Resolve { addr: String, why: String },
     #[error("no answer from {addr} within {timeout_ms} ms")]
     Silent { addr: String, timeout_ms: u64 },
-    #[error("whoever answers at {addr} is {} of this cluster: {why}", not(.expected))]
+    #[error("the peer at {addr} is not {} of this cluster: {why}", describe_expected(.expected))]
     NotTrusted { addr: String, expected: String, why: String },
     #[error("{addr} refuses this {bearer}: {why}")]
     Refused { addr: String, bearer: PeerIdentity, why: String },
@@ -51,8 +51,8 @@ pub enum NetError {
     Closed,
 }
 
-fn not(expected: &str) -> String {
-    if expected == ANY { "no node".to_owned() } else { format!("not node {expected}") }
+fn describe_expected(expected: &str) -> String {
+    if expected == ANY { "a node".to_owned() } else { format!("node {expected}") }
 }
 
 /// A shared handle to a QUIC endpoint. Dropping the last clone closes the socket and all links.
@@ -66,19 +66,19 @@ struct Inner {
     any_node: ClientConfig,
     options: NetOptions,
     stats: Arc<NetStats>,
-    arrivals: Mutex<mpsc::Receiver<Proven>>,
-    misfits: Mutex<mpsc::Receiver<PeerIdentity>>,
+    arrivals: Mutex<mpsc::Receiver<Authenticated>>,
+    layout_mismatches: Mutex<mpsc::Receiver<PeerIdentity>>,
     links: AtomicU64,
 }
 
 /// An authenticated incoming connection that has not been accepted yet. Dropping it refuses the peer.
 pub struct Arrival {
-    proven: Option<Proven>,
+    authenticated: Option<Authenticated>,
     endpoint: Endpoint,
 }
 
 /// A connection whose peer has passed the certificate checks.
-struct Proven {
+struct Authenticated {
     connection: Connection,
     peer: PeerIdentity,
 }
@@ -163,13 +163,21 @@ impl Endpoint {
         any_node.transport_config(Arc::new(options.transport()));
 
         let stats = Arc::new(NetStats::default());
-        let (proven, arrivals) = mpsc::channel(options.handshakes_max);
-        let (misfit, misfits) = mpsc::channel(options.handshakes_max);
+        let (authenticated, arrivals) = mpsc::channel(options.handshakes_max);
+        let (mismatch, layout_mismatches) = mpsc::channel(options.handshakes_max);
         if accepts {
-            tokio::spawn(accept(quinn.clone(), identity.clone(), options.clone(), stats.clone(), proven, misfit));
+            tokio::spawn(accept(
+                quinn.clone(),
+                identity.clone(),
+                options.clone(),
+                stats.clone(),
+                authenticated,
+                mismatch,
+            ));
         }
-        let (arrivals, misfits, links) = (Mutex::new(arrivals), Mutex::new(misfits), AtomicU64::new(0));
-        Ok(Self(Arc::new(Inner { quinn, identity, any_node, options, stats, arrivals, misfits, links })))
+        let (arrivals, layout_mismatches, links) =
+            (Mutex::new(arrivals), Mutex::new(layout_mismatches), AtomicU64::new(0));
+        Ok(Self(Arc::new(Inner { quinn, identity, any_node, options, stats, arrivals, layout_mismatches, links })))
     }
 
     /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
@@ -189,9 +197,9 @@ impl Endpoint {
         let dialled = timeout(Duration::from_millis(timeout_ms), self.try_addresses(addr, expect));
         let dialled = dialled.await.unwrap_or_else(|_| Err(NetError::Silent { addr: addr.to_owned(), timeout_ms }));
         match dialled {
-            Ok((proven, foreground)) => {
+            Ok((authenticated, foreground)) => {
                 add(&self.0.stats.links_dialled, 1);
-                Ok(self.start(proven, Some(foreground), sink))
+                Ok(self.start(authenticated, Some(foreground), sink))
             }
             Err(error) => {
                 add(&self.0.stats.dials_failed, 1);
@@ -202,14 +210,19 @@ impl Endpoint {
 
     /// Waits for the next authenticated incoming connection. Returns `None` if the endpoint is closed or dial-only.
     pub async fn accept(&self) -> Option<Arrival> {
-        let proven = self.0.arrivals.lock().await.recv().await?;
-        Some(Arrival { proven: Some(proven), endpoint: self.clone() })
+        let authenticated = self.0.arrivals.lock().await.recv().await?;
+        Some(Arrival { authenticated: Some(authenticated), endpoint: self.clone() })
     }
 
     /// Waits for the next node that was refused because its layout differs. Returns `None` if the endpoint is closed or
     /// dial-only.
+    pub async fn layout_mismatch(&self) -> Option<PeerIdentity> {
+        self.0.layout_mismatches.lock().await.recv().await
+    }
+
+    #[doc(hidden)]
     pub async fn misfit(&self) -> Option<PeerIdentity> {
-        self.0.misfits.lock().await.recv().await
+        self.layout_mismatch().await
     }
 
     /// Returns the bound address, with the actual port if port 0 was requested.
@@ -232,14 +245,14 @@ impl Endpoint {
         let _ = timeout(Duration::from_millis(wait_ms), self.0.quinn.wait_idle()).await;
     }
 
-    fn start(&self, proven: Proven, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) -> Link {
+    fn start(&self, authenticated: Authenticated, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) -> Link {
         let id = self.0.links.fetch_add(1, Ordering::Relaxed);
-        let Proven { connection, peer } = proven;
+        let Authenticated { connection, peer } = authenticated;
         Link::start(id, connection, peer, welcomed, sink, &self.0.options, self.0.stats.clone())
     }
 
     /// Tries each address of the host name in turn. If all fail, returns the last error.
-    async fn try_addresses(&self, addr: &str, expect: Option<&str>) -> Result<(Proven, RecvStream), NetError> {
+    async fn try_addresses(&self, addr: &str, expect: Option<&str>) -> Result<(Authenticated, RecvStream), NetError> {
         let resolve = |why: String| NetError::Resolve { addr: addr.to_owned(), why };
         let own = self.local_addr()?;
         let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host(addr)
@@ -269,7 +282,7 @@ impl Endpoint {
         addr: &str,
         address: SocketAddr,
         expect: Option<&str>,
-    ) -> Result<(Proven, RecvStream), NetError> {
+    ) -> Result<(Authenticated, RecvStream), NetError> {
         let unreachable = |why: String| NetError::Unreachable { addr: addr.to_owned(), why };
         let connecting = match expect {
             Some(name) => self.0.quinn.connect(address, &self.0.identity.server_name(name)?),
@@ -292,8 +305,8 @@ impl Endpoint {
         let mut foreground = connection.accept_uni().await.map_err(lost)?;
         let mut welcome = [0; WELCOME.len()];
         match foreground.read_exact(&mut welcome).await {
-            Ok(()) if &welcome == WELCOME => Ok((Proven { connection, peer }, foreground)),
-            Ok(()) => Err(unreachable("it does not begin with a welcome".to_owned())),
+            Ok(()) if &welcome == WELCOME => Ok((Authenticated { connection, peer }, foreground)),
+            Ok(()) => Err(unreachable("the peer did not send the welcome message".to_owned())),
             Err(error) => Err(connection.close_reason().map_or_else(|| unreachable(error.to_string()), lost)),
         }
     }
@@ -309,17 +322,17 @@ impl Endpoint {
                 let why = if ["UnknownIssuer", "BadSignature"].iter().any(|sign| error.reason.contains(sign)) {
                     "another authority issued its certificate".to_owned()
                 } else if expect == ANY && error.reason.ends_with("NotValidForName") {
-                    "its certificate is of another cluster".to_owned()
+                    "its certificate belongs to another cluster".to_owned()
                 } else {
                     error.reason
                 };
                 NetError::NotTrusted { addr, expected: expect.to_owned(), why }
             }
             ConnectionError::ConnectionClosed(close) if alert(close.error_code).is_some() => {
-                refused(alert_sentence(alert(close.error_code).unwrap_or_default()).to_owned())
+                refused(describe_alert(alert(close.error_code).unwrap_or_default()).to_owned())
             }
             ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
-                refused("it accepts no links now (too many handshakes under way, or shutting down)".to_owned())
+                refused("it accepts no links now (too many handshakes in progress, or shutting down)".to_owned())
             }
             ConnectionError::ApplicationClosed(close) => refused(String::from_utf8_lossy(&close.reason).into_owned()),
             ConnectionError::LocallyClosed => NetError::Closed,
@@ -336,29 +349,29 @@ impl Drop for Inner {
 
 impl Arrival {
     pub fn peer(&self) -> &PeerIdentity {
-        &self.proven().peer
+        &self.authenticated().peer
     }
 
     pub fn remote(&self) -> SocketAddr {
-        self.proven().connection.remote_address()
+        self.authenticated().connection.remote_address()
     }
 
     /// Accepts the connection and starts the link. Incoming frames go to `sink`.
     pub fn welcome(mut self, sink: Arc<dyn Sink>) -> Link {
-        let proven = self.proven.take().expect("taken only by the methods that consume the arrival");
+        let authenticated = self.authenticated.take().expect("taken only by the methods that consume the arrival");
         add(&self.endpoint.0.stats.links_accepted, 1);
-        self.endpoint.start(proven, None, sink)
+        self.endpoint.start(authenticated, None, sink)
     }
 
     /// Closes the connection and sends the peer the reason.
     pub fn refuse(mut self, code: CloseCode, text: &str) {
-        if let Some(proven) = self.proven.take() {
-            proven.connection.close(VarInt::from_u32(code as u32), text.as_bytes());
+        if let Some(authenticated) = self.authenticated.take() {
+            authenticated.connection.close(VarInt::from_u32(code as u32), text.as_bytes());
         }
     }
 
-    fn proven(&self) -> &Proven {
-        self.proven.as_ref().expect("taken only by the methods that consume the arrival")
+    fn authenticated(&self) -> &Authenticated {
+        self.authenticated.as_ref().expect("taken only by the methods that consume the arrival")
     }
 }
 
@@ -368,15 +381,15 @@ async fn accept(
     identity: Identity,
     options: NetOptions,
     stats: Arc<NetStats>,
-    arrivals: mpsc::Sender<Proven>,
-    misfits: mpsc::Sender<PeerIdentity>,
+    arrivals: mpsc::Sender<Authenticated>,
+    layout_mismatches: mpsc::Sender<PeerIdentity>,
 ) {
-    let places = Places::new(options.handshakes_max);
+    let handshakes = HandshakeLimit::new(options.handshakes_max);
     let limit = Duration::from_millis(options.dial_timeout_ms);
     while let Some(incoming) = quinn.accept().await {
-        let place = match places.admit(incoming.remote_address().ip(), incoming.remote_address_validated()) {
-            Admission::Begin(place) => place,
-            Admission::ProveAddress => {
+        let slot = match handshakes.admit(incoming.remote_address().ip(), incoming.remote_address_validated()) {
+            Admission::Begin(slot) => slot,
+            Admission::ValidateAddress => {
                 // A QUIC Retry keeps no state here. A peer that owns its address comes back with the token.
                 drop(incoming.retry());
                 continue;
@@ -388,17 +401,17 @@ async fn accept(
             }
         };
         let (identity, stats, arrivals) = (identity.clone(), stats.clone(), arrivals.clone());
-        let misfits = misfits.clone();
+        let layout_mismatches = layout_mismatches.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _slot = slot;
             let remote = incoming.remote_address();
-            let outcome = match timeout(limit, handshake(incoming, &identity, &misfits)).await {
-                Ok(Ok(proven)) => timeout(limit, arrivals.send(proven))
+            let outcome = match timeout(limit, handshake(incoming, &identity, &layout_mismatches)).await {
+                Ok(Ok(authenticated)) => timeout(limit, arrivals.send(authenticated))
                     .await
                     .map(|_| ())
-                    .map_err(|_| "nobody took it: this node is too busy".to_owned()),
+                    .map_err(|_| "this node was too busy to accept the connection".to_owned()),
                 Ok(Err(why)) => Err(why),
-                Err(_) => Err(format!("its handshake took longer than {} ms", limit.as_millis())),
+                Err(_) => Err(format!("the handshake took longer than {} ms", limit.as_millis())),
             };
             if let Err(why) = outcome {
                 add(&stats.handshakes_failed, 1);
@@ -415,8 +428,8 @@ async fn accept(
 async fn handshake(
     incoming: Incoming,
     identity: &Identity,
-    misfits: &mpsc::Sender<PeerIdentity>,
-) -> Result<Proven, String> {
+    layout_mismatches: &mpsc::Sender<PeerIdentity>,
+) -> Result<Authenticated, String> {
     let connection = incoming.await.map_err(|error| match &error {
         ConnectionError::TransportError(inner) if alert(inner.code).is_some() => inner.reason.clone(),
         _ => error.to_string(),
@@ -424,11 +437,11 @@ async fn handshake(
     let peer = identify(&connection, identity).map_err(|error| {
         if let TlsError::OtherLayout { other, .. } = &error {
             // The peer will dial again, so a report dropped on a full channel is only delayed.
-            let _ = misfits.try_send(other.clone());
+            let _ = layout_mismatches.try_send(other.clone());
         }
         error.to_string()
     })?;
-    Ok(Proven { connection, peer })
+    Ok(Authenticated { connection, peer })
 }
 
 /// Identifies the peer by its certificate. If the peer is not allowed, closes the connection with the reason.
@@ -452,14 +465,14 @@ fn alert(code: TransportErrorCode) -> Option<u8> {
 }
 
 /// Describes a TLS alert received from the peer (RFC 8446, 6.2).
-fn alert_sentence(alert: u8) -> &'static str {
+fn describe_alert(alert: u8) -> &'static str {
     match alert {
         42 | 43 | 46 | 49 => "it does not accept our certificate",
         44 => "our certificate has been revoked",
         45 => "our certificate has expired (or its clock is wrong)",
-        48 | 51 => "our certificate is not of its cluster (another authority issued it)",
-        112 | 116 => "it wants another kind of certificate",
-        120 => "it speaks another version of the protocol",
-        _ => "the TLS handshake failed there",
+        48 | 51 => "our certificate is not from its cluster (another authority issued it)",
+        112 | 116 => "it requires a different kind of certificate",
+        120 => "it uses a different protocol version",
+        _ => "the TLS handshake failed on its side",
     }
 }

@@ -47,7 +47,7 @@ pub struct Rule {
 pub struct FaultControl {
     active: AtomicBool,
     rules: RwLock<Rules>,
-    dice: AtomicU64,
+    random_state: AtomicU64,
     delayed_now: AtomicUsize,
     lost: AtomicU64,
     duplicated: AtomicU64,
@@ -58,7 +58,7 @@ pub struct FaultControl {
 
 #[derive(Debug, Default)]
 struct Rules {
-    everybody: Rule,
+    default_rule: Rule,
     peers: BTreeMap<SocketAddr, Rule>,
 }
 
@@ -69,7 +69,7 @@ impl FaultControl {
         Arc::new(Self {
             active: AtomicBool::new(false),
             rules: RwLock::default(),
-            dice: AtomicU64::new(seed),
+            random_state: AtomicU64::new(seed),
             delayed_now: AtomicUsize::new(0),
             lost: AtomicU64::new(0),
             duplicated: AtomicU64::new(0),
@@ -80,20 +80,25 @@ impl FaultControl {
     }
 
     /// Sets the rule for all peers that have no rule of their own.
+    pub fn set_default_rule(&self, rule: Rule) {
+        self.change(|rules| rules.default_rule = rule);
+    }
+
+    #[doc(hidden)]
     pub fn set_everybody(&self, rule: Rule) {
-        self.change(|rules| rules.everybody = rule);
+        self.set_default_rule(rule);
     }
 
     /// Sets the rule for one peer. `Rule::default()` exempts the peer from the general rule.
     pub fn set_peer(&self, peer: SocketAddr, rule: Rule) {
         self.change(|rules| {
-            rules.peers.insert(plain(peer), rule);
+            rules.peers.insert(canonical(peer), rule);
         });
     }
 
     /// Replaces all per-peer rules atomically, so that no packet sees a partial update.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = (SocketAddr, Rule)>) {
-        let peers = peers.into_iter().map(|(peer, rule)| (plain(peer), rule)).collect();
+        let peers = peers.into_iter().map(|(peer, rule)| (canonical(peer), rule)).collect();
         self.change(|rules| rules.peers = peers);
     }
 
@@ -116,7 +121,7 @@ impl FaultControl {
     fn change(&self, change: impl FnOnce(&mut Rules)) {
         let mut rules = self.rules.write().expect("no holder of the rules panics");
         change(&mut rules);
-        let any = rules.everybody != Rule::default() || rules.peers.values().any(|rule| *rule != Rule::default());
+        let any = rules.default_rule != Rule::default() || rules.peers.values().any(|rule| *rule != Rule::default());
         self.active.store(any, Ordering::Relaxed);
     }
 
@@ -126,16 +131,16 @@ impl FaultControl {
 
     fn rule(&self, peer: SocketAddr) -> Rule {
         let rules = self.rules.read().expect("no holder of the rules panics");
-        rules.peers.get(&plain(peer)).copied().unwrap_or(rules.everybody)
+        rules.peers.get(&canonical(peer)).copied().unwrap_or(rules.default_rule)
     }
 
     /// Returns the next pseudo-random number (splitmix64).
-    fn roll(&self) -> u64 {
-        mix64(self.dice.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
+    fn next_random(&self) -> u64 {
+        mix64(self.random_state.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
     }
 
     fn hit(&self, ppm: u32) -> bool {
-        ppm > 0 && self.roll() % PPM < u64::from(ppm)
+        ppm > 0 && self.next_random() % PPM < u64::from(ppm)
     }
 }
 
@@ -145,12 +150,12 @@ pub struct FaultSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     control: Arc<FaultControl>,
     /// Channel to the task that sends delayed packets. `DELAYED_MAX` bounds its length.
-    late: mpsc::UnboundedSender<Late>,
+    late: mpsc::UnboundedSender<Delayed>,
 }
 
 /// A delayed packet. The packet due first compares greatest, so that it is on top of a `BinaryHeap`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Late {
+struct Delayed {
     /// Send time, then a sequence number that keeps packets with equal times in order.
     due: Reverse<(Instant, u64)>,
     destination: SocketAddr,
@@ -164,7 +169,7 @@ impl FaultSocket {
     pub fn wrap(socket: UdpSocket, buffer_bytes: usize, control: Arc<FaultControl>) -> io::Result<Arc<Self>> {
         let inner = socket::wrap(socket, buffer_bytes)?;
         let (late, packets) = mpsc::unbounded_channel();
-        tokio::spawn(send_late(inner.clone(), control.clone(), packets));
+        tokio::spawn(send_delayed(inner.clone(), control.clone(), packets));
         Ok(Arc::new(Self { inner, control, late }))
     }
 
@@ -186,9 +191,9 @@ impl FaultSocket {
             return Ok(());
         }
         let number = self.control.delayed.fetch_add(1, Ordering::Relaxed);
-        let jitter_us = self.control.roll() % (u64::from(rule.jitter_us) + 1);
+        let jitter_us = self.control.next_random() % (u64::from(rule.jitter_us) + 1);
         let delay = Duration::from_micros(u64::from(rule.delay_us) + jitter_us);
-        let late = Late {
+        let late = Delayed {
             due: Reverse((entropy::instant() + delay, number)),
             destination: packet.destination,
             source: packet.src_ip,
@@ -203,12 +208,12 @@ impl FaultSocket {
 
 /// Sends delayed packets when they are due, until the socket is dropped. Order is preserved, because a delay without
 /// jitter must not reorder packets: QUIC would treat that as loss.
-async fn send_late(
+async fn send_delayed(
     inner: Arc<dyn AsyncUdpSocket>,
     control: Arc<FaultControl>,
-    mut packets: mpsc::UnboundedReceiver<Late>,
+    mut packets: mpsc::UnboundedReceiver<Delayed>,
 ) {
-    let mut waiting: BinaryHeap<Late> = BinaryHeap::new();
+    let mut waiting: BinaryHeap<Delayed> = BinaryHeap::new();
     loop {
         let next = waiting.peek().map(|late| late.due.0.0);
         tokio::select! {
@@ -314,7 +319,7 @@ impl AsyncUdpSocket for FaultSocket {
 }
 
 /// Converts an IPv4-mapped IPv6 address to plain IPv4, the form in which rules are stored.
-fn plain(address: SocketAddr) -> SocketAddr {
+fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fingerprint_is_read_as_others_write_it() {
+    fn parses_the_openssl_format() {
         // The SHA-256 of "abc".
-        let told = "BA:78:16:BF:8F:01:CF:EA:41:41:40:DE:5D:AE:22:23:B0:03:61:A3:96:17:7A:9C:B4:10:FF:61:F2:00:15:AD";
+        let text = "BA:78:16:BF:8F:01:CF:EA:41:41:40:DE:5D:AE:22:23:B0:03:61:A3:96:17:7A:9C:B4:10:FF:61:F2:00:15:AD";
         let fingerprint = Fingerprint::of(&CertificateDer::from(b"abc".to_vec()));
-        assert_eq!(Fingerprint::parse(told), Some(fingerprint));
+        assert_eq!(Fingerprint::parse(text), Some(fingerprint));
         assert_eq!(Fingerprint::parse(&fingerprint.to_string()), Some(fingerprint));
-        for wrong in ["", "ba78", &told[1..], &format!("{told}0"), &told.replace('B', "G"), &told.replace('B', "é")] {
+        for wrong in ["", "ba78", &text[1..], &format!("{text}0"), &text.replace('B', "G"), &text.replace('B', "é")] {
             assert_eq!(Fingerprint::parse(wrong), None, "{wrong}");
         }
     }

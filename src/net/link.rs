@@ -95,7 +95,7 @@ pub enum SendError {
     Closed,
     #[error("cannot be sent: {0}")]
     Unframeable(#[from] FrameError),
-    #[error("a datagram of {len} bytes, but this link carries at most {max}")]
+    #[error("the datagram has {len} bytes, but this link carries at most {max}")]
     DatagramTooLarge { len: usize, max: usize },
 }
 
@@ -150,13 +150,13 @@ struct Inner {
 }
 
 struct Queue {
-    classes: [Waiting; Class::COUNT],
+    classes: [Backlog; Class::COUNT],
     /// The writer task's waker, set while the writer has no work it can do.
     writer: Option<Waker>,
     closed: bool,
 }
 
-struct Waiting {
+struct Backlog {
     frames: FrameWriter,
     /// Size of the batch that the writer has taken but not yet passed to quinn in full.
     writing_bytes: usize,
@@ -286,7 +286,7 @@ impl Link {
     /// Waits until the link has ended.
     pub async fn closed(&self) -> LinkEnd {
         let reason = self.0.connection.closed().await;
-        self.0.end.get_or_init(|| ending(reason)).clone()
+        self.0.end.get_or_init(|| link_end(reason)).clone()
     }
 
     /// Returns how the link ended, or `None` while it is open.
@@ -317,7 +317,7 @@ impl Link {
         stats: Arc<NetStats>,
     ) -> Self {
         let waiting =
-            || Waiting { frames: FrameWriter::new(options.frame_bytes_max), writing_bytes: 0, writing_frames: 0 };
+            || Backlog { frames: FrameWriter::new(options.frame_bytes_max), writing_bytes: 0, writing_frames: 0 };
         let link = Self(Arc::new(Inner {
             id,
             peer,
@@ -337,20 +337,20 @@ impl Link {
         }));
         tokio::spawn(write(link.clone()));
         tokio::spawn(read_datagrams(link.clone(), sink.clone()));
-        tokio::spawn(live(link.clone(), welcomed, sink));
+        tokio::spawn(supervise(link.clone(), welcomed, sink));
         link
     }
 }
 
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("nothing that can panic happens under the lock")
+        self.queue.lock().expect("no code panics while holding the lock")
     }
 }
 
 /// Runs the link's readers until the link ends, then notifies the sink. All readers stop first, so no frame follows
 /// `on_closed`.
-async fn live(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
+async fn supervise(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
     let mut readers = tokio::task::JoinSet::new();
     if let Some(stream) = welcomed {
         readers.spawn(read(link.clone(), Class::Foreground, stream, sink.clone()));
@@ -371,14 +371,14 @@ async fn live(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
     }
     while readers.join_next().await.is_some() {}
     add(&link.0.stats.links_closed, 1);
-    tracing::debug!(link = ?link, by = ?end.by, "link over: {}", end.text);
+    tracing::debug!(link = ?link, by = ?end.by, "link ended: {}", end.text);
     sink.on_closed(&link, &end);
 }
 
 /// Closes the link if its task panics. Otherwise the peer would wait for a reader that no longer exists.
-struct Guard<'a>(&'a Link);
+struct CloseOnPanic<'a>(&'a Link);
 
-impl Drop for Guard<'_> {
+impl Drop for CloseOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.close(CloseCode::Internal, "internal error");
@@ -387,12 +387,12 @@ impl Drop for Guard<'_> {
 }
 
 async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Sink>) {
-    let _guard = Guard(&link);
+    let _guard = CloseOnPanic(&link);
     let mut reader = FrameReader::new(link.0.frame_bytes_max);
     loop {
         match stream.read_buf(reader.space()).await {
             Ok(0) => {
-                return link.close(CloseCode::BadFrame, "a stream was finished; they stay open as long as the link");
+                return link.close(CloseCode::BadFrame, "a stream was finished while its link was open");
             }
             Ok(_) => {}
             // Either the link has ended, and `supervise` reports why, or the peer reset a stream, which Tidewater never
@@ -401,7 +401,7 @@ async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Si
         }
         let mut frames = Vec::new();
         let mut bytes = 0;
-        let wrong = loop {
+        let malformed = loop {
             match reader.next_frame() {
                 Ok(Some(frame)) => {
                     bytes += frame.len() as u64;
@@ -420,7 +420,7 @@ async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Si
             add(&link.0.stats.bytes_received, bytes);
             sink.on_frames(&link, class, frames);
         }
-        if let Some(error) = wrong {
+        if let Some(error) = malformed {
             add(&link.0.stats.bad_frames, 1);
             tracing::warn!(link = ?link, ?class, "closing: {error}");
             return link.close(CloseCode::BadFrame, &error.to_string());
@@ -430,7 +430,7 @@ async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Si
 }
 
 async fn read_datagrams(link: Link, sink: Arc<dyn Sink>) {
-    let _guard = Guard(&link);
+    let _guard = CloseOnPanic(&link);
     while let Ok(datagram) = link.0.connection.read_datagram().await {
         sink.on_datagram(&link, datagram);
         tokio::task::coop::consume_budget().await;
@@ -438,7 +438,7 @@ async fn read_datagrams(link: Link, sink: Arc<dyn Sink>) {
 }
 
 async fn write(link: Link) {
-    let _guard = Guard(&link);
+    let _guard = CloseOnPanic(&link);
     let Some(mut outgoing) = Outgoing::open(&link).await else { return };
     poll_fn(|context| outgoing.poll(&link, context)).await;
 }
@@ -555,22 +555,20 @@ impl Stream {
     }
 }
 
-fn ending(error: ConnectionError) -> LinkEnd {
+fn link_end(error: ConnectionError) -> LinkEnd {
     match error {
         ConnectionError::ApplicationClosed(close) => LinkEnd {
             by: EndedBy::Peer,
             code: Some(close.error_code.into_inner()),
             text: String::from_utf8_lossy(&close.reason).into_owned(),
         },
-        ConnectionError::LocallyClosed => LinkEnd { by: EndedBy::Us, code: None, text: "closed here".to_owned() },
+        ConnectionError::LocallyClosed => LinkEnd { by: EndedBy::Us, code: None, text: "closed locally".to_owned() },
         ConnectionError::ConnectionClosed(close) => LinkEnd { by: EndedBy::Peer, code: None, text: close.to_string() },
-        ConnectionError::Reset => LinkEnd {
-            by: EndedBy::Peer,
-            code: None,
-            text: "the peer knows nothing of this link (it was restarted)".to_owned(),
-        },
+        ConnectionError::Reset => {
+            LinkEnd { by: EndedBy::Peer, code: None, text: "the peer reset the link (it was restarted)".to_owned() }
+        }
         ConnectionError::TimedOut => {
-            LinkEnd { by: EndedBy::Network, code: None, text: "nothing heard for the idle timeout".to_owned() }
+            LinkEnd { by: EndedBy::Network, code: None, text: "no packet received within the idle timeout".to_owned() }
         }
         other => LinkEnd { by: EndedBy::Network, code: None, text: other.to_string() },
     }

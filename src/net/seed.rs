@@ -11,7 +11,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::tls::{PeerIdentity, Role, bearer_name, bearer_of};
+use super::tls::{PeerIdentity, Role, subject_name, subject_of};
 
 /// A server certificate verifier that accepts any node of `cluster`. It reads the node name from the certificate itself
 /// and leaves all other checks to webpki.
@@ -31,11 +31,11 @@ impl ServerCertVerifier for AnyNode {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let foreign = || Error::InvalidCertificate(CertificateError::NotValidForName);
-        let name = match bearer_of(end_entity, "of the peer") {
+        let name = match subject_of(end_entity, "of the peer") {
             Ok((cluster, PeerIdentity::Node(name))) if cluster == *self.cluster => name,
             _ => return Err(foreign()),
         };
-        let own_name = ServerName::try_from(bearer_name(&name, Role::Node, &self.cluster)).map_err(|_| foreign())?;
+        let own_name = ServerName::try_from(subject_name(&name, Role::Node, &self.cluster)).map_err(|_| foreign())?;
         self.inner.verify_server_cert(end_entity, intermediates, &own_name, ocsp_response, now)
     }
 

@@ -19,12 +19,13 @@ use super::udp::Udp;
 /// time.
 const KEEPALIVE: Duration = Duration::from_secs(300);
 /// Number of unanswered keep-alive probes after which the connection is closed.
-const KEEPALIVE_ASKS: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Enables TCP keep-alive. Without it, a client whose machine or network disappears would hold a connection slot
 /// forever.
 pub fn keep_alive(stream: &TcpStream) {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(KEEPALIVE_ASKS);
+    let keepalive =
+        TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(KEEPALIVE_PROBES);
     // Best effort: the connection also works without keep-alive.
     let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }

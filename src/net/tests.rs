@@ -42,56 +42,56 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(20), future).await.expect("within twenty seconds")
 }
 
-enum Seen {
+enum Event {
     Frames(Class, Vec<Bytes>),
     Datagram(Bytes),
     Closed(LinkEnd),
 }
 
 /// A sink that forwards every event to a channel.
-struct Tell(mpsc::UnboundedSender<Seen>);
+struct Recorder(mpsc::UnboundedSender<Event>);
 
-impl Tell {
-    fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Seen>) {
-        let (tell, told) = mpsc::unbounded_channel();
-        (Arc::new(Self(tell)), told)
+impl Recorder {
+    fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Event>) {
+        let (sender, events) = mpsc::unbounded_channel();
+        (Arc::new(Self(sender)), events)
     }
 }
 
-impl Sink for Tell {
+impl Sink for Recorder {
     fn on_frames(&self, _: &Link, class: Class, frames: Vec<Bytes>) {
-        let _ = self.0.send(Seen::Frames(class, frames));
+        let _ = self.0.send(Event::Frames(class, frames));
     }
 
     fn on_datagram(&self, _: &Link, datagram: Bytes) {
-        let _ = self.0.send(Seen::Datagram(datagram));
+        let _ = self.0.send(Event::Datagram(datagram));
     }
 
     fn on_closed(&self, _: &Link, end: &LinkEnd) {
-        let _ = self.0.send(Seen::Closed(end.clone()));
+        let _ = self.0.send(Event::Closed(end.clone()));
     }
 }
 
 /// A link between two endpoints, with the events of each side's sink.
 struct Pair {
     dialled: Link,
-    dialler_told: mpsc::UnboundedReceiver<Seen>,
+    dialler_events: mpsc::UnboundedReceiver<Event>,
     accepted: Link,
-    acceptor_told: mpsc::UnboundedReceiver<Seen>,
+    acceptor_events: mpsc::UnboundedReceiver<Event>,
 }
 
 async fn pair(dialler: &Endpoint, acceptor: &Endpoint, addr: &str, name: &str) -> Pair {
-    let (dialler_sink, dialler_told) = Tell::new();
-    let (acceptor_sink, acceptor_told) = Tell::new();
+    let (dialler_sink, dialler_events) = Recorder::new();
+    let (acceptor_sink, acceptor_events) = Recorder::new();
     let accept = async { acceptor.accept().await.expect("open").welcome(acceptor_sink) };
     let (dialled, accepted) = soon(async { tokio::join!(dialler.dial(addr, name, dialler_sink), accept) }).await;
-    Pair { dialled: dialled.unwrap(), dialler_told, accepted, acceptor_told }
+    Pair { dialled: dialled.unwrap(), dialler_events, accepted, acceptor_events }
 }
 
-async fn next_end(told: &mut mpsc::UnboundedReceiver<Seen>) -> LinkEnd {
+async fn next_end(events: &mut mpsc::UnboundedReceiver<Event>) -> LinkEnd {
     soon(async {
         loop {
-            if let Seen::Closed(end) = told.recv().await.expect("told before the sink goes") {
+            if let Event::Closed(end) = events.recv().await.expect("the sink reports the end") {
                 return end;
             }
         }
@@ -113,7 +113,7 @@ fn numbered(number: u32, len: usize) -> Bytes {
     frame.into()
 }
 
-async fn ten_thousand_each(link: &Link, told: &mut mpsc::UnboundedReceiver<Seen>, count: u32) {
+async fn exchange_frames(link: &Link, events: &mut mpsc::UnboundedReceiver<Event>, count: u32) {
     let sender = link.clone();
     let sending = tokio::spawn(async move {
         for number in 0..count {
@@ -125,7 +125,7 @@ async fn ten_thousand_each(link: &Link, told: &mut mpsc::UnboundedReceiver<Seen>
     let mut next = [0; Class::COUNT];
     soon(async {
         while next.iter().any(|at| *at < count) {
-            let Seen::Frames(class, frames) = told.recv().await.expect("open") else { continue };
+            let Event::Frames(class, frames) = events.recv().await.expect("open") else { continue };
             for frame in frames {
                 let number = next[class.index()];
                 assert_eq!(frame, numbered(number, 20 + number as usize % 300));
@@ -146,16 +146,16 @@ async fn frames_of_each_class_arrive_whole_and_in_order_both_ways() {
     assert_eq!(pair.dialled.peer(), &PeerIdentity::Node("b".into()));
     assert_eq!(pair.accepted.peer(), &PeerIdentity::Node("a".into()));
     tokio::join!(
-        ten_thousand_each(&pair.dialled, &mut pair.acceptor_told, 10_000),
-        ten_thousand_each(&pair.accepted, &mut pair.dialler_told, 10_000)
+        exchange_frames(&pair.dialled, &mut pair.acceptor_events, 10_000),
+        exchange_frames(&pair.accepted, &mut pair.dialler_events, 10_000)
     );
     let counts = pair.dialled.counts();
     assert_eq!((counts.frames_sent, counts.frames_received), (30_000, 30_000));
     assert_eq!(a.stats().counts().frames_sent, 30_000);
     pair.dialled.close(CloseCode::Done, "that was all");
-    let end = next_end(&mut pair.acceptor_told).await;
+    let end = next_end(&mut pair.acceptor_events).await;
     assert_eq!((end.by, end.code, end.text.as_str()), (EndedBy::Peer, Some(0), "that was all"));
-    assert_eq!(next_end(&mut pair.dialler_told).await.by, EndedBy::Us);
+    assert_eq!(next_end(&mut pair.dialler_events).await.by, EndedBy::Us);
     assert_eq!(pair.dialled.send(Class::Foreground, &numbered(0, 4)), Err(SendError::Closed));
 }
 
@@ -175,13 +175,13 @@ async fn a_big_frame_does_not_hold_up_small_ones_of_another_class() {
     let (mut small, mut bigs) = (0, 0);
     soon(async {
         while small < 100 || bigs < 3 {
-            match pair.acceptor_told.recv().await.unwrap() {
-                Seen::Frames(Class::Transfer, frames) => {
+            match pair.acceptor_events.recv().await.unwrap() {
+                Event::Frames(Class::Transfer, frames) => {
                     assert!(frames.iter().all(|frame| *frame == big));
                     bigs += frames.len();
                     assert!(bigs < 3 || small == 100, "the small ones came after 24 MiB of another class");
                 }
-                Seen::Frames(_, frames) => small += frames.len(),
+                Event::Frames(_, frames) => small += frames.len(),
                 _ => {}
             }
         }
@@ -223,7 +223,7 @@ async fn a_stuck_class_fills_its_own_queue_and_no_other() {
         let _link = b.accept().await.unwrap().welcome(sink);
         std::future::pending::<()>().await;
     });
-    let (quiet, _told) = Tell::new();
+    let (quiet, _events) = Recorder::new();
     let link = soon(a.dial(&address.await.unwrap(), "b", quiet)).await.unwrap();
     let frame = numbered(1, 1000);
     let full = soon(async {
@@ -259,19 +259,19 @@ async fn datagrams_arrive_and_too_large_ones_are_refused() {
     let mut pair = pair(&a, &b, &addr, "B_1-x").await;
     assert!(pair.dialled.datagram_bytes_max() > 1_100);
     pair.dialled.send_datagram(Bytes::from_static(b"ping")).unwrap();
-    let Some(Seen::Datagram(datagram)) = soon(pair.acceptor_told.recv()).await else { panic!("a datagram") };
+    let Some(Event::Datagram(datagram)) = soon(pair.acceptor_events.recv()).await else { panic!("a datagram") };
     assert_eq!(datagram, "ping");
     let large = Bytes::from(vec![0; 40_000]);
     assert!(matches!(pair.dialled.send_datagram(large), Err(SendError::DatagramTooLarge { len: 40_000, .. })));
 }
 
 #[tokio::test]
-async fn strangers_are_refused_both_ways_and_told_why() {
+async fn foreign_certificates_are_refused_both_ways_with_a_reason() {
     let (ours, theirs) = (authority("shop"), authority("shop"));
     let (a, _) = bind(&ours, "a", NetOptions::default());
     let (b, addr) = bind(&ours, "b", NetOptions::default());
     let (foreign, foreign_addr) = bind(&theirs, "c", NetOptions::default());
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
 
     // The dialler rejects an acceptor from another authority.
     let error = soon(a.dial(&foreign_addr, "c", sink.clone())).await.unwrap_err();
@@ -310,7 +310,7 @@ async fn a_stolen_certificate_opens_no_link() {
     let refused = [stolen.fingerprint(), thief.fingerprint()];
     let b = identity(&authority, "b", Role::Node).refusing(&refused).unwrap();
     let (b, addr) = bind_as(b, NetOptions::default());
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     for stolen in [stolen, thief.clone()] {
         let endpoint = Endpoint::client(stolen, NetOptions::default()).unwrap();
         let error = soon(endpoint.dial(&addr, "b", sink.clone())).await.unwrap_err();
@@ -323,16 +323,19 @@ async fn a_stolen_certificate_opens_no_link() {
     let (_c, addr) = bind_as(thief.clone(), NetOptions::default());
     let error = soon(b.dial(&addr, "c", sink)).await.unwrap_err();
     assert!(matches!(error, NetError::Tls(TlsError::Refused { .. })), "{error}");
-    assert!(matches!(thief.refusing(&refused), Err(TlsError::Refused { .. })), "its owner is told to get a new one");
+    assert!(
+        matches!(thief.refusing(&refused), Err(TlsError::Refused { .. })),
+        "a node's own refused certificate is an error"
+    );
 }
 
 #[tokio::test]
 async fn an_authority_is_replaced_node_by_node() {
     let (old, new) = (authority("shop"), authority("shop"));
     let both = format!("{}{}", old.certificate_pem(), new.certificate_pem());
-    let node = |issuer: &ClusterAuthority, believed: &str, name: &str| {
+    let node = |issuer: &ClusterAuthority, trusted: &str, name: &str| {
         let issued = issuer.issue(name, Role::Node, &[], 36_500, 1_000_000_000_000).unwrap();
-        let identity = Identity::from_pem(believed, &issued.certificate_pem, &issued.key_pem, NOW_MS).unwrap();
+        let identity = Identity::from_pem(trusted, &issued.certificate_pem, &issued.key_pem, NOW_MS).unwrap();
         bind_as(identity, NetOptions::default())
     };
     // All nodes trust both authorities, then get new certificates, then drop the old authority.
@@ -346,28 +349,28 @@ async fn an_authority_is_replaced_node_by_node() {
 }
 
 #[tokio::test]
-async fn a_client_is_a_client_and_never_a_node() {
+async fn a_client_certificate_cannot_act_as_a_node() {
     let authority = authority("shop");
     let (b, addr) = bind(&authority, "b", NetOptions::default());
     let client = Endpoint::client(identity(&authority, "n1", Role::Client), NetOptions::default()).unwrap();
     let link = pair(&client, &b, &addr, "b").await;
-    assert_eq!(link.accepted.peer(), &PeerIdentity::Client("n1".into()), "whatever node is called so");
+    assert_eq!(link.accepted.peer(), &PeerIdentity::Client("n1".into()), "even if a node has the same name");
 
     // A client certificate cannot be used by a server: neither its name nor its key usage fits.
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let poser = Endpoint::bind(any, identity(&authority, "n1", Role::Client), NetOptions::default()).unwrap();
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     let at = poser.local_addr().unwrap().to_string();
     let error = soon(b.dial(&at, "n1", sink)).await.unwrap_err();
     assert!(matches!(&error, NetError::NotTrusted { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn whoever_is_sent_away_at_the_door_hears_the_reason() {
+async fn a_refused_dialler_receives_the_reason() {
     let authority = authority("shop");
     let (a, _) = bind(&authority, "a", NetOptions::default());
     let (b, addr) = bind(&authority, "b", NetOptions::default());
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     let refuse = async {
         let arrival: Arrival = b.accept().await.unwrap();
         assert_eq!(arrival.peer().name(), "a");
@@ -390,7 +393,7 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
     // This endpoint has no layout hash, like a client or a node of an older version.
     let (old, old_addr) = bind(&authority, "old", NetOptions::default());
     let addr = b.local_addr().unwrap().to_string();
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     for (one, other) in [(&stray, &b), (&b, &stray)] {
         let name = other.identity().bearer().name().to_owned();
         let error = soon(one.dial(&other.local_addr().unwrap().to_string(), &name, sink.clone())).await.unwrap_err();
@@ -403,15 +406,15 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
 }
 
 #[tokio::test]
-async fn who_begins_and_never_answers_does_not_shut_out_others() {
+async fn abandoned_handshakes_do_not_block_other_peers() {
     let authority = authority("shop");
     let (b, addr) = bind(&authority, "b", NetOptions { handshakes_max: 2, ..NetOptions::default() });
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     let mut deaf = tokio::task::JoinSet::new();
     for name in ["x", "y", "z"] {
         // This dialler receives no replies, as if it had spoofed its source address.
         let control = FaultControl::new(1);
-        control.set_everybody(Rule { cut_in: true, ..Rule::default() });
+        control.set_default_rule(Rule { cut_in: true, ..Rule::default() });
         let socket = FaultSocket::wrap(UdpSocket::bind("127.0.0.1:0").unwrap(), 1 << 20, control).unwrap();
         let identity = identity(&authority, name, Role::Node);
         let endpoint = Endpoint::bind_with_socket(socket, identity, NetOptions::default()).unwrap();
@@ -425,11 +428,11 @@ async fn who_begins_and_never_answers_does_not_shut_out_others() {
 }
 
 #[tokio::test]
-async fn nobody_there_a_taken_port_and_a_bad_address_each_say_so() {
+async fn timeout_port_in_use_and_bad_address_have_distinct_errors() {
     let authority = authority("shop");
     let options = NetOptions { dial_timeout_ms: 200, ..NetOptions::default() };
     let (a, addr) = bind(&authority, "a", options);
-    let (sink, _told) = Tell::new();
+    let (sink, _events) = Recorder::new();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap().to_string();
     let error = soon(a.dial(&at, "b", sink.clone())).await.unwrap_err();
@@ -454,15 +457,17 @@ async fn a_corrupt_frame_closes_its_link_and_no_other() {
     let mut bad = pair(&c, &b, &addr, "b").await;
     bad.dialled.send(Class::Background, &numbered(1, 10)).unwrap();
     bad.dialled.send(Class::Background, &numbered(2, 17 << 20)).unwrap();
-    let end = next_end(&mut bad.dialler_told).await;
+    let end = next_end(&mut bad.dialler_events).await;
     assert_eq!((end.by, end.code), (EndedBy::Peer, Some(CloseCode::BadFrame as u64)));
     assert!(end.text.contains("bound"), "{}", end.text);
-    let Some(Seen::Frames(_, frames)) = soon(bad.acceptor_told.recv()).await else { panic!("the good frame before") };
+    let Some(Event::Frames(_, frames)) = soon(bad.acceptor_events.recv()).await else {
+        panic!("the good frame before")
+    };
     assert_eq!(frames, [numbered(1, 10)]);
     assert_eq!(b.stats().counts().bad_frames, 1);
 
     good.dialled.send(Class::Foreground, &numbered(3, 10)).unwrap();
-    let Some(Seen::Frames(_, frames)) = soon(good.acceptor_told.recv()).await else { panic!("undisturbed") };
+    let Some(Event::Frames(_, frames)) = soon(good.acceptor_events.recv()).await else { panic!("undisturbed") };
     assert_eq!(frames, [numbered(3, 10)]);
 }
 
@@ -493,19 +498,19 @@ async fn a_restarted_peer_is_noticed_at_the_next_packet() {
     process.spawn(async move {
         let faulty = FaultSocket::wrap(socket, 1 << 20, b_control).unwrap();
         let b = Endpoint::bind_with_socket(faulty, first_identity, NetOptions::default()).unwrap();
-        let (sink, _told) = Tell::new();
+        let (sink, _events) = Recorder::new();
         let _link = b.accept().await.unwrap().welcome(sink);
         std::future::pending::<()>().await;
     });
-    let (sink, mut told) = Tell::new();
+    let (sink, mut events) = Recorder::new();
     let link = soon(a.dial(&addr.to_string(), "b", sink)).await.unwrap();
-    control.set_everybody(Rule { cut_out: true, cut_in: true, ..Rule::default() });
+    control.set_default_rule(Rule { cut_out: true, cut_in: true, ..Rule::default() });
     process.shutdown_background();
     let _again = Endpoint::bind_socket(bind_again(addr).await, b_identity, NetOptions::default()).unwrap();
     link.send(Class::Foreground, &numbered(1, 100)).unwrap();
     let end = timeout(Duration::from_secs(4), link.closed()).await.expect("long before the idle timeout");
     assert!(end.text.contains("restarted"), "{end:?}");
-    assert_eq!(next_end(&mut told).await, end);
+    assert_eq!(next_end(&mut events).await, end);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -519,20 +524,20 @@ async fn frames_get_through_loss_duplication_and_disorder() {
     let b_identity = identity(&authority, "b", Role::Node);
     let b = Endpoint::bind_with_socket(faulty, b_identity, NetOptions::default()).unwrap();
     let mut pair = pair(&a, &b, &addr, "b").await;
-    control.set_everybody(Rule { loss_ppm: 50_000, duplicate_ppm: 50_000, jitter_us: 1_000, ..Rule::default() });
+    control.set_default_rule(Rule { loss_ppm: 50_000, duplicate_ppm: 50_000, jitter_us: 1_000, ..Rule::default() });
     tokio::join!(
-        ten_thousand_each(&pair.dialled, &mut pair.acceptor_told, 2_000),
-        ten_thousand_each(&pair.accepted, &mut pair.dialler_told, 2_000)
+        exchange_frames(&pair.dialled, &mut pair.acceptor_events, 2_000),
+        exchange_frames(&pair.accepted, &mut pair.dialler_events, 2_000)
     );
     let counts = control.counts();
     assert!(counts.lost > 0 && counts.duplicated > 0 && counts.delayed > 0, "{counts:?}");
     control.heal();
     pair.dialled.send(Class::Foreground, &numbered(1, 10)).unwrap();
-    soon(pair.acceptor_told.recv()).await.unwrap();
+    soon(pair.acceptor_events.recv()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_hits_the_peer_it_names_and_nobody_else() {
+async fn a_fault_rule_affects_only_its_peer() {
     let authority = authority("shop");
     let (a, a_addr) = bind(&authority, "a", NetOptions::default());
     let (c, _) = bind(&authority, "c", NetOptions::default());
@@ -549,11 +554,11 @@ async fn a_rule_hits_the_peer_it_names_and_nobody_else() {
         cut.dialled.send(class, &numbered(1, 100)).unwrap();
         other.dialled.send(class, &numbered(1, 100)).unwrap();
     }
-    soon(other.acceptor_told.recv()).await.unwrap();
-    assert!(timeout(Duration::from_millis(300), cut.acceptor_told.recv()).await.is_err(), "it is cut off");
+    soon(other.acceptor_events.recv()).await.unwrap();
+    assert!(timeout(Duration::from_millis(300), cut.acceptor_events.recv()).await.is_err(), "it is cut off");
     assert!(control.counts().cut > 0);
     control.set_peers([]);
-    soon(cut.acceptor_told.recv()).await.unwrap();
+    soon(cut.acceptor_events.recv()).await.unwrap();
 }
 
 #[tokio::test]
@@ -563,8 +568,8 @@ async fn closing_an_endpoint_ends_its_links_at_both_ends() {
     let (b, addr) = bind(&authority, "b", NetOptions::default());
     let mut pair = pair(&a, &b, &addr, "b").await;
     soon(b.close(CloseCode::Shutdown, "going home", 1_000)).await;
-    let end = next_end(&mut pair.dialler_told).await;
+    let end = next_end(&mut pair.dialler_events).await;
     assert_eq!((end.code, end.text.as_str()), (Some(CloseCode::Shutdown as u64), "going home"));
-    assert_eq!(next_end(&mut pair.acceptor_told).await.by, EndedBy::Us);
+    assert_eq!(next_end(&mut pair.acceptor_events).await.by, EndedBy::Us);
     assert!(soon(b.accept()).await.is_none());
 }

@@ -107,16 +107,16 @@ pub enum TlsError {
     Unreadable { what: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot write {path}: {source}")]
     Unwritable { path: PathBuf, source: io::Error },
-    #[error("{path} exists already and is not overwritten: remove it first if it is not needed any more")]
+    #[error("{path} exists already and was not overwritten: remove it first if it is no longer needed")]
     Exists { path: PathBuf },
-    #[error("{origin} holds no {what} in PEM form: {why}")]
+    #[error("{origin} contains no {what} in PEM format: {why}")]
     NotPem { what: &'static str, origin: String, why: String },
-    #[error("{origin} is no usable certificate: {why}")]
+    #[error("{origin} is not a usable certificate: {why}")]
     BadCertificate { origin: String, why: String },
-    #[error("{origin} is no certificate of a Tidewater cluster's authority: it {why}")]
+    #[error("{origin} is not the certificate of a Tidewater cluster's authority: it {why}")]
     NotAuthority { origin: String, why: &'static str },
     #[error(
-        "the certificate {origin} names no single bearer: want one <name>.<node|client>.<cluster>.{DOMAIN}, found {found:?}"
+        "the certificate {origin} must contain exactly one name of the form <name>.<node|client>.<cluster>.{DOMAIN}, found {found:?}"
     )]
     NoBearer { origin: String, found: Vec<String> },
     #[error("the key {key} does not belong to the certificate {certificate}")]
@@ -125,26 +125,28 @@ pub enum TlsError {
     BadKey { origin: String, why: String },
     #[error("the certificate {origin} expired {days} days ago: issue a new one (tidewater tls issue)")]
     Expired { origin: String, days: i64 },
-    #[error("the certificate {origin} is not valid yet: is this machine's clock right?")]
+    #[error("the certificate {origin} is not valid yet: check this machine's clock")]
     NotValidYet { origin: String },
     #[error("the certificate {origin} was not issued by the authority {authority}: {why}")]
     ForeignAuthority { origin: String, authority: String, why: String },
     #[error(
-        "{one} and {other} have different layouts and exchange nothing: give all nodes the same [layout], but for addresses, and \
+        "{one} and {other} have different layouts and cannot be linked: give all nodes the same [layout] (addresses may differ) and \
          restart them"
     )]
     OtherLayout { one: PeerIdentity, other: PeerIdentity },
     #[error(
-        "the certificate of {bearer} is among those that are refused (setting tls.refused): issue a new one (tidewater tls issue --force)"
+        "the certificate of {bearer} is listed in the setting tls.refused: issue a new one (tidewater tls issue --force)"
     )]
     Refused { bearer: PeerIdentity },
-    #[error("{name:?} cannot name a {what}: 1 to 63 letters, digits, '-' and '_' (the last two not at the ends)")]
+    #[error(
+        "{name:?} is not a valid {what} name: use 1 to 63 letters, digits, '-' and '_', starting and ending with a letter or digit"
+    )]
     BadName { what: &'static str, name: String },
-    #[error("{host:?} cannot stand in a certificate: a host name outside .{DOMAIN}, or an IP address, is wanted")]
+    #[error("{host:?} is not a valid certificate host: use an IP address or a host name outside .{DOMAIN}")]
     BadHost { host: String },
-    #[error("a validity of {days} days: 1 to {VALID_DAYS_MAX} are allowed")]
+    #[error("a validity of {days} days is out of range: use 1 to {VALID_DAYS_MAX}")]
     BadValidity { days: u32 },
-    #[error("cannot make the certificate: {why}")]
+    #[error("cannot create the certificate: {why}")]
     Making { why: String },
     #[error("cannot set up TLS: {why}")]
     Setup { why: String },
@@ -170,11 +172,11 @@ impl ClusterAuthority {
     pub fn create(cluster: &str, valid_days: u32, wall_ms: u64) -> Result<Self, TlsError> {
         check_name("cluster", cluster)?;
         let key = new_key()?;
-        let mut params = dated(valid_days, wall_ms)?;
-        params.distinguished_name = subject(&format!("Tidewater authority of {cluster}"), cluster);
+        let mut params = params_valid_for(valid_days, wall_ms)?;
+        params.distinguished_name = distinguished_name(&format!("Tidewater authority of {cluster}"), cluster);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate_pem = params.self_signed(&key).map_err(making)?.pem();
+        let certificate_pem = params.self_signed(&key).map_err(creation_error)?.pem();
         Ok(Self { cluster: cluster.to_owned(), certificate_pem, issuer: Issuer::new(params, key) })
     }
 
@@ -228,13 +230,13 @@ impl ClusterAuthority {
     ) -> Result<IssuedCertificate, TlsError> {
         check_name(role.label(), name)?;
         let key = new_key()?;
-        let mut params = dated(valid_days, wall_ms)?;
-        params.distinguished_name = subject(name, &self.cluster);
-        params.subject_alt_names = vec![dns_name(&bearer_name(name, role, &self.cluster))?];
+        let mut params = params_valid_for(valid_days, wall_ms)?;
+        params.distinguished_name = distinguished_name(name, &self.cluster);
+        params.subject_alt_names = vec![dns_name(&subject_name(name, role, &self.cluster))?];
         for host in hosts {
             params.subject_alt_names.push(match host.parse() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => further_host(host)?,
+                Err(_) => extra_host(host)?,
             });
         }
         params.is_ca = IsCa::ExplicitNoCa;
@@ -244,7 +246,7 @@ impl ClusterAuthority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(making)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(creation_error)?;
         Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 }
@@ -315,7 +317,7 @@ impl Identity {
         let reset_key = Arc::new(reset_key(&key));
         let certified = certified(chain, key, &origins.certificate, &origins.key)?;
         let end_entity = &certified.cert[0];
-        let (cluster, bearer) = bearer_of(end_entity, &origins.certificate)?;
+        let (cluster, bearer) = subject_of(end_entity, &origins.certificate)?;
         let not_after_s = parsed(end_entity, &origins.certificate)?.validity().not_after.timestamp();
         check_issued(&certified, &roots, &provider, not_after_s, &origins, wall_ms)?;
         let certified = Arc::new(certified);
@@ -358,16 +360,16 @@ impl Identity {
     /// Returns the TLS server name to request when dialling the node `name`.
     pub(super) fn server_name(&self, name: &str) -> Result<String, TlsError> {
         check_name("node", name)?;
-        Ok(bearer_name(name, Role::Node, &self.cluster))
+        Ok(subject_name(name, Role::Node, &self.cluster))
     }
 
     /// Returns the subject of a peer's certificate, after checking its cluster and the refused list. The handshake has
     /// already checked the issuer.
     pub(super) fn identify(&self, certificate: &CertificateDer<'_>) -> Result<PeerIdentity, TlsError> {
         let origin = "of the peer";
-        let (cluster, bearer) = bearer_of(certificate, origin)?;
+        let (cluster, bearer) = subject_of(certificate, origin)?;
         if cluster != *self.cluster {
-            let why = format!("it is of the cluster {cluster}, this one is {}", self.cluster);
+            let why = format!("it belongs to cluster {cluster}, not to {}", self.cluster);
             return Err(TlsError::BadCertificate { origin: "the certificate of the peer".to_owned(), why });
         }
         self.check_refused(certificate, &bearer)?;
@@ -411,23 +413,23 @@ impl Identity {
     pub(super) fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
-            .map_err(setup)?;
+            .map_err(setup_error)?;
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(setup)?
+            .map_err(setup_error)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
         config.alpn_protocols = self.protocols();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        QuicServerConfig::try_from(config).map_err(setup)
+        QuicServerConfig::try_from(config).map_err(setup_error)
     }
 
     /// Builds the client configuration for dialling a node by name.
     pub(super) fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
         let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
-            .map_err(setup)?;
+            .map_err(setup_error)?;
         self.quic_client_with(verifier)
     }
 
@@ -435,20 +437,20 @@ impl Identity {
     pub(super) fn quic_client_of_any_node(&self) -> Result<QuicClientConfig, TlsError> {
         let inner = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
             .build()
-            .map_err(setup)?;
+            .map_err(setup_error)?;
         self.quic_client_with(Arc::new(AnyNode { inner, cluster: self.cluster.clone() }))
     }
 
     fn quic_client_with(&self, verifier: Arc<dyn ServerCertVerifier>) -> Result<QuicClientConfig, TlsError> {
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(setup)?
+            .map_err(setup_error)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
         config.alpn_protocols = self.protocols();
         config.resumption = Resumption::disabled();
-        QuicClientConfig::try_from(config).map_err(setup)
+        QuicClientConfig::try_from(config).map_err(setup_error)
     }
 }
 
@@ -470,11 +472,11 @@ impl TlsAcceptor {
 pub fn resp_server_config(identity: &Identity, require_client_cert: bool) -> Result<TlsAcceptor, TlsError> {
     let builder = rustls::ServerConfig::builder_with_provider(identity.provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(setup)?;
+        .map_err(setup_error)?;
     let builder = if require_client_cert {
         let verifier = WebPkiClientVerifier::builder_with_provider(identity.roots.clone(), identity.provider.clone())
             .build()
-            .map_err(setup)?;
+            .map_err(setup_error)?;
         builder.with_client_cert_verifier(verifier)
     } else {
         builder.with_no_client_auth()
@@ -540,12 +542,12 @@ fn provider() -> CryptoProvider {
     provider
 }
 
-pub(super) fn bearer_name(name: &str, role: Role, cluster: &str) -> String {
+pub(super) fn subject_name(name: &str, role: Role, cluster: &str) -> String {
     format!("{name}.{}.{cluster}.{DOMAIN}", role.label())
 }
 
 /// Parses the cluster and the subject from the certificate's single name under `.tidewater`.
-pub(super) fn bearer_of(certificate: &CertificateDer<'_>, origin: &str) -> Result<(String, PeerIdentity), TlsError> {
+pub(super) fn subject_of(certificate: &CertificateDer<'_>, origin: &str) -> Result<(String, PeerIdentity), TlsError> {
     let certificate = parsed(certificate, origin)?;
     let mut found = Vec::new();
     if let Ok(Some(names)) = certificate.subject_alternative_name() {
@@ -602,7 +604,7 @@ fn check_issued(
     wall_ms: u64,
 ) -> Result<(), TlsError> {
     let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().map_err(setup)?;
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().map_err(setup_error)?;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_ms));
     let Err(error) = verifier.verify_client_cert(&certified.cert[0], &certified.cert[1..], now) else {
         return Ok(());
@@ -670,7 +672,7 @@ fn reset_key(key: &PrivateKeyDer<'_>) -> ::ring::hmac::Key {
     ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, derived.as_ref())
 }
 
-fn dated(valid_days: u32, wall_ms: u64) -> Result<CertificateParams, TlsError> {
+fn params_valid_for(valid_days: u32, wall_ms: u64) -> Result<CertificateParams, TlsError> {
     if !(1..=VALID_DAYS_MAX).contains(&valid_days) {
         return Err(TlsError::BadValidity { days: valid_days });
     }
@@ -683,7 +685,7 @@ fn dated(valid_days: u32, wall_ms: u64) -> Result<CertificateParams, TlsError> {
     Ok(params)
 }
 
-fn subject(common_name: &str, cluster: &str) -> DistinguishedName {
+fn distinguished_name(common_name: &str, cluster: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     name.push(DnType::OrganizationName, cluster);
@@ -691,10 +693,10 @@ fn subject(common_name: &str, cluster: &str) -> DistinguishedName {
 }
 
 fn dns_name(name: &str) -> Result<SanType, TlsError> {
-    Ok(SanType::DnsName(name.try_into().map_err(making)?))
+    Ok(SanType::DnsName(name.try_into().map_err(creation_error)?))
 }
 
-fn further_host(host: &str) -> Result<SanType, TlsError> {
+fn extra_host(host: &str) -> Result<SanType, TlsError> {
     let lower = host.to_ascii_lowercase();
     // For a wildcard, validate the domain that it covers.
     let plain = lower.strip_prefix("*.").unwrap_or(&lower);
@@ -716,7 +718,7 @@ fn check_name(what: &'static str, name: &str) -> Result<(), TlsError> {
 }
 
 fn new_key() -> Result<KeyPair, TlsError> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(making)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(creation_error)
 }
 
 fn read(what: &'static str, path: &Path) -> Result<String, TlsError> {
@@ -732,11 +734,11 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(wrong)
 }
 
-fn making(error: rcgen::Error) -> TlsError {
+fn creation_error(error: rcgen::Error) -> TlsError {
     TlsError::Making { why: error.to_string() }
 }
 
-fn setup(error: impl std::fmt::Display) -> TlsError {
+fn setup_error(error: impl std::fmt::Display) -> TlsError {
     TlsError::Setup { why: error.to_string() }
 }
 
@@ -758,7 +760,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_knows_whom_it_names_and_how_long() {
+    fn an_identity_reports_its_subject_and_expiry() {
         let authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
         let node = issue(&authority, "n1", Role::Node);
         let identity =
@@ -775,7 +777,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_read_back_issues_what_the_first_one_trusts() {
+    fn a_reloaded_authority_issues_certificates_that_the_original_trusts() {
         let authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
         let again = ClusterAuthority::from_pem(authority.certificate_pem(), &authority.key_pem()).unwrap();
         assert_eq!(again.cluster(), "shop");
@@ -784,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_has_its_own_sentence() {
+    fn each_invalid_input_has_its_own_error() {
         let authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
         let other = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
         let (n1, n2) = (issue(&authority, "n1", Role::Node), issue(&authority, "n2", Role::Node));
@@ -807,7 +809,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_could_be_mistaken_are_refused() {
+    fn invalid_or_ambiguous_names_are_refused() {
         let authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
         for name in ["", "a.b", "-a", "a_", "n\u{e4}me", &"x".repeat(64)] {
             assert!(matches!(authority.issue(name, Role::Node, &[], 1, NOW_MS), Err(TlsError::BadName { .. })));
@@ -835,7 +837,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_resp_door_speaks_tls_to_whom_it_should() {
+    async fn the_resp_acceptor_requires_a_client_certificate_only_if_asked() {
         use rustls::ClientConfig;
         use tokio::io::AsyncReadExt;
 
@@ -865,22 +867,22 @@ mod tests {
             let ask = async move {
                 let name = ServerName::try_from("localhost").unwrap();
                 let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-                let mut heard = Vec::new();
-                connector.connect(name, near).await?.read_to_end(&mut heard).await?;
-                io::Result::Ok(heard)
+                let mut received = Vec::new();
+                connector.connect(name, near).await?.read_to_end(&mut received).await?;
+                io::Result::Ok(received)
             };
-            let (served, heard) = tokio::join!(serve, ask);
+            let (served, received) = tokio::join!(serve, ask);
             if required && !shown {
-                assert!(served.is_err() && heard.is_err(), "no certificate, no word");
+                assert!(served.is_err() && received.is_err(), "a client without a certificate is refused");
             } else {
                 served.unwrap();
-                assert_eq!(heard.unwrap(), b"+PONG");
+                assert_eq!(received.unwrap(), b"+PONG");
             }
         }
     }
 
     #[test]
-    fn keys_are_for_their_owner_and_nothing_is_overwritten() {
+    fn key_files_are_private_and_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key.pem");
         write_key(&path, "secret").unwrap();

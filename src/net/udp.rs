@@ -49,7 +49,7 @@ impl fmt::Debug for Udp {
 
 impl AsyncUdpSocket for Udp {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { of: self, awaited: None })
+        Box::pin(WritePoller { udp: self, awaited: None })
     }
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
@@ -103,13 +103,13 @@ impl AsyncUdpSocket for Udp {
 
 /// A poller that waits for space in the socket's send buffer.
 #[derive(Debug)]
-struct Room {
-    of: Arc<Udp>,
+struct WritePoller {
+    udp: Arc<Udp>,
     /// A duplicate of the socket, registered for writability only while this poller waits.
     awaited: Option<AsyncFd<UdpSocket>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WritePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let awaited = match &this.awaited {
@@ -117,11 +117,11 @@ impl UdpPoller for Room {
             None => {
                 // This poller may consume a flag set by another connection's send. That connection then fails one more
                 // send, sets the flag again and waits too.
-                let is_full = &this.of.is_full;
+                let is_full = &this.udp.is_full;
                 if !is_full.load(Ordering::Relaxed) || !is_full.swap(false, Ordering::Relaxed) {
                     return Poll::Ready(Ok(()));
                 }
-                let same = this.of.socket.get_ref().try_clone();
+                let same = this.udp.socket.get_ref().try_clone();
                 match same.and_then(|same| watch(same, Interest::WRITABLE)) {
                     Ok(awaited) => this.awaited.insert(awaited),
                     // For example, too many open files. An error would close the link, so poll again instead.
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_packet_is_told_whether_it_came_before_or_while_it_was_waited_for() {
+    async fn packets_are_received_whether_they_arrive_before_or_during_the_wait() {
         let bind = || Arc::new(Udp::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());
         let (one, two) = (bind(), bind());
         let to = two.local_addr().unwrap();
@@ -186,15 +186,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_found_no_room_is_woken_when_there_is_some() {
+    async fn a_blocked_sender_is_woken_when_the_buffer_has_space() {
         let socket = Arc::new(Udp::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());
-        let mut room = socket.clone().create_io_poller();
+        let mut poller = socket.clone().create_io_poller();
         for _ in 0..3 {
-            poll_fn(|context| room.as_mut().poll_writable(context)).await.unwrap();
+            poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
             socket.is_full.store(true, Ordering::Relaxed);
         }
-        let writable = poll_fn(|context| room.as_mut().poll_writable(context));
-        tokio::time::timeout(Duration::from_secs(10), writable).await.expect("there is room").unwrap();
-        assert!(!socket.is_full.load(Ordering::Relaxed), "somebody has waited for it");
+        let writable = poll_fn(|context| poller.as_mut().poll_writable(context));
+        tokio::time::timeout(Duration::from_secs(10), writable).await.expect("the socket becomes writable").unwrap();
+        assert!(!socket.is_full.load(Ordering::Relaxed), "the poller cleared the flag");
     }
 }

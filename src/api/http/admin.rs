@@ -7,15 +7,15 @@ use serde::Serialize;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{Site, answer};
+use super::{AppState, response};
 use crate::api::door::Door;
 use crate::data::op::{Key, Whereabouts};
 use crate::wire::status::NodeStatus;
 
 /// Serves an HTML page with the node's name and links to the other routes.
-pub async fn index<D: Door>(State(site): State<Site<D>>) -> Response {
-    let me = site.door.me();
-    let (layout, _) = site.door.layout();
+pub async fn index<D: Door>(State(state): State<AppState<D>>) -> Response {
+    let me = state.node.me();
+    let (layout, _) = state.node.layout();
     let name = layout.members.iter().find(|member| member.id == me).map_or("?", |member| &member.name);
     let name = name.replace('&', "&amp;").replace('<', "&lt;");
     let links: Vec<_> = ["/health", "/ready", "/status", "/metrics", "/where?key=a"]
@@ -26,14 +26,14 @@ pub async fn index<D: Door>(State(site): State<Site<D>>) -> Response {
     let links = links.join(" ");
     let body = format!(
         "<!doctype html><meta charset=\"utf-8\"><title>Tidewater {name}</title>\n\
-         <p>Tidewater {version}, node {name} ({me}). This door is read only.\n\
+         <p>Tidewater {version}, node {name} ({me}). This interface is read-only.\n\
          <p>{links}\n"
     );
-    answer::page(StatusCode::OK, answer::HTML, body)
+    response::page(StatusCode::OK, response::HTML, body)
 }
 
-pub async fn status<D: Door>(State(site): State<Site<D>>) -> Response {
-    answer::json(StatusCode::OK, &status_json(&site.door.status().await))
+pub async fn status<D: Door>(State(state): State<AppState<D>>) -> Response {
+    response::json(StatusCode::OK, &status_json(&state.node.status().await))
 }
 
 /// Converts the status to JSON. IDs become 16 hexadecimal digits, because most JSON readers round integers above 2^53.
@@ -44,16 +44,16 @@ fn status_json(status: &NodeStatus) -> Value {
     for (at, peer) in status.peers.iter().enumerate() {
         page["peers"][at]["node"] = peer.node.to_string().into();
     }
-    for (at, fault) in status.faults.iter().flat_map(|faults| &faults.network).enumerate() {
-        page["faults"]["network"][at]["peer"] = fault.peer.to_string().into();
+    for (at, error) in status.faults.iter().flat_map(|faults| &faults.network).enumerate() {
+        page["faults"]["network"][at]["peer"] = error.peer.to_string().into();
     }
     page
 }
 
-pub async fn whereabouts<D: Door>(State(site): State<Site<D>>, RawQuery(query): RawQuery) -> Response {
-    match key_of(query.as_deref().unwrap_or_default(), site.key_size_max) {
-        Ok(key) => answer::json(StatusCode::OK, &WherePage::new(site.door.whereabouts(&Key::new(key)))),
-        Err(fault) => answer::refusal(StatusCode::BAD_REQUEST, "bad request", &fault.to_string()),
+pub async fn key_location<D: Door>(State(state): State<AppState<D>>, RawQuery(query): RawQuery) -> Response {
+    match key_of(query.as_deref().unwrap_or_default(), state.key_size_max) {
+        Ok(key) => response::json(StatusCode::OK, &WherePage::new(state.node.whereabouts(&Key::new(key)))),
+        Err(error) => response::error(StatusCode::BAD_REQUEST, "bad request", &error.to_string()),
     }
 }
 
@@ -91,7 +91,7 @@ impl WherePage {
 /// The reason a `/where` query string does not specify exactly one valid key.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 enum QueryError {
-    #[error("no key was given: ask /where?key=..., any byte as %xx")]
+    #[error("no key was given: use /where?key=..., with special bytes as %xx")]
     Missing,
     #[error("'key' is given twice: ask for one key at a time")]
     Twice,

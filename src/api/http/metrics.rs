@@ -10,15 +10,15 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use super::{Site, answer};
+use super::{AppState, response};
 use crate::api::door::Door;
 use crate::wire::counters::meaning;
 use crate::wire::status::{NodeStatus, PeerStatus, RequestStatus, TOOK_US};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub async fn metrics<D: Door>(State(site): State<Site<D>>) -> Response {
-    answer::page(StatusCode::OK, PROMETHEUS, text(&site.door.status().await))
+pub async fn metrics<D: Door>(State(state): State<AppState<D>>) -> Response {
+    response::page(StatusCode::OK, PROMETHEUS, text(&state.node.status().await))
 }
 
 /// Renders `status` as metric families, each with its help text and type.
@@ -27,47 +27,65 @@ pub fn text(status: &NodeStatus) -> String {
     let (node, incarnation) = (status.node.to_string(), status.incarnation.to_string());
     let about =
         [("node", node.as_str()), ("name", &status.name), ("version", &status.version), ("incarnation", &incarnation)];
-    page.family("info", Kind::Gauge, "Which node this is; always 1.").sample(&about, 1);
+    page.family("info", Kind::Gauge, "Identifies this node by its labels; always 1.").sample(&about, 1);
     let uptime = format!("{}.{:03}", status.uptime_ms / 1_000, status.uptime_ms % 1_000);
     page.gauge("uptime_seconds", "Seconds since this node started.", uptime);
-    page.gauge("layout_version", "Version of the layout in force.", status.layout);
+    page.gauge("layout_version", "Version of the active layout.", status.layout);
     page.gauge("partitions_owned", "Partitions that this node owns.", status.partitions_owned);
-    page.gauge("partitions", "Partitions that there are.", status.partitions);
-    page.gauge("hints", "Hints kept here for owners that were away.", status.hints);
-    page.gauge("hint_bytes", "Bytes of the hints kept here.", status.hint_bytes);
+    page.gauge("partitions", "Partitions in the cluster.", status.partitions);
+    page.gauge("hints", "Hints stored on this node for unreachable owners.", status.hints);
+    page.gauge("hint_bytes", "Bytes of the hints stored on this node.", status.hint_bytes);
     let hints_for = status.hints_for.iter().map(|(owner, count)| (owner.as_str(), *count));
-    page.by("hints_for", "Hints kept here, by the owner they are for.", "owner", hints_for);
-    page.gauge("log_entries", "Log entries that some owner may still miss.", status.log_entries);
+    page.by("hints_for", "Hints stored on this node, by destination owner.", "owner", hints_for);
+    page.gauge("log_entries", "Replication log entries that another owner may still need.", status.log_entries);
     let peer_lag = status.peer_lag.iter().map(|(peer, lag)| (peer.as_str(), *lag));
-    page.by("peer_lag", "Mutations known here that a peer lacks, by its last report; 0 is level.", "peer", peer_lag);
+    page.by(
+        "peer_lag",
+        "Mutations on this node that the peer lacked at its last report; 0 means in sync.",
+        "peer",
+        peer_lag,
+    );
     page.gauge("behind", "Mutations that some peer reported and this node lacks.", status.behind);
-    page.gauge("unheard", "Partitions of which another owner has not told yet what it has seen.", status.unheard);
+    page.gauge(
+        "unheard",
+        "Partitions for which another owner has not yet reported its causal context.",
+        status.unheard,
+    );
     page.gauge(
         "garbage",
-        "Rows that wait to be dropped: delete rows, ended lives, floors of counters.",
+        "Rows awaiting garbage collection: tombstones, expired TTL generations, counter reset baselines.",
         status.garbage,
     );
     let held_ms = status.held.as_ref().map_or(0, |held| held.for_ms);
     let held = format!("{}.{:03}", held_ms / 1_000, held_ms % 1_000);
     page.gauge(
         "garbage_held_seconds",
-        "Seconds since the oldest asking to drop them; status tells who holds it.",
+        "Age of the oldest pending garbage collection round; /status names the node that blocks it.",
         held,
     );
     let sync = &status.sync;
-    page.gauge("syncing_partitions", "Partitions that are taken whole from another owner.", sync.under_way);
-    page.gauge("syncing_permille", "How far those have come on average, in thousandths.", sync.permille);
-    page.gauge("syncs_waiting", "Partitions that are to be asked for, whole or in part.", sync.waiting);
+    page.gauge("syncing_partitions", "Partitions in a full sync from another owner.", sync.under_way);
+    page.gauge("syncing_permille", "Average progress of the full syncs, in thousandths.", sync.permille);
+    page.gauge("syncs_waiting", "Partitions waiting for a full or partial sync.", sync.waiting);
     requests(&mut page, &status.requests);
     page.gauge("store_bytes", "Bytes of the store on disk.", status.store_bytes);
     let fenced = u8::from(status.fenced.is_some());
-    page.gauge("fenced", "1 when the store is fenced and answers for nothing; /health tells why.", fenced);
+    page.gauge(
+        "fenced",
+        "1 when this node serves no data, after a store failure or after being fenced; /health gives the reason.",
+        fenced,
+    );
     page.by("peer_up", "1 when this node sees the peer up.", "peer", each(&status.peers, |peer| peer.up));
     let connected = each(&status.peers, |peer| peer.connected);
     page.by("peer_connected", "1 when a link to the peer is open.", "peer", connected);
     let absences = || status.peers.iter().filter_map(|peer| Some((peer.name.as_str(), peer.absence?)));
     let fenced_peers = absences().map(|(name, absence)| (name, u64::from(absence.fenced)));
-    page.by("peer_fenced", "1 when the absent peer was away beyond the horizon and is fenced.", "peer", fenced_peers);
+    page.by(
+        "peer_fenced",
+        "1 when the peer has been down for longer than the horizon setting and is fenced.",
+        "peer",
+        fenced_peers,
+    );
     let left = absences().filter_map(|(name, absence)| Some((name, absence.left_ms? / 1_000)));
     page.by("peer_fenced_in_seconds", "Seconds until the absent peer is fenced.", "peer", left);
     for (name, count) in &status.counters {
@@ -78,13 +96,13 @@ pub fn text(status: &NodeStatus) -> String {
 }
 
 fn requests(page: &mut Page, requests: &RequestStatus) {
-    page.gauge("requests_under_way", "Requests of clients that are not answered yet.", requests.under_way);
-    let help = "Requests for a key or a page of one by how they ended: OK, or the word of the error.";
+    page.gauge("requests_under_way", "Client requests in flight.", requests.under_way);
+    let help = "Completed requests (one per key or page), by result: OK or the error code.";
     let mut answers = page.family("answers_total", Kind::Counter, help);
     for (word, count) in &requests.answers {
         answers.sample(&[("answer", word)], count);
     }
-    let help = "How long requests took that were done or ran out of time.";
+    let help = "Duration of requests that completed or timed out.";
     let mut took = page.family("request_duration_seconds", Kind::Histogram, help);
     let mut sum = 0;
     let bounds = TOOK_US.iter().map(|bound_us| seconds(*bound_us).to_string()).chain(["+Inf".to_owned()]);

@@ -15,9 +15,9 @@
 //! There is no password and no TLS, because no route changes or reveals stored data.
 
 mod admin;
-mod answer;
 mod health;
 mod metrics;
+mod response;
 #[cfg(test)]
 mod tests;
 
@@ -71,9 +71,9 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of the request line and headers, in bytes. hyper itself refuses paths over 64 KiB.
 const HEAD_BYTES_MAX: usize = 80 << 10;
 /// Maximum excess connections being sent a 503 at once. Further ones are closed without a response.
-const TURNED_AWAY_MAX: usize = 64;
+const REJECTING_MAX: usize = 64;
 /// Time limit for sending that 503.
-const TURN_AWAY: Duration = Duration::from_secs(1);
+const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after `accept` fails, for example when file descriptors run out. Retrying at once would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -81,14 +81,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// flight and returns, within the timeout.
 pub async fn serve<D: Door>(
     listener: TcpListener,
-    door: D,
+    node: D,
     options: HttpOptions,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let timeout = options.timeout();
-    let places = Arc::new(Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)));
-    let words = Arc::new(Semaphore::new(TURNED_AWAY_MAX));
-    let router = router(door, options);
+    let slots = Arc::new(Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)));
+    let reject_slots = Arc::new(Semaphore::new(REJECTING_MAX));
+    let router = router(node, options);
     let stop = shutdown.clone();
     let mut connections = JoinSet::new();
     loop {
@@ -102,16 +102,16 @@ pub async fn serve<D: Door>(
         };
         match accepted {
             Ok((stream, _)) => {
-                if let Ok(place) = places.clone().try_acquire_owned() {
+                if let Ok(slot) = slots.clone().try_acquire_owned() {
                     let (router, stop) = (router.clone(), stop.clone());
                     connections.spawn(async move {
                         serve_one(stream, router, timeout, stop).await;
-                        drop(place);
+                        drop(slot);
                     });
-                } else if let Ok(word) = words.clone().try_acquire_owned() {
+                } else if let Ok(slot) = reject_slots.clone().try_acquire_owned() {
                     connections.spawn(async move {
-                        turn_away(stream).await;
-                        drop(word);
+                        reject(stream).await;
+                        drop(slot);
                     });
                 }
             }
@@ -131,17 +131,17 @@ pub async fn serve<D: Door>(
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended {
-        tracing::error!(%error, "an HTTP connection ended by a bug");
+        tracing::error!(%error, "an HTTP connection task panicked");
     }
 }
 
-async fn serve_one(stream: TcpStream, router: Router, patience: Duration, mut stop: watch::Receiver<bool>) {
+async fn serve_one(stream: TcpStream, router: Router, limit: Duration, mut stop: watch::Receiver<bool>) {
     // Responses are written in one piece, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     let mut connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(patience)
+            .header_read_timeout(limit)
             .max_header_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
     );
@@ -154,73 +154,73 @@ async fn serve_one(stream: TcpStream, router: Router, patience: Duration, mut st
             }
         } => {
             connection.as_mut().graceful_shutdown();
-            timeout(patience, connection).await
+            timeout(limit, connection).await
         }
     };
     match ended {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "an HTTP connection broke"),
-        Err(_) => tracing::debug!("an HTTP connection was cut off: its client did not take the answer"),
+        Err(_) => tracing::debug!("an HTTP connection was closed because its client did not read the response"),
     }
 }
 
 /// Sends a 503 to a connection over the limit, so that a probe can distinguish a busy node from a dead one.
-async fn turn_away(mut stream: TcpStream) {
+async fn reject(mut stream: TcpStream) {
     let body = "{\"status\":\"overloaded\",\"reason\":\"too many HTTP connections at this node: try again\"}\n";
     let answer = format!(
         "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
-        answer::JSON,
+        response::JSON,
         body.len()
     );
-    let mut heard = [0; 4096];
-    let told = timeout(TURN_AWAY, async {
+    let mut request = [0; 4096];
+    let rejection = timeout(REJECT_TIMEOUT, async {
         // Closing with unread bytes resets the connection, which can discard the response.
-        if stream.read(&mut heard).await? > 0 {
+        if stream.read(&mut request).await? > 0 {
             stream.write_all(answer.as_bytes()).await?;
             stream.shutdown().await?;
-            while stream.read(&mut heard).await? > 0 {}
+            while stream.read(&mut request).await? > 0 {}
         }
         io::Result::Ok(())
     });
-    let _ = told.await;
+    let _ = rejection.await;
 }
 
 /// State shared by all route handlers.
 #[derive(Clone)]
-struct Site<D> {
-    door: D,
+struct AppState<D> {
+    node: D,
     key_size_max: usize,
 }
 
-fn router<D: Door>(door: D, options: HttpOptions) -> Router {
-    let site = Site { door, key_size_max: options.key_size_max };
+fn router<D: Door>(node: D, options: HttpOptions) -> Router {
+    let state = AppState { node, key_size_max: options.key_size_max };
     Router::new()
         .route("/", get(admin::index::<D>))
         .route("/health", get(health::health::<D>))
         .route("/ready", get(health::ready::<D>))
         .route("/status", get(admin::status::<D>))
         .route("/metrics", get(metrics::metrics::<D>))
-        .route("/where", get(admin::whereabouts::<D>))
+        .route("/where", get(admin::key_location::<D>))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(options.timeout(), in_time))
-        .with_state(site)
+        .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))
+        .with_state(state)
 }
 
 async fn unknown(uri: Uri) -> Response {
-    let reason = format!("there is no {}: GET / lists what there is", uri.path());
-    answer::refusal(StatusCode::NOT_FOUND, "not found", &reason)
+    let reason = format!("there is no route {}: GET / lists the routes", uri.path());
+    response::error(StatusCode::NOT_FOUND, "not found", &reason)
 }
 
 async fn wrong_method(method: Method) -> Response {
-    let reason = format!("{method} is not taken here: this door is read only, use GET or HEAD");
-    answer::refusal(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", &reason)
+    let reason = format!("{method} is not supported: this interface is read-only, use GET or HEAD");
+    response::error(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", &reason)
 }
 
 /// Middleware that responds with 503 if the handler does not finish within the timeout.
-async fn in_time(State(patience): State<Duration>, request: Request, next: Next) -> Response {
-    timeout(patience, next.run(request)).await.unwrap_or_else(|_| {
-        let reason = format!("the node gave no account of itself within {} ms", patience.as_millis());
-        answer::refusal(StatusCode::SERVICE_UNAVAILABLE, "timeout", &reason)
+async fn with_timeout(State(limit): State<Duration>, request: Request, next: Next) -> Response {
+    timeout(limit, next.run(request)).await.unwrap_or_else(|_| {
+        let reason = format!("the node did not report its status within {} ms", limit.as_millis());
+        response::error(StatusCode::SERVICE_UNAVAILABLE, "timeout", &reason)
     })
 }

@@ -28,7 +28,7 @@ struct State {
     up: Vec<bool>,
     asked: Vec<Key>,
     /// If true, status requests never complete.
-    silent: bool,
+    unresponsive: bool,
 }
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ impl Fake {
         let members: Vec<_> = ["n1", "n2", "n3"].map(member).into();
         let layout = Layout { version: 7, parent: 0, replicas: 3, partitions: 1024, members };
         let up = vec![true; 3];
-        Self(Arc::new(Mutex::new(State { status: status(), layout, up, asked: Vec::new(), silent: false })))
+        Self(Arc::new(Mutex::new(State { status: status(), layout, up, asked: Vec::new(), unresponsive: false })))
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -106,11 +106,11 @@ fn status() -> NodeStatus {
 
 impl Door for Fake {
     async fn submit(&self, _: Request, _: &Arc<HungUp>) -> Response {
-        unreachable!("this door is read only")
+        unreachable!("the HTTP frontend is read-only")
     }
 
     fn submit_with(&self, _: Request, _: Reply) {
-        unreachable!("this door is read only")
+        unreachable!("the HTTP frontend is read-only")
     }
 
     fn left(&self) {
@@ -122,11 +122,11 @@ impl Door for Fake {
     }
 
     fn lost(&self, _: bool) -> Response {
-        unreachable!("this door is read only")
+        unreachable!("the HTTP frontend is read-only")
     }
 
     async fn scan(&self, _: ScanRequest) -> Result<ScanPage, RequestError> {
-        unreachable!("this door shows no keys")
+        unreachable!("the HTTP frontend lists no keys")
     }
 
     fn whereabouts(&self, key: &Key) -> Whereabouts {
@@ -151,7 +151,7 @@ impl Door for Fake {
     async fn status(&self) -> NodeStatus {
         let status = {
             let state = self.0.lock().unwrap();
-            (!state.silent).then(|| state.status.clone())
+            (!state.unresponsive).then(|| state.status.clone())
         };
         match status {
             Some(status) => status,
@@ -160,7 +160,7 @@ impl Door for Fake {
     }
 
     fn failure(&self) -> Option<RequestError> {
-        unreachable!("probes are told why")
+        unreachable!("probes use `fenced`")
     }
 
     fn fenced(&self) -> Option<String> {
@@ -195,14 +195,14 @@ impl Door for Fake {
     }
 }
 
-struct Site {
+struct Server {
     node: Fake,
     at: SocketAddr,
     stop: watch::Sender<bool>,
     served: JoinHandle<std::io::Result<()>>,
 }
 
-impl Site {
+impl Server {
     async fn open(options: HttpOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
@@ -271,76 +271,76 @@ fn quick() -> HttpOptions {
     HttpOptions { timeout_ms: 200, ..HttpOptions::default() }
 }
 
-fn told(code: u16, status: &str, reason: &str) -> (u16, String, String) {
+fn error_of(code: u16, status: &str, reason: &str) -> (u16, String, String) {
     (code, status.into(), reason.into())
 }
 
 #[tokio::test]
-async fn the_first_page_lists_the_others_and_they_are_there() {
-    let site = Site::open(HttpOptions::default()).await;
-    site.node.change(|node| node.layout.members[0].name = "<b>&".into());
-    let page = site.get("/").await;
+async fn the_index_links_to_working_routes() {
+    let server = Server::open(HttpOptions::default()).await;
+    server.node.change(|node| node.layout.members[0].name = "<b>&".into());
+    let page = server.get("/").await;
     assert_eq!((page.code, page.headers["content-type"].as_str()), (200, "text/html; charset=utf-8"));
     assert_eq!(page.body.lines().count(), 3);
     assert!(page.body.contains("&lt;b>&amp;"), "{}", page.body);
     let links: Vec<_> = page.body.split("href=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
     assert_eq!(links, ["/health", "/ready", "/status", "/metrics", "/where?key=a"]);
     for link in links {
-        let answer = site.get(link).await;
+        let answer = server.get(link).await;
         assert_eq!((answer.code, answer.headers["cache-control"].as_str()), (200, "no-store"), "{link}");
     }
 }
 
 #[tokio::test]
-async fn a_fenced_store_is_neither_healthy_nor_ready_but_tells_its_state() {
-    let site = Site::open(HttpOptions::default()).await;
-    assert_eq!(site.get("/health").await.body, "ok");
-    assert_eq!(site.get("/ready").await.body, "ready");
-    site.node.change(|node| node.status.fenced = Some("corruption: block \"7\"".into()));
-    let fenced = told(503, "fenced", "corruption: block \"7\"");
-    assert_eq!(site.get("/health").await.refusal(), fenced);
-    assert_eq!(site.get("/ready").await.refusal(), fenced);
-    assert_eq!(site.get("/status").await.json()["fenced"], "corruption: block \"7\"");
-    assert!(site.get("/metrics").await.body.contains("\ntidewater_fenced 1\n"));
+async fn a_failed_store_is_neither_healthy_nor_ready_but_reports_its_status() {
+    let server = Server::open(HttpOptions::default()).await;
+    assert_eq!(server.get("/health").await.body, "ok");
+    assert_eq!(server.get("/ready").await.body, "ready");
+    server.node.change(|node| node.status.fenced = Some("corruption: block \"7\"".into()));
+    let fenced = error_of(503, "fenced", "corruption: block \"7\"");
+    assert_eq!(server.get("/health").await.refusal(), fenced);
+    assert_eq!(server.get("/ready").await.refusal(), fenced);
+    assert_eq!(server.get("/status").await.json()["fenced"], "corruption: block \"7\"");
+    assert!(server.get("/metrics").await.body.contains("\ntidewater_fenced 1\n"));
 }
 
 #[tokio::test]
-async fn a_node_that_takes_no_requests_for_its_layout_is_healthy_but_not_ready() {
-    let site = Site::open(HttpOptions::default()).await;
+async fn a_node_with_a_disputed_layout_is_healthy_but_not_ready() {
+    let server = Server::open(HttpOptions::default()).await;
     for (outvoted, code) in [(0, 200), (1, 503), (0, 200)] {
-        site.node.change(|node| {
+        server.node.change(|node| {
             node.status.counters.insert(OUTVOTED.into(), outvoted);
         });
-        assert_eq!((site.get("/ready").await.code, site.get("/health").await.code), (code, 200));
+        assert_eq!((server.get("/ready").await.code, server.get("/health").await.code), (code, 200));
     }
 }
 
 #[tokio::test]
-async fn a_node_that_its_view_has_down_or_out_is_healthy_but_not_ready() {
-    let site = Site::open(HttpOptions::default()).await;
-    site.node.change(|node| node.up = vec![false, true, true]);
-    assert_eq!(site.get("/health").await.code, 200);
-    let reason = "the view of node n1 has the node itself down: it is joining or leaving";
-    assert_eq!(site.get("/ready").await.refusal(), told(503, "down", reason));
-    site.node.change(|node| {
+async fn a_node_that_is_down_or_absent_in_its_own_view_is_healthy_but_not_ready() {
+    let server = Server::open(HttpOptions::default()).await;
+    server.node.change(|node| node.up = vec![false, true, true]);
+    assert_eq!(server.get("/health").await.code, 200);
+    let reason = "node n1 sees itself as down: it is joining or leaving";
+    assert_eq!(server.get("/ready").await.refusal(), error_of(503, "down", reason));
+    server.node.change(|node| {
         node.layout.members.remove(0);
         node.up.remove(0);
     });
-    assert_eq!(site.get("/health").await.code, 200);
-    let reason = format!("node {} is no member of layout 7", NodeId::from_name("n1"));
-    assert_eq!(site.get("/ready").await.refusal(), told(503, "not a member", &reason));
+    assert_eq!(server.get("/health").await.code, 200);
+    let reason = format!("node {} is not a member of layout 7", NodeId::from_name("n1"));
+    assert_eq!(server.get("/ready").await.refusal(), error_of(503, "not a member", &reason));
     // Peers that are down do not make this node unready: every live node answers.
-    site.node.change(|node| {
+    server.node.change(|node| {
         node.layout.members = ["n1", "n2", "n3"].map(member).into();
         node.up = vec![true, false, false];
     });
-    assert_eq!(site.get("/ready").await.code, 200);
+    assert_eq!(server.get("/ready").await.code, 200);
 }
 
 #[tokio::test]
-async fn the_status_is_all_of_it_and_no_number_is_beyond_what_json_readers_hold() {
-    let site = Site::open(HttpOptions::default()).await;
-    let answer = site.get("/status").await;
+async fn status_has_every_field_and_no_number_above_2_pow_53() {
+    let server = Server::open(HttpOptions::default()).await;
+    let answer = server.get("/status").await;
     assert_eq!(answer.code, 200);
     let json = answer.json();
     assert_eq!(json["node"], format!("{:016x}", NodeId::from_name("n1").0));
@@ -426,18 +426,16 @@ fn assert_labels(mut labels: &str, name_ok: impl Fn(&str) -> bool) {
 }
 
 #[tokio::test]
-async fn metrics_tell_everything_in_a_form_that_scrapers_take() {
-    let site = Site::open(HttpOptions::default()).await;
-    let answer = site.get("/metrics").await;
+async fn metrics_are_complete_and_well_formed() {
+    let server = Server::open(HttpOptions::default()).await;
+    let answer = server.get("/metrics").await;
     assert_eq!(
         (answer.code, answer.headers["content-type"].as_str()),
         (200, "text/plain; version=0.0.4; charset=utf-8")
     );
-    assert!(
-        answer.body.contains("# HELP tidewater_writes_total Writes that clients asked of this node.\n"),
-        "{}",
-        answer.body
-    );
+    let help = &crate::wire::counters::meaning("writes_total").unwrap()[1..];
+    let line = answer.body.lines().find(|line| line.starts_with("# HELP tidewater_writes_total ")).unwrap();
+    assert!(line.ends_with(&format!("{help}.")), "{line}");
     let samples = scrape(&answer.body);
     let about = format!(
         "tidewater_info{{node=\"{}\",name=\"n1\",version=\"0.1.0\",incarnation=\"ffffffffffffffff\"}}",
@@ -509,12 +507,12 @@ fn names_of_any_letters_do_not_break_a_scrape() {
 }
 
 #[tokio::test]
-async fn where_takes_any_key_and_tells_its_replicas() {
-    let site = Site::open(HttpOptions { key_size_max: 8, ..HttpOptions::default() }).await;
-    site.node.change(|node| node.up[1] = false);
-    let answer = site.get("/where?key=a%00%FF+b").await;
+async fn where_accepts_binary_keys_and_lists_their_replicas() {
+    let server = Server::open(HttpOptions { key_size_max: 8, ..HttpOptions::default() }).await;
+    server.node.change(|node| node.up[1] = false);
+    let answer = server.get("/where?key=a%00%FF+b").await;
     assert_eq!(answer.code, 200);
-    site.node.change(|node| assert_eq!(node.asked, [Key::new(b"a\0\xff b".as_slice())]));
+    server.node.change(|node| assert_eq!(node.asked, [Key::new(b"a\0\xff b".as_slice())]));
     let json = answer.json();
     assert_eq!((&json["slot"], &json["partition"], &json["layout"]), (&15_495.into(), &968.into(), &7.into()));
     let n2 = serde_json::json!({
@@ -523,53 +521,53 @@ async fn where_takes_any_key_and_tells_its_replicas() {
     assert_eq!(json["nodes"][1], n2);
     assert_eq!(json["nodes"].as_array().unwrap().len(), 3);
     for (path, reason) in [
-        ("/where", "no key was given: ask /where?key=..., any byte as %xx"),
+        ("/where", "no key was given: use /where?key=..., with special bytes as %xx"),
         ("/where?key=123456789", "the key has 9 bytes: at most 8 are allowed"),
         ("/where?name=a", "unknown parameter 'name': only 'key' is known"),
     ] {
-        assert_eq!(site.get(path).await.refusal(), told(400, "bad request", reason));
+        assert_eq!(server.get(path).await.refusal(), error_of(400, "bad request", reason));
     }
-    site.node.change(|node| assert_eq!(node.asked.len(), 1));
+    server.node.change(|node| assert_eq!(node.asked.len(), 1));
 }
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_refused_in_json() {
-    let site = Site::open(HttpOptions::default()).await;
+    let server = Server::open(HttpOptions::default()).await;
     for path in ["/nothing", "/status/", "/health/x", "//"] {
-        let reason = format!("there is no {path}: GET / lists what there is");
-        assert_eq!(site.get(path).await.refusal(), told(404, "not found", &reason));
+        let reason = format!("there is no route {path}: GET / lists the routes");
+        assert_eq!(server.get(path).await.refusal(), error_of(404, "not found", &reason));
     }
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS", "BREW"] {
-        let answer = site.ask(method, "/status").await;
+        let answer = server.ask(method, "/status").await;
         assert_eq!(answer.refusal().0, 405, "{method}");
         assert_eq!(answer.headers["allow"], "GET,HEAD");
     }
-    let head = site.ask("HEAD", "/status").await;
+    let head = server.ask("HEAD", "/status").await;
     assert_eq!((head.code, head.body.as_str()), (200, ""));
 }
 
 #[tokio::test]
-async fn a_silent_node_is_answered_for_in_time() {
-    let site = Site::open(quick()).await;
-    site.node.change(|node| node.silent = true);
+async fn an_unresponsive_node_yields_503_after_the_timeout() {
+    let server = Server::open(quick()).await;
+    server.node.change(|node| node.unresponsive = true);
     let began = Instant::now();
     for path in ["/status", "/metrics"] {
-        let refusal = site.get(path).await.refusal();
-        assert_eq!(refusal, told(503, "timeout", "the node gave no account of itself within 200 ms"), "{path}");
+        let refusal = server.get(path).await.refusal();
+        assert_eq!(refusal, error_of(503, "timeout", "the node did not report its status within 200 ms"), "{path}");
     }
     assert!(began.elapsed() >= Duration::from_millis(400));
     for path in ["/health", "/ready", "/where?key=a"] {
-        assert_eq!(site.get(path).await.code, 200, "what needs no account is answered: {path}");
+        assert_eq!(server.get(path).await.code, 200, "routes that need no status still respond: {path}");
     }
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_told_so_and_places_come_free() {
-    let site = Site::open(HttpOptions { max_connections: 2, ..HttpOptions::default() }).await;
+async fn excess_connections_get_503_until_a_slot_is_free() {
+    let server = Server::open(HttpOptions { max_connections: 2, ..HttpOptions::default() }).await;
     let mut held = Vec::new();
     for _ in 0..2 {
         // The first response proves that the connection holds a slot.
-        let mut stream = site.connect().await;
+        let mut stream = server.connect().await;
         stream.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
         let mut first = [0; 15];
         within(stream.read_exact(&mut first)).await.unwrap();
@@ -577,67 +575,67 @@ async fn one_connection_too_many_is_told_so_and_places_come_free() {
         held.push(stream);
     }
     let reason = "too many HTTP connections at this node: try again";
-    assert_eq!(site.get("/health").await.refusal(), told(503, "overloaded", reason));
+    assert_eq!(server.get("/health").await.refusal(), error_of(503, "overloaded", reason));
     held.clear();
     let began = Instant::now();
-    while site.get("/health").await.code != 200 {
+    while server.get("/health").await.code != 200 {
         assert!(began.elapsed() < Duration::from_secs(10));
     }
 }
 
 #[tokio::test]
-async fn clients_that_dawdle_or_talk_nonsense_lose_only_their_connection() {
-    let site = Site::open(quick()).await;
-    let mut dawdler = site.connect().await;
+async fn slow_or_malformed_requests_affect_only_their_connection() {
+    let server = Server::open(quick()).await;
+    let mut dawdler = server.connect().await;
     dawdler.write_all(b"GET /health HTTP/1.1\r\nhos").await.unwrap();
-    let mut idle = site.connect().await;
+    let mut idle = server.connect().await;
     idle.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
     for stream in [&mut dawdler, &mut idle] {
         // The read ends because the node closes the connection.
         within(stream.read_to_end(&mut Vec::new())).await.unwrap();
     }
     let long = format!("/{}", "x".repeat(70_000));
-    assert_eq!(site.get(&long).await.code, 414);
-    let mut stream = site.connect().await;
+    assert_eq!(server.get(&long).await.code, 414);
+    let mut stream = server.connect().await;
     stream.write_all(b"\x16\x03\x01 is not HTTP\r\n\r\n").await.unwrap();
     assert_eq!(Answer::read(stream).await.code, 400);
-    let mut stream = site.connect().await;
+    let mut stream = server.connect().await;
     let request = format!("GET / HTTP/1.1\r\nhost: node\r\nx: {}\r\n\r\n", "x".repeat(super::HEAD_BYTES_MAX));
     // The node may close the connection before the write completes.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut answer = [0; 12];
     within(stream.read_exact(&mut answer)).await.unwrap();
     assert_eq!(&answer, b"HTTP/1.1 431");
-    assert_eq!(site.get("/health").await.code, 200);
+    assert_eq!(server.get("/health").await.code, 200);
 }
 
 #[tokio::test]
-async fn shutdown_ends_idle_connections_and_answers_what_is_under_way() {
-    let site = Site::open(HttpOptions { timeout_ms: 500, ..HttpOptions::default() }).await;
-    let mut idle = site.connect().await;
+async fn shutdown_closes_idle_connections_and_answers_requests_in_flight() {
+    let server = Server::open(HttpOptions { timeout_ms: 500, ..HttpOptions::default() }).await;
+    let mut idle = server.connect().await;
     idle.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
     let mut first = [0; 15];
     within(idle.read_exact(&mut first)).await.unwrap();
-    site.node.change(|node| node.silent = true);
-    let mut waiting = site.connect().await;
+    server.node.change(|node| node.unresponsive = true);
+    let mut waiting = server.connect().await;
     waiting.write_all(b"GET /status HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    site.stop.send(true).unwrap();
+    server.stop.send(true).unwrap();
     within(idle.read_to_end(&mut Vec::new())).await.unwrap();
     assert_eq!(Answer::read(waiting).await.refusal().1, "timeout");
-    within(site.served).await.unwrap().unwrap();
-    assert!(TcpStream::connect(site.at).await.is_err());
+    within(server.served).await.unwrap().unwrap();
+    assert!(TcpStream::connect(server.at).await.is_err());
 }
 
 #[tokio::test]
-async fn a_client_that_takes_no_answers_does_not_hold_up_the_end() {
-    let site = Site::open(quick()).await;
-    let mut deaf = site.connect().await;
+async fn a_client_that_does_not_read_cannot_block_shutdown() {
+    let server = Server::open(quick()).await;
+    let mut deaf = server.connect().await;
     let requests = b"GET /metrics HTTP/1.1\r\nhost: node\r\n\r\n".repeat(1_000);
     // Write until the buffers in both directions are full.
     while let Ok(written) = tokio::time::timeout(Duration::from_millis(500), deaf.write_all(&requests)).await {
         written.unwrap();
     }
-    site.stop.send(true).unwrap();
-    within(site.served).await.unwrap().unwrap();
+    server.stop.send(true).unwrap();
+    within(server.served).await.unwrap().unwrap();
 }

@@ -14,11 +14,11 @@ Examples:
   tidewater dev                               three nodes; redis-cli -p 7001 set a 1
   tidewater dev --nodes 5 --zones 3           five nodes in three zones
   tidewater dev --data /tmp/tide --resp-port 7101 --quic-port 9101 --http-port 8101
-  tidewater dev --allow-faults                nodes that `tidewater faults` may cut off, stop and kill
+  tidewater dev --allow-faults                let `tidewater faults` partition, pause and kill the nodes
   tidewater dev --restart 2                   from another terminal: start node 2 again after it was killed
 
-Ctrl-C stops all nodes in an orderly way. A node that is killed stays down until it is started
-again, by --restart or by its own command line `tidewater node --config DIR/nK/node.toml`.")]
+Ctrl-C stops all nodes cleanly. A node that is killed stays down until you restart it,
+with --restart or with `tidewater node --config DIR/nK/node.toml`.")]
 pub struct DevArgs {
     /// Number of nodes [default: 3, or the number the data directory was created with]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -65,8 +65,8 @@ Examples:
   tidewater node --config node.toml --check
   tidewater node --config node.toml --set memory=1GiB --set swim.probe_period=500ms
 
-Every setting may also be given in the environment: TIDEWATER_MEMORY=1GiB, or, with two underscores
-for the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set wins over it, and it over the file.")]
+Settings can also come from the environment: TIDEWATER_MEMORY=1GiB or, with two underscores for
+the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set overrides the environment, which overrides the file.")]
 pub struct NodeArgs {
     /// The configuration file; deploy/node.toml describes every setting
     #[arg(long, value_name = "FILE", env = "TIDEWATER_CONFIG")]

@@ -16,8 +16,8 @@ Examples:
   tidewater tls issue --dir ca --name n1 --role node --force      renew it, for the same hosts
   tidewater tls show --dir ca
 
-Keep ca.key away from the nodes: whoever has it can make members of this cluster.
-A certificate that was stolen is shut out by its fingerprint, which `show` tells: see tls.refused in deploy/node.toml.")]
+Keep ca.key away from the nodes: its holder can issue certificates for this cluster.
+To block a stolen certificate, add its fingerprint (from `show`) to the setting tls.refused on every node.")]
 pub struct TlsArgs {
     #[command(subcommand)]
     pub verb: TlsVerb,

@@ -23,11 +23,11 @@ pub fn json(code: StatusCode, value: &impl Serialize) -> Response {
 }
 
 /// Responds with an error: `status` is a stable word for programs, and `reason` is a sentence for people.
-pub fn refusal(code: StatusCode, status: &'static str, reason: &str) -> Response {
+pub fn error(code: StatusCode, status: &'static str, reason: &str) -> Response {
     #[derive(Serialize)]
-    struct Refusal<'a> {
+    struct ErrorBody<'a> {
         status: &'a str,
         reason: &'a str,
     }
-    json(code, &Refusal { status, reason })
+    json(code, &ErrorBody { status, reason })
 }
