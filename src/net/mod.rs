@@ -27,7 +27,6 @@ pub mod fingerprint;
 mod handshake_limit;
 pub mod link;
 pub mod options;
-mod seed;
 pub mod socket;
 pub mod stats;
 pub mod tls;

@@ -11,7 +11,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::tls::{PeerIdentity, Role, subject_name, subject_of};
+use super::subject::{PeerIdentity, Role, subject_name, subject_of};
 
 /// A server certificate verifier that accepts any node of `cluster`. It reads the node name from the certificate itself
 /// and leaves all other checks to webpki.

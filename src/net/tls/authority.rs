@@ -1,0 +1,155 @@
+//! A cluster's certificate authority, which issues node and client certificates.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+};
+use rustls::pki_types::ServerName;
+
+use super::pem::{certificates, certified, private_key, read};
+use super::subject::{check_name, cluster_of_authority, subject_name};
+use super::{BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, VALID_DAYS_MAX};
+
+/// A certificate and its private key, both in PEM form.
+#[derive(Clone)]
+pub struct IssuedCertificate {
+    pub certificate_pem: String,
+    pub key_pem: String,
+}
+
+/// A cluster's certificate authority, including the private key that signs node and client certificates.
+pub struct ClusterAuthority {
+    pub(super) cluster: String,
+    certificate_pem: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl ClusterAuthority {
+    /// Creates an authority, valid for `valid_days` from `wall_ms` (Unix time). Every certificate it issues names
+    /// `cluster`.
+    pub fn create(cluster: &str, valid_days: u32, wall_ms: u64) -> Result<Self, TlsError> {
+        check_name("cluster", cluster)?;
+        let key = new_key()?;
+        let mut params = params_valid_for(valid_days, wall_ms)?;
+        params.distinguished_name = distinguished_name(&format!("Tidewater authority of {cluster}"), cluster);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate_pem = params.self_signed(&key).map_err(creation_error)?.pem();
+        Ok(Self { cluster: cluster.to_owned(), certificate_pem, issuer: Issuer::new(params, key) })
+    }
+
+    /// Parses an authority from its PEM certificate and key.
+    pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
+        let (certificate_origin, key_origin) = ("the given text".to_owned(), "the given text".to_owned());
+        Self::parse(certificate_pem, key_pem, certificate_origin, key_origin)
+    }
+
+    /// Loads an authority from its PEM certificate and key files.
+    pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let certificate_pem = read("the authority's certificate", certificate)?;
+        let key_pem = read("the authority's key", key)?;
+        Self::parse(&certificate_pem, &key_pem, certificate.display().to_string(), key.display().to_string())
+    }
+
+    fn parse(certificate_pem: &str, key_pem: &str, certificate: String, key: String) -> Result<Self, TlsError> {
+        let chain = certificates(certificate_pem, &certificate)?;
+        let cluster = cluster_of_authority(&chain[0], &certificate)?;
+        certified(chain, private_key(key_pem, &key)?, &certificate, &key)?;
+        let unusable = |error: rcgen::Error| TlsError::BadKey { origin: key.clone(), why: error.to_string() };
+        let key_pair = KeyPair::from_pem(key_pem).map_err(unusable)?;
+        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key_pair)
+            .map_err(|error| TlsError::BadCertificate { origin: certificate, why: error.to_string() })?;
+        Ok(Self { cluster, certificate_pem: certificate_pem.to_owned(), issuer })
+    }
+
+    pub fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    /// Returns the authority's public certificate, which every node and client must trust.
+    pub fn certificate_pem(&self) -> &str {
+        &self.certificate_pem
+    }
+
+    /// Returns the authority's private key. Keep it secret.
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Issues a certificate for `name`. `hosts` lists further host names and IP addresses, for Redis clients that
+    /// verify the host.
+    pub fn issue(
+        &self,
+        name: &str,
+        role: Role,
+        hosts: &[String],
+        valid_days: u32,
+        wall_ms: u64,
+    ) -> Result<IssuedCertificate, TlsError> {
+        check_name(role.label(), name)?;
+        let key = new_key()?;
+        let mut params = params_valid_for(valid_days, wall_ms)?;
+        params.distinguished_name = distinguished_name(name, &self.cluster);
+        params.subject_alt_names = vec![dns_name(&subject_name(name, role, &self.cluster))?];
+        for host in hosts {
+            params.subject_alt_names.push(match host.parse() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => extra_host(host)?,
+            });
+        }
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if role == Role::Node {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        params.use_authority_key_identifier_extension = true;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(creation_error)?;
+        Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+    }
+}
+
+fn params_valid_for(valid_days: u32, wall_ms: u64) -> Result<CertificateParams, TlsError> {
+    if !(1..=VALID_DAYS_MAX).contains(&valid_days) {
+        return Err(TlsError::BadValidity { days: valid_days });
+    }
+    // A clock beyond the year 5000 is broken; the bound keeps the date arithmetic from overflowing.
+    let now_s = (wall_ms / 1000).min(95_617_584_000);
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    let mut params = CertificateParams::default();
+    params.not_before = epoch + Duration::from_secs(now_s.saturating_sub(BACKDATE_SECONDS));
+    params.not_after = epoch + Duration::from_secs(now_s + u64::from(valid_days) * SECONDS_A_DAY);
+    Ok(params)
+}
+
+fn distinguished_name(common_name: &str, cluster: &str) -> DistinguishedName {
+    let mut name = DistinguishedName::new();
+    name.push(DnType::CommonName, common_name);
+    name.push(DnType::OrganizationName, cluster);
+    name
+}
+
+fn dns_name(name: &str) -> Result<SanType, TlsError> {
+    Ok(SanType::DnsName(name.try_into().map_err(creation_error)?))
+}
+
+fn extra_host(host: &str) -> Result<SanType, TlsError> {
+    let lower = host.to_ascii_lowercase();
+    // For a wildcard, validate the domain that it covers.
+    let plain = lower.strip_prefix("*.").unwrap_or(&lower);
+    if plain.ends_with(&format!(".{DOMAIN}")) || plain == DOMAIN || ServerName::try_from(plain).is_err() {
+        return Err(TlsError::BadHost { host: host.to_owned() });
+    }
+    dns_name(host)
+}
+
+fn new_key() -> Result<KeyPair, TlsError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(creation_error)
+}
+
+fn creation_error(error: rcgen::Error) -> TlsError {
+    TlsError::Making { why: error.to_string() }
+}

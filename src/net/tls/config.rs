@@ -1,0 +1,132 @@
+//! Builds the rustls configurations for QUIC links and for the RESP listener.
+
+use std::sync::Arc;
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::SingleCertAndKey;
+
+use super::any_node::AnyNode;
+use super::error::setup_error;
+use super::{DOMAIN, Identity, PROTOCOL, PeerIdentity, TlsError};
+
+impl Identity {
+    /// Fails if the negotiated ALPN `protocol` shows that the peer's layout differs (see `node_alpn`).
+    pub(in crate::net) fn check_layout(&self, peer: &PeerIdentity, protocol: Option<&[u8]>) -> Result<(), TlsError> {
+        if protocol != Some(node_alpn().as_bytes()) {
+            return Ok(());
+        }
+        Err(TlsError::OtherLayout { one: self.bearer().clone(), other: peer.clone() })
+    }
+
+    /// Returns the ALPN protocols to offer and accept, most preferred first.
+    fn protocols(&self) -> Vec<Vec<u8>> {
+        let of_nodes = self.layout.map(|hash| [format!("{} {hash:016x}", node_alpn()), node_alpn()]);
+        of_nodes.into_iter().flatten().chain([alpn()]).map(String::into_bytes).collect()
+    }
+
+    pub(in crate::net) fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+            .build()
+            .map_err(setup_error)?;
+        let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(setup_error)?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
+        config.alpn_protocols = self.protocols();
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        QuicServerConfig::try_from(config).map_err(setup_error)
+    }
+
+    /// Builds the client configuration for dialling a node by name.
+    pub(in crate::net) fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
+        let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+            .build()
+            .map_err(setup_error)?;
+        self.quic_client_with(verifier)
+    }
+
+    /// Builds the client configuration that accepts any node of this cluster.
+    pub(in crate::net) fn quic_client_of_any_node(&self) -> Result<QuicClientConfig, TlsError> {
+        let inner = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+            .build()
+            .map_err(setup_error)?;
+        self.quic_client_with(Arc::new(AnyNode { inner, cluster: self.cluster.clone() }))
+    }
+
+    fn quic_client_with(&self, verifier: Arc<dyn ServerCertVerifier>) -> Result<QuicClientConfig, TlsError> {
+        let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(setup_error)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
+        config.alpn_protocols = self.protocols();
+        config.resumption = Resumption::disabled();
+        QuicClientConfig::try_from(config).map_err(setup_error)
+    }
+}
+
+/// Performs the server side of TLS handshakes with Redis clients.
+#[derive(Clone)]
+pub struct TlsAcceptor(tokio_rustls::TlsAcceptor);
+
+/// A TLS connection with a Redis client.
+pub type TlsStream = tokio_rustls::server::TlsStream<tokio::net::TcpStream>;
+
+impl TlsAcceptor {
+    pub async fn accept(&self, stream: tokio::net::TcpStream) -> std::io::Result<TlsStream> {
+        self.0.accept(stream).await
+    }
+}
+
+/// Builds the TLS acceptor for the RESP listener. With `require_client_cert`, clients need a certificate from the
+/// cluster's authority.
+pub fn resp_server_config(identity: &Identity, require_client_cert: bool) -> Result<TlsAcceptor, TlsError> {
+    let builder = rustls::ServerConfig::builder_with_provider(identity.provider.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(setup_error)?;
+    let builder = if require_client_cert {
+        let verifier = WebPkiClientVerifier::builder_with_provider(identity.roots.clone(), identity.provider.clone())
+            .build()
+            .map_err(setup_error)?;
+        builder.with_client_cert_verifier(verifier)
+    } else {
+        builder.with_no_client_auth()
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified.clone())));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(TlsAcceptor(tokio_rustls::TlsAcceptor::from(Arc::new(config))))
+}
+
+/// The base ALPN protocol, which all endpoints offer. Clients offer only this one.
+fn alpn() -> String {
+    format!("{DOMAIN}/{PROTOCOL}")
+}
+
+/// The ALPN protocol that signals a layout mismatch. Nodes offer it directly after the same string extended by their
+/// layout hash. The first common entry wins, so it is selected exactly when two nodes have different hashes.
+fn node_alpn() -> String {
+    format!("{} layout", alpn())
+}
+
+/// The cipher suites, AES-128 before AES-256: it is secure enough here and needs fewer rounds per packet.
+pub(super) fn provider() -> CryptoProvider {
+    use rustls::crypto::ring::{cipher_suite, default_provider};
+    let mut provider = default_provider();
+    provider.cipher_suites = vec![
+        cipher_suite::TLS13_AES_128_GCM_SHA256,
+        cipher_suite::TLS13_AES_256_GCM_SHA384,
+        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+    ];
+    provider
+}

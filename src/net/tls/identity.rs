@@ -1,0 +1,208 @@
+//! Loads and validates the TLS credentials of a node or client.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
+
+use super::config::provider;
+use super::error::{bad_certificate, setup_error};
+use super::pem::{certificates, certified, parsed, private_key, read};
+use super::subject::{check_name, cluster_of_authority, subject_name, subject_of};
+use super::{PeerIdentity, Role, SECONDS_A_DAY, TlsError};
+use crate::net::fingerprint::Fingerprint;
+
+/// The TLS credentials of a node or client: its certificate, its private key and the authorities it trusts.
+#[derive(Clone)]
+pub struct Identity {
+    pub(super) cluster: Arc<str>,
+    bearer: PeerIdentity,
+    pub(super) certified: Arc<CertifiedKey>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) provider: Arc<CryptoProvider>,
+    reset_key: Arc<::ring::hmac::Key>,
+    not_after_s: i64,
+    /// Hash of the node's layout; `None` for clients.
+    pub(super) layout: Option<u64>,
+    refused: Arc<[Fingerprint]>,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
+        write!(out, "Identity({} of {})", self.bearer, self.cluster)
+    }
+}
+
+impl Identity {
+    /// Parses PEM texts. Checks that the key matches the certificate, that the authority issued the certificate, and
+    /// that it is valid at `wall_ms` (Unix time).
+    pub fn from_pem(authority_pem: &str, certificate_pem: &str, key_pem: &str, wall_ms: u64) -> Result<Self, TlsError> {
+        let origins = Origins {
+            authority: "the given authority".to_owned(),
+            certificate: "the given certificate".to_owned(),
+            key: "the given key".to_owned(),
+        };
+        Self::parse(authority_pem, certificate_pem, key_pem, origins, wall_ms)
+    }
+
+    /// Loads PEM files, with the checks of [`Identity::from_pem`].
+    pub fn load(authority: &Path, certificate: &Path, key: &Path, wall_ms: u64) -> Result<Self, TlsError> {
+        let authority_pem = read("the authority's certificate", authority)?;
+        let certificate_pem = read("the certificate", certificate)?;
+        let key_pem = read("the key", key)?;
+        let origins = Origins {
+            authority: authority.display().to_string(),
+            certificate: certificate.display().to_string(),
+            key: key.display().to_string(),
+        };
+        Self::parse(&authority_pem, &certificate_pem, &key_pem, origins, wall_ms)
+    }
+
+    fn parse(
+        authority_pem: &str,
+        certificate_pem: &str,
+        key_pem: &str,
+        origins: Origins,
+        wall_ms: u64,
+    ) -> Result<Self, TlsError> {
+        let provider = Arc::new(provider());
+        let mut roots = RootCertStore::empty();
+        for root in certificates(authority_pem, &origins.authority)? {
+            cluster_of_authority(&root, &origins.authority)?;
+            let refused = |error: rustls::Error| bad_certificate(&origins.authority, error);
+            roots.add(root).map_err(refused)?;
+        }
+        let roots = Arc::new(roots);
+        let chain = certificates(certificate_pem, &origins.certificate)?;
+        let key = private_key(key_pem, &origins.key)?;
+        let reset_key = Arc::new(reset_key(&key));
+        let certified = certified(chain, key, &origins.certificate, &origins.key)?;
+        let end_entity = &certified.cert[0];
+        let (cluster, bearer) = subject_of(end_entity, &origins.certificate)?;
+        let not_after_s = parsed(end_entity, &origins.certificate)?.validity().not_after.timestamp();
+        check_issued(&certified, &roots, &provider, not_after_s, &origins, wall_ms)?;
+        let certified = Arc::new(certified);
+        let (cluster, refused) = (cluster.into(), Arc::default());
+        Ok(Self { cluster, bearer, certified, roots, provider, reset_key, not_after_s, layout: None, refused })
+    }
+
+    /// Sets this node's layout hash. Links to nodes with a different hash are refused.
+    pub fn with_layout(self, hash: u64) -> Self {
+        Self { layout: Some(hash), ..self }
+    }
+
+    /// Sets the fingerprints of certificates whose links are refused. Fails if this identity's own certificate is
+    /// listed.
+    pub fn refusing(self, refused: &[Fingerprint]) -> Result<Self, TlsError> {
+        let identity = Self { refused: refused.into(), ..self };
+        identity.check_refused(&identity.certified.cert[0], &identity.bearer)?;
+        Ok(identity)
+    }
+
+    /// Returns the fingerprint of this identity's certificate.
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.certified.cert[0])
+    }
+
+    /// Returns the role and name in this identity's certificate.
+    pub fn bearer(&self) -> &PeerIdentity {
+        &self.bearer
+    }
+
+    pub fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    /// Returns the whole days from `wall_ms` until the certificate expires; negative after expiry.
+    pub fn days_left(&self, wall_ms: u64) -> i64 {
+        (self.not_after_s - (wall_ms / 1000) as i64).div_euclid(SECONDS_A_DAY as i64)
+    }
+
+    /// Returns the TLS server name to request when dialling the node `name`.
+    pub(in crate::net) fn server_name(&self, name: &str) -> Result<String, TlsError> {
+        check_name("node", name)?;
+        Ok(subject_name(name, Role::Node, &self.cluster))
+    }
+
+    /// Returns the subject of a peer's certificate, after checking its cluster and the refused list. The handshake has
+    /// already checked the issuer.
+    pub(in crate::net) fn identify(&self, certificate: &CertificateDer<'_>) -> Result<PeerIdentity, TlsError> {
+        let origin = "of the peer";
+        let (cluster, bearer) = subject_of(certificate, origin)?;
+        if cluster != *self.cluster {
+            let why = format!("it belongs to cluster {cluster}, not to {}", self.cluster);
+            return Err(TlsError::BadCertificate { origin: "the certificate of the peer".to_owned(), why });
+        }
+        self.check_refused(certificate, &bearer)?;
+        Ok(bearer)
+    }
+
+    fn check_refused(&self, certificate: &CertificateDer<'_>, bearer: &PeerIdentity) -> Result<(), TlsError> {
+        if !self.refused.is_empty() && self.refused.contains(&Fingerprint::of(certificate)) {
+            return Err(TlsError::Refused { bearer: bearer.clone() });
+        }
+        Ok(())
+    }
+
+    /// Returns the key that signs QUIC stateless resets. Peers accept a restarted node's reset only under the key it
+    /// used before, so the key is derived from the private key.
+    pub(in crate::net) fn reset_key(&self) -> Arc<::ring::hmac::Key> {
+        self.reset_key.clone()
+    }
+
+    /// Returns the key by which this node recognizes its own connection IDs. It is not secret, but stable across
+    /// restarts.
+    pub(in crate::net) fn connection_id_key(&self) -> u64 {
+        let mark = ::ring::hmac::sign(&self.reset_key, b"connection ids");
+        mark.as_ref().iter().take(8).fold(0, |key, byte| key << 8 | u64::from(*byte))
+    }
+}
+
+struct Origins {
+    authority: String,
+    certificate: String,
+    key: String,
+}
+
+/// Checks that one of `roots` issued `certified` and that it is valid at `wall_ms`, as every peer will.
+fn check_issued(
+    certified: &CertifiedKey,
+    roots: &Arc<RootCertStore>,
+    provider: &Arc<CryptoProvider>,
+    not_after_s: i64,
+    origins: &Origins,
+    wall_ms: u64,
+) -> Result<(), TlsError> {
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().map_err(setup_error)?;
+    let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_ms));
+    let Err(error) = verifier.verify_client_cert(&certified.cert[0], &certified.cert[1..], now) else {
+        return Ok(());
+    };
+    let origin = origins.certificate.clone();
+    Err(match error {
+        rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+            let days = ((wall_ms / 1000) as i64 - not_after_s) / SECONDS_A_DAY as i64;
+            TlsError::Expired { origin, days }
+        }
+        rustls::Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        ) => TlsError::NotValidYet { origin },
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            let why = error.to_string();
+            TlsError::ForeignAuthority { origin, authority: origins.authority.clone(), why }
+        }
+        error => bad_certificate(&origin, error),
+    })
+}
+
+fn reset_key(key: &PrivateKeyDer<'_>) -> ::ring::hmac::Key {
+    let secret = ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, key.secret_der());
+    let derived = ::ring::hmac::sign(&secret, b"tidewater stateless reset");
+    ::ring::hmac::Key::new(::ring::hmac::HMAC_SHA256, derived.as_ref())
+}

@@ -1,0 +1,48 @@
+//! Mutual TLS: one certificate authority per cluster, and one certificate per node and per client.
+//!
+//! A certificate names its subject in exactly one DNS name under `.tidewater`:
+//!
+//! ```text
+//!   n1.node.shop.tidewater         ops.client.shop.tidewater
+//!   ^^ name  ^^^^ cluster          ^^^ name   ^^^^ cluster
+//!      ^^^^ role                       ^^^^^^ role
+//! ```
+//!
+//! webpki's ordinary name check therefore rejects the wrong node, a client posing as a node, and a node of another
+//! cluster, even if both clusters share an authority. A certificate may list further host names and addresses for the
+//! RESP listener.
+//!
+//! Keys are ECDSA P-256. Ed25519 would work for QUIC, but the RESP listener uses the same certificate, and some Redis
+//! clients do not support Ed25519. Links are few and long-lived, so signature cost does not matter.
+//!
+//! Session resumption is disabled: handshakes are rare, and each must verify both certificates again.
+
+mod any_node;
+mod authority;
+mod config;
+mod error;
+mod identity;
+mod pem;
+mod subject;
+
+pub use authority::{ClusterAuthority, IssuedCertificate};
+pub use config::{TlsAcceptor, TlsStream, resp_server_config};
+pub use error::TlsError;
+pub use identity::Identity;
+pub use pem::{write_certificate, write_key};
+pub use subject::{PeerIdentity, Role, hosts_of};
+
+/// The wire protocol version, for node-to-node and client links. It must change whenever the encoding of a message
+/// changes. It is negotiated by ALPN, so incompatible versions never exchange application data.
+pub const PROTOCOL: u32 = 5;
+
+const DOMAIN: &str = "tidewater";
+const SECONDS_A_DAY: u64 = 86_400;
+/// Certificates are valid from two days before their creation, because clocks can differ by many hours when local time
+/// is mistaken for UTC.
+const BACKDATE_SECONDS: u64 = 2 * SECONDS_A_DAY;
+/// A hundred years. A longer validity is a typing mistake, and the bound keeps dates from overflowing.
+const VALID_DAYS_MAX: u32 = 36_525;
+
+#[cfg(test)]
+mod tests;
