@@ -117,6 +117,7 @@
 pub mod api;
 pub mod cli;
 pub mod client;
+mod config;
 pub mod data;
 pub mod host;
 pub mod net;

@@ -10,16 +10,17 @@ use tokio::sync::watch;
 
 use crate::api::http::{self, HttpOptions};
 use crate::api::resp::{self, Plain, RespOptions};
+use crate::config::reader::Place;
+use crate::config::{self, Loaded};
 use crate::host::options::NodeConfig;
 use crate::host::{Host, foreign_certificate, identity};
 use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_config};
 
 use super::args::start::NodeArgs;
-use super::config::{self, Loaded};
+use super::config::usage_error;
 use super::dev::StopSignals;
 use super::log::Log;
 use super::process::ReadyFile;
-use super::settings::Place;
 use super::{CliError, print};
 
 /// Length of the TCP accept queue.
@@ -37,7 +38,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let loaded = config::load(&args.config, &environment, &args.overrides)?;
+    let loaded = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
     if args.check {
         print(&describe_settings(&loaded))?;
         let unusable = |error: TlsError| {

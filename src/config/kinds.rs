@@ -1,0 +1,267 @@
+//! The types that a setting can have, each with its parser, its formatter and a description of the allowed values.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use toml::de::DeValue;
+
+use super::syntax;
+use crate::data::consistency::Level;
+use crate::net::fingerprint::Fingerprint;
+
+/// Maximum length of `tls.refused`. With more stolen certificates than this, replace the authority.
+const FINGERPRINTS_MAX: usize = 1_000;
+
+/// A setting's value before it is parsed.
+#[derive(Clone, Copy)]
+pub enum Raw<'a> {
+    /// A typed value from the TOML file.
+    Toml(&'a DeValue<'a>),
+    /// Text from an environment variable or `--set`.
+    Typed(&'a str),
+}
+
+/// The type of a setting: its parser, its formatter and a description of the allowed values.
+pub struct Kind<T> {
+    pub(super) read: Box<dyn Fn(Raw) -> Option<T>>,
+    pub(super) show: Box<dyn Fn(&T) -> String>,
+    /// Completes the phrase "use ..." in error messages.
+    pub(super) allowed: String,
+    pub(super) secret: bool,
+}
+
+impl Raw<'_> {
+    fn text(&self) -> Option<&str> {
+        match self {
+            Raw::Typed(text) => Some(text),
+            Raw::Toml(value) => value.as_str(),
+        }
+    }
+
+    /// Reads a list of strings: a TOML array, or comma-separated text from the environment or `--set`.
+    fn texts(&self) -> Option<Vec<String>> {
+        match self {
+            Raw::Typed(text) => Some(text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()),
+            Raw::Toml(value) => {
+                value.as_array()?.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect()
+            }
+        }
+    }
+
+    fn whole(&self) -> Option<u64> {
+        match self {
+            Raw::Typed(text) => text.parse().ok(),
+            Raw::Toml(value) => {
+                let number = value.as_integer()?;
+                u64::from_str_radix(number.as_str(), number.radix()).ok()
+            }
+        }
+    }
+}
+
+/// An integer in the range `least..=most`.
+pub fn whole<T: TryFrom<u64> + fmt::Display + 'static>(least: u64, most: u64) -> Kind<T> {
+    Kind {
+        read: Box::new(move |raw| T::try_from(raw.whole().filter(|number| (least..=most).contains(number))?).ok()),
+        show: Box::new(T::to_string),
+        allowed: format!("a whole number from {least} to {most}"),
+        secret: false,
+    }
+}
+
+/// A size in bytes, written as `"8MiB"` or as an integer.
+pub fn size(least: u64, most: u64) -> Kind<u64> {
+    let read = move |raw: Raw| {
+        let bytes = match raw.whole() {
+            Some(bytes) => Some(bytes),
+            None => parse_size(raw.text()?),
+        };
+        bytes.filter(|bytes| (least..=most).contains(bytes))
+    };
+    let allowed = format!(
+        "a size from {} to {}, as \"512KiB\", \"8MiB\", \"1GiB\" or a number of bytes",
+        show_size(&least),
+        show_size(&most)
+    );
+    Kind { read: Box::new(read), show: Box::new(show_size), allowed, secret: false }
+}
+
+/// A duration in whole milliseconds, written as `"250ms"`, `"2s"` or `"10m"`.
+pub fn time_ms(least: u64, most: u64) -> Kind<u64> {
+    let read = move |raw: Raw| {
+        let time = syntax::duration(raw.text()?).ok()?;
+        let time_ms = u64::try_from(time.as_millis()).ok()?;
+        let is_whole = time.as_micros() % 1_000 == 0;
+        (is_whole && (least..=most).contains(&time_ms)).then_some(time_ms)
+    };
+    let allowed = format!("a time from {} to {}, as \"250ms\", \"2s\" or \"10m\"", show_time(&least), show_time(&most));
+    Kind { read: Box::new(read), show: Box::new(show_time), allowed, secret: false }
+}
+
+/// `true` or `false`.
+pub fn switch() -> Kind<bool> {
+    let read = |raw: Raw| match raw {
+        Raw::Typed(text) => text.parse().ok(),
+        Raw::Toml(value) => value.as_bool(),
+    };
+    Kind { read: Box::new(read), show: Box::new(bool::to_string), allowed: "true or false".into(), secret: false }
+}
+
+/// A name that can appear in a certificate: 1 to 63 letters, digits, `-` and `_`, starting and ending with a letter or
+/// digit.
+pub fn name() -> Kind<String> {
+    let fine = |text: &str| {
+        let ends = [text.bytes().next(), text.bytes().next_back()];
+        text.len() <= 63
+            && ends.iter().all(|end| end.is_some_and(|byte| byte.is_ascii_alphanumeric()))
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+    };
+    text_kind(fine, "a name of 1 to 63 letters, digits, - and _ that starts and ends with a letter or digit")
+}
+
+/// A `host:port` address that other machines connect to.
+pub fn address() -> Kind<String> {
+    let fine = |text: &str| syntax::host_port(text).is_ok();
+    text_kind(fine, "host:port, as \"n1.example.net:9001\", \"10.0.0.1:9001\" or \"[::1]:9001\"")
+}
+
+/// A local IP address and port to listen on.
+pub fn listen() -> Kind<SocketAddr> {
+    Kind {
+        read: Box::new(|raw| raw.text()?.parse().ok().filter(|address: &SocketAddr| address.port() != 0)),
+        show: Box::new(SocketAddr::to_string),
+        allowed: "an address of this machine and a port, as \"0.0.0.0:9001\", \"127.0.0.1:9001\" or \"[::]:9001\""
+            .into(),
+        secret: false,
+    }
+}
+
+/// A consistency level.
+pub fn level() -> Kind<Level> {
+    Kind {
+        read: Box::new(|raw| level_of(&raw)),
+        show: Box::new(Level::to_string),
+        allowed: "one, two, three, quorum, all, local-quorum, each-quorum, any (to write) or a number".into(),
+        secret: false,
+    }
+}
+
+/// A consistency level, or `none`.
+pub fn level_or_none() -> Kind<Option<Level>> {
+    Kind {
+        read: Box::new(|raw| match raw.text() {
+            Some("none") => Some(None),
+            _ => level_of(&raw).map(Some),
+        }),
+        show: Box::new(|level| level.map_or("none".into(), |level| level.to_string())),
+        allowed: "none, one, two, three, quorum, all or a number".into(),
+        secret: false,
+    }
+}
+
+fn level_of(raw: &Raw) -> Option<Level> {
+    match raw.whole() {
+        Some(count) => u8::try_from(count).ok().filter(|count| *count > 0).map(Level::Count),
+        None => raw.text()?.parse().ok(),
+    }
+}
+
+/// A path. A relative path in the file starts at `base`; one from the environment or `--set` starts at the working
+/// directory.
+pub fn path(base: &Path) -> Kind<PathBuf> {
+    let base = base.to_owned();
+    let read = move |raw: Raw| {
+        let text = raw.text().filter(|text| !text.is_empty() && !text.contains('\0'))?;
+        Some(match raw {
+            Raw::Toml(_) => base.join(text),
+            Raw::Typed(_) => PathBuf::from(text),
+        })
+    };
+    Kind {
+        read: Box::new(read),
+        show: Box::new(|path: &PathBuf| path.display().to_string()),
+        allowed: "a path".into(),
+        secret: false,
+    }
+}
+
+/// A list of passwords.
+pub fn passwords() -> Kind<Vec<String>> {
+    let fine = |text: &String| (1..=512).contains(&text.len());
+    let read = move |raw: Raw| raw.texts().filter(|list| list.len() <= 16 && list.iter().all(fine));
+    Kind {
+        read: Box::new(read),
+        show: Box::new(|list: &Vec<String>| format!("({} given)", list.len())),
+        allowed: "a list of at most 16 strings of 1 to 512 bytes, as [\"one\", \"two\"]".into(),
+        secret: true,
+    }
+}
+
+/// A list of certificate fingerprints.
+pub fn fingerprints() -> Kind<Vec<Fingerprint>> {
+    let read = |raw: Raw| {
+        let texts = raw.texts().filter(|texts| texts.len() <= FINGERPRINTS_MAX)?;
+        texts.iter().map(|text| Fingerprint::parse(text)).collect()
+    };
+    Kind {
+        read: Box::new(read),
+        show: Box::new(|list: &Vec<Fingerprint>| format!("({} given)", list.len())),
+        allowed: format!(
+            "a list of fingerprints of certificates (SHA-256, 64 hexadecimal digits each, as `tidewater tls show` prints them), at most \
+             {FINGERPRINTS_MAX}"
+        ),
+        secret: false,
+    }
+}
+
+/// A string for which `fine` returns true. `allowed` describes such strings in errors.
+pub fn text_kind(fine: impl Fn(&str) -> bool + 'static, allowed: &str) -> Kind<String> {
+    Kind {
+        read: Box::new(move |raw| raw.text().filter(|text| fine(text)).map(str::to_owned)),
+        show: Box::new(|text: &String| text.clone()),
+        allowed: allowed.to_owned(),
+        secret: false,
+    }
+}
+
+const UNITS: [(&str, u64); 5] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+
+fn parse_size(text: &str) -> Option<u64> {
+    let (unit, factor) = UNITS.iter().find(|(unit, _)| text.ends_with(unit))?;
+    let number: u64 = text[..text.len() - unit.len()].trim_end().parse().ok()?;
+    number.checked_mul(*factor)
+}
+
+fn show_size(bytes: &u64) -> String {
+    match UNITS.iter().find(|(_, factor)| *bytes >= *factor && bytes.is_multiple_of(*factor)) {
+        Some((unit, factor)) => format!("{}{unit}", bytes / factor),
+        None => format!("{bytes}B"),
+    }
+}
+
+fn show_time(time_ms: &u64) -> String {
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+    match units.iter().find(|(_, factor)| *time_ms > 0 && time_ms.is_multiple_of(*factor)) {
+        Some((unit, factor)) => format!("{}{unit}", time_ms / factor),
+        None => format!("{time_ms}ms"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_times_round_trip() {
+        for text in ["1B", "1000B", "32KiB", "8MiB", "1GiB", "3TiB", "1025KiB"] {
+            assert_eq!(show_size(&parse_size(text).expect(text)), text);
+        }
+        for text in ["", "MiB", "8MB", "8 M", "-1B", "99999999TiB", "1.5GiB"] {
+            assert_eq!(parse_size(text), None, "{text}");
+        }
+        for (time_ms, text) in [(0, "0ms"), (250, "250ms"), (2_000, "2s"), (90_000, "90s"), (600_000, "10m")] {
+            assert_eq!(show_time(&time_ms), text);
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Builds a [`NodeConfig`] from the configuration file, the environment and `--set`. Errors name the line, the setting
+//! and the allowed values. `deploy/node.toml` documents every setting, and a test keeps it in step with this module.
+
+pub mod kinds;
+pub mod reader;
+mod syntax;
+
+use std::path::{Path, PathBuf};
+
+use toml::de::DeTable;
+use tracing_subscriber::EnvFilter;
+
+use crate::data::consistency::Consistency;
+use crate::data::id::NodeId;
+use crate::host::options::{LogConfig, NodeConfig, Password, TlsConfig};
+use crate::node::membership::SwimOptions;
+use crate::ring::layout::{Layout, Member};
+use crate::wire::codec::MESSAGE_BYTES_MAX;
+
+use kinds::{
+    Kind, address, fingerprints, level, level_or_none, listen, name, passwords, path, size, switch, text_kind, time_ms,
+    whole,
+};
+use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
+pub use syntax::{duration, host_port};
+
+/// Maximum size of a configuration file.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+const MEMBERS_MAX: usize = 1_000;
+const DAY_MS: u64 = 86_400_000;
+
+/// A validated configuration.
+#[derive(Debug)]
+pub struct Loaded {
+    pub config: NodeConfig,
+    /// The effective value and source of every setting, without secrets.
+    pub meanings: Vec<Meaning>,
+    /// Messages about settings that are allowed but probably unintended.
+    pub warnings: Vec<String>,
+}
+
+/// The reason a configuration file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("cannot read the settings in {}: {error}", file.display())]
+    Unreadable { file: PathBuf, error: std::io::Error },
+    #[error("{} has {length} bytes, which is too large for a configuration file", file.display())]
+    TooLarge { file: PathBuf, length: u64 },
+    #[error("invalid configuration\n{0}")]
+    Invalid(#[from] ConfigError),
+}
+
+/// Reads and validates a node's configuration file. `environment` holds the process's variables, and `flags` the
+/// `name=value` overrides.
+pub(crate) fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> Result<Loaded, LoadError> {
+    let unreadable = |error| LoadError::Unreadable { file: file.to_owned(), error };
+    let length = std::fs::metadata(file).map_err(unreadable)?.len();
+    if length > FILE_BYTES_MAX {
+        return Err(LoadError::TooLarge { file: file.to_owned(), length });
+    }
+    let text = std::fs::read_to_string(file).map_err(unreadable)?;
+    let base = file.parent().unwrap_or(Path::new(""));
+    Ok(parse(&file.display().to_string(), &text, base, environment, flags)?)
+}
+
+/// Parses and validates configuration text. `origin` names it in errors, and relative paths in it start at `base`.
+pub fn parse(
+    origin: &str,
+    text: &str,
+    base: &Path,
+    environment: &[(String, String)],
+    flags: &[String],
+) -> Result<Loaded, ConfigError> {
+    let document = DeTable::parse(text).map_err(|error| {
+        let place = error.span().map_or(Place::Nowhere, |span| place_in(text, span.start));
+        let message = format!("invalid TOML: {}", error.message());
+        ConfigError { origin: origin.to_owned(), problems: vec![Problem { place, field: String::new(), message }] }
+    })?;
+    let mut reader = Reader::new(origin, text, environment, flags);
+    let root = reader.root(Some(document.get_ref()));
+    let config = read(&mut reader, &root, base);
+    if let Some(config) = &config
+        && reader.is_fine()
+    {
+        for fault in config.faults() {
+            reader.fault(&fault.field, fault.message);
+        }
+    }
+    let (meanings, mut warnings) = reader.finish(&root)?;
+    let config = config.expect("`finish` fails if a required setting is missing");
+    warnings.extend(risky_settings(&config));
+    Ok(Loaded { config, meanings, warnings })
+}
+
+/// Returns the names of all settings, without list indices: for example `layout.members.zone`.
+pub fn settings() -> Vec<String> {
+    let document = DeTable::parse("[[layout.members]]").expect("this is TOML");
+    let mut reader = Reader::new("", "", &[], &[]);
+    let root = reader.root(Some(document.get_ref()));
+    read(&mut reader, &root, Path::new(""));
+    let known = reader.known();
+    let is_section = |name: &String| known.iter().any(|other| other.starts_with(&format!("{name}.")));
+    known.iter().filter(|name| !is_section(name)).cloned().collect()
+}
+
+/// Reads every setting. Returns `None` if a required one is missing or invalid; `reader` records the problem.
+fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<NodeConfig> {
+    let cluster = reader.required(root, "cluster", name());
+    let own_name = reader.required(root, "name", name());
+    let data = reader.required(root, "data", path(base));
+    let tls = read_tls(reader, root, base);
+    let layout = read_layout(reader, root);
+    let is_complete = cluster.is_some() && own_name.is_some() && data.is_some() && tls.is_some();
+    let mut config = NodeConfig::new(
+        cluster.unwrap_or_default(),
+        own_name.unwrap_or_default(),
+        data.unwrap_or_default(),
+        tls.unwrap_or_default(),
+        layout,
+    );
+    config.memory_bytes = reader.or(root, "memory", size(32 << 20, 1 << 42), config.memory_bytes);
+    config.threads = reader.or(root, "threads", whole(0, 256), config.threads);
+    config.lanes = reader.or(root, "lanes", whole(0, 256), config.lanes);
+    config.fsync_interval_ms = reader.or(root, "fsync_interval", time_ms(1, 10_000), config.fsync_interval_ms);
+    config.exchange_interval_ms =
+        reader.or(root, "exchange_interval", time_ms(50, 600_000), config.exchange_interval_ms);
+    config.clock_ahead_max_ms = reader.or(root, "clock_ahead_max", time_ms(1, 60_000), config.clock_ahead_max_ms);
+    config.op_id_window_ms = reader.or(root, "op_id_window", time_ms(1_000, DAY_MS), config.op_id_window_ms);
+    config.scrub_interval_ms = reader.or(root, "scrub_interval", time_ms(0, 365 * DAY_MS), config.scrub_interval_ms);
+    config.horizon_ms = reader.or(root, "horizon", time_ms(0, 3_650 * DAY_MS), config.horizon_ms);
+    config.sync_bytes_per_second = reader.or(root, "sync_rate", size(0, 1 << 40), config.sync_bytes_per_second);
+    config.allow_faults = reader.or(root, "allow_faults", switch(), config.allow_faults);
+    read_listeners(reader, root, &mut config);
+    read_limits(reader, root, &mut config);
+    read_consistency(reader, root, &mut config);
+    config.swim = read_swim(reader, root);
+    let log = reader.section(root, "log");
+    let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
+    let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");
+    config.log = LogConfig { filter: reader.or(&log, "filter", filter, config.log.filter) };
+    is_complete.then_some(config)
+}
+
+fn read_tls<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<TlsConfig> {
+    let tls = reader.section(root, "tls");
+    let authority = reader.required(&tls, "authority", path(base));
+    let certificate = reader.required(&tls, "certificate", path(base));
+    let key = reader.required(&tls, "key", path(base));
+    let refused = reader.or(&tls, "refused", fingerprints(), Vec::new());
+    Some(TlsConfig { authority: authority?, certificate: certificate?, key: key?, refused })
+}
+
+fn read_layout<'a>(reader: &mut Reader<'a>, root: &Section<'a>) -> Layout {
+    let section = reader.section(root, "layout");
+    let replicas = reader.or(&section, "replicas", whole(1, 7), 3);
+    let partitions = reader.or(&section, "partitions", whole(1, 16_384), 1_024);
+    if !u16::is_power_of_two(partitions) {
+        let message = format!("{partitions} is not allowed: use a power of two from 1 to 16384");
+        reader.fault("layout.partitions", message);
+    }
+    let sections = reader.sections(&section, "members");
+    if sections.len() > MEMBERS_MAX {
+        let message = format!("{} members are too many: use at most {MEMBERS_MAX}", sections.len());
+        reader.fault("layout.members", message);
+    }
+    let mut members: Vec<Member> = sections.iter().filter_map(|section| read_member(reader, section)).collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Layout { version: 1, parent: 0, replicas, partitions, members }
+}
+
+fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Member> {
+    let own_name = reader.required(section, "name", name());
+    let zone = reader.or(section, "zone", name(), "default".into());
+    let weight = reader.or(section, "weight", whole(1, 1_000), 1);
+    let quic = reader.required(section, "quic", address());
+    let resp = reader.required(section, "resp", address());
+    let http = reader.required(section, "http", address());
+    let own_name = own_name?;
+    reader.alias(section, &format!("layout.members.{own_name}"));
+    let id = NodeId::from_name(&own_name);
+    Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
+}
+
+fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+    let quic = reader.section(root, "quic");
+    config.quic.listen = reader.or(&quic, "listen", listen(), config.quic.listen);
+    config.quic.frame_bytes_max =
+        reader.or(&quic, "frame_size_max", size(64 << 10, MESSAGE_BYTES_MAX as u64), config.quic.frame_bytes_max);
+
+    let resp = reader.section(root, "resp");
+    let defaults = config.resp.clone();
+    config.resp.listen = reader.or(&resp, "listen", listen(), defaults.listen);
+    config.resp.tls = reader.or(&resp, "tls", switch(), defaults.tls);
+    let given = reader.or(&resp, "passwords", passwords(), Vec::new());
+    config.resp.passwords = given.into_iter().map(Password).collect();
+    config.resp.open = reader.or(&resp, "open", switch(), defaults.open);
+    config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);
+    config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);
+
+    let http = reader.section(root, "http");
+    config.http.listen = reader.or(&http, "listen", listen(), config.http.listen);
+}
+
+fn read_limits<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+    let section = reader.section(root, "limits");
+    let limits = &mut config.limits;
+    limits.key_bytes_max = reader.or(&section, "key_size_max", size(1, u64::from(u16::MAX)), limits.key_bytes_max);
+    limits.value_bytes_max = reader.or(&section, "value_size_max", size(1, 128 << 20), limits.value_bytes_max);
+    limits.command_bytes_max =
+        reader.or(&section, "command_size_max", size(1 << 10, 4 << 30), limits.command_bytes_max);
+    limits.siblings_max = reader.or(&section, "siblings_max", whole(1, 10_000), limits.siblings_max);
+    limits.hint_bytes_max = reader.or(&section, "hints_size_max", size(1 << 20, 1 << 44), limits.hint_bytes_max);
+    limits.requests_max = reader.or(&section, "requests_max", whole(1, 1_000_000), limits.requests_max);
+}
+
+fn read_consistency<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+    let section = reader.section(root, "consistency");
+    let default = config.consistency;
+    config.consistency = Consistency {
+        read: reader.or(&section, "read", level(), default.read),
+        write: reader.or(&section, "write", level(), default.write),
+        durable: reader.or(&section, "durable", level_or_none(), default.durable),
+        zones: reader.or(&section, "zones", whole(1, 7), default.zones),
+        owners_only: reader.or(&section, "owners_only", switch(), default.owners_only),
+    };
+    config.timeout_ms = reader.or(&section, "timeout", time_ms(1, 600_000), config.timeout_ms);
+}
+
+fn read_swim<'a>(reader: &mut Reader<'a>, root: &Section<'a>) -> SwimOptions {
+    let section = reader.section(root, "swim");
+    let default = SwimOptions::default();
+    SwimOptions {
+        probe_period_ms: reader.or(&section, "probe_period", time_ms(20, 60_000), default.probe_period_ms),
+        probe_rtt_ms: reader.or(&section, "probe_rtt", time_ms(5, 30_000), default.probe_rtt_ms),
+        suspect_ms: reader.or(&section, "suspect", time_ms(20, 600_000), default.suspect_ms),
+        indirect_probes: reader.or(&section, "indirect_probes", count(1, 32), default.indirect_probes as u64) as usize,
+        gossip_period_ms: reader.or(&section, "gossip_period", time_ms(10, 60_000), default.gossip_period_ms),
+        gossip_fanout: reader.or(&section, "gossip_fanout", count(1, 32), default.gossip_fanout as u64) as usize,
+        transmissions: reader.or(&section, "transmissions", whole(1, 100), default.transmissions),
+        announce_period_ms: reader.or(&section, "announce_period", time_ms(50, 600_000), default.announce_period_ms),
+        packet_bytes: default.packet_bytes,
+    }
+}
+
+fn count(least: u64, most: u64) -> Kind<u64> {
+    whole(least, most)
+}
+
+/// Returns warnings about settings that are allowed but risky.
+fn risky_settings(config: &NodeConfig) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if config.allow_faults {
+        warnings.push(
+            "allow_faults = true: ANY CLIENT CAN PARTITION, PAUSE, KILL AND WIPE THIS NODE (`tidewater faults`); not for production".into(),
+        );
+    }
+    if !config.resp.passwords.is_empty() && !config.resp.tls && !config.resp.listen.ip().is_loopback() {
+        warnings.push("resp.passwords are sent unencrypted: set resp.tls = true, or keep the network private".into());
+    }
+    if config.layout.replicas < 3 && config.layout.members.len() >= 3 {
+        let replicas = config.layout.replicas;
+        warnings.push(format!(
+            "layout.replicas = {replicas}: a quorum needs every owner, so it tolerates no failure; 3 is usual"
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests;
