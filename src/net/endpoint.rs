@@ -19,6 +19,7 @@ use super::fault::{FaultControl, FaultSocket};
 use super::handshake_limit::{Admission, HandshakeLimit};
 use super::link::{CloseCode, Link, Sink, WELCOME};
 use super::options::NetOptions;
+use super::resolve::Resolver;
 use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
 use super::tls::{Identity, PeerIdentity, Role, TlsError};
@@ -64,6 +65,7 @@ struct Inner {
     identity: Identity,
     /// Client configuration that accepts any node of the cluster, for dialling an address whose node name is unknown.
     any_node: ClientConfig,
+    resolver: Resolver,
     options: NetOptions,
     stats: Arc<NetStats>,
     arrivals: Mutex<mpsc::Receiver<Authenticated>>,
@@ -125,7 +127,7 @@ impl Endpoint {
         let mut server = ServerConfig::with_crypto(Arc::new(identity.quic_server()?));
         server.transport_config(Arc::new(options.transport()));
         server.max_incoming(options.handshakes_max * 4);
-        Self::open(socket, Some(server), identity, options)
+        Self::open(socket, Some(server), identity, options, Resolver::system())
     }
 
     /// Opens a dial-only endpoint on an ephemeral port, as clients use.
@@ -137,14 +139,16 @@ impl Endpoint {
             .or_else(|_| UdpSocket::bind(any_v4))
             .and_then(|socket| socket::wrap(socket, options.socket_buffer_bytes))
             .map_err(|source| NetError::Socket { source })?;
-        Self::open(socket, None, identity, options)
+        Self::open(socket, None, identity, options, Resolver::system())
     }
 
-    fn open(
+    /// Opens an endpoint, which accepts links if `server` is given. `options` must be clamped.
+    pub(super) fn open(
         socket: Arc<dyn AsyncUdpSocket>,
         server: Option<ServerConfig>,
         identity: Identity,
         options: NetOptions,
+        resolver: Resolver,
     ) -> Result<Self, NetError> {
         // Both keys survive a restart. A restarted node therefore recognizes its old connection IDs and answers with a
         // stateless reset that the peer accepts. Without them the peer would wait for the idle timeout.
@@ -177,7 +181,17 @@ impl Endpoint {
         }
         let (arrivals, layout_mismatches, links) =
             (Mutex::new(arrivals), Mutex::new(layout_mismatches), AtomicU64::new(0));
-        Ok(Self(Arc::new(Inner { quinn, identity, any_node, options, stats, arrivals, layout_mismatches, links })))
+        Ok(Self(Arc::new(Inner {
+            quinn,
+            identity,
+            any_node,
+            resolver,
+            options,
+            stats,
+            arrivals,
+            layout_mismatches,
+            links,
+        })))
     }
 
     /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
@@ -193,10 +207,7 @@ impl Endpoint {
     }
 
     async fn dial_expecting(&self, addr: &str, expect: Option<&str>, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
-        let timeout_ms = self.0.options.dial_timeout_ms;
-        let dialled = timeout(Duration::from_millis(timeout_ms), self.try_addresses(addr, expect));
-        let dialled = dialled.await.unwrap_or_else(|_| Err(NetError::Silent { addr: addr.to_owned(), timeout_ms }));
-        match dialled {
+        match self.try_addresses(addr, expect).await {
             Ok((authenticated, foreground)) => {
                 add(&self.0.stats.links_dialled, 1);
                 Ok(self.start(authenticated, Some(foreground), sink))
@@ -251,16 +262,14 @@ impl Endpoint {
         Link::start(id, connection, peer, welcomed, sink, &self.0.options, self.0.stats.clone())
     }
 
-    /// Tries each address of the host name in turn. If all fail, returns the last error.
+    /// Tries each address of the host name in turn. If all fail, returns the last error. The addresses share the
+    /// dial timeout, which starts after the name lookup.
     async fn try_addresses(&self, addr: &str, expect: Option<&str>) -> Result<(Authenticated, RecvStream), NetError> {
         let resolve = |why: String| NetError::Resolve { addr: addr.to_owned(), why };
         let own = self.local_addr()?;
-        let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host(addr)
-            .await
-            .map_err(|error| resolve(error.to_string()))?
-            .filter(|address| address.is_ipv4() || own.is_ipv6())
-            .take(ADDRESSES_MAX)
-            .collect();
+        let mut addresses = self.0.resolver.resolve(addr).await.map_err(resolve)?;
+        addresses.retain(|address| address.is_ipv4() || own.is_ipv6());
+        addresses.truncate(ADDRESSES_MAX);
         // IPv4 first: `localhost` often has both kinds of address, and nodes usually listen on 127.0.0.1.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let share_ms = self.0.options.dial_timeout_ms / (addresses.len().max(1) as u64);

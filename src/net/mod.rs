@@ -27,6 +27,7 @@ pub mod fingerprint;
 mod handshake_limit;
 pub mod link;
 pub mod options;
+pub(crate) mod resolve;
 pub mod socket;
 pub mod stats;
 pub mod tls;

@@ -20,7 +20,7 @@ pub struct NetOptions {
     pub queue_bytes_max: usize,
     /// Frames that may be queued per link and class before `send` returns `Full`. At least 16.
     pub queue_frames_max: usize,
-    /// Time limit for the handshake and the peer's welcome when dialling. 10 to 60,000.
+    /// Time limit for the handshake and the peer's welcome when dialling. Name lookup is not included. 10 to 60,000.
     pub dial_timeout_ms: u64,
     /// Maximum concurrent incoming handshakes; more are refused. One host may use a quarter of them, which by default
     /// is more than a local cluster and its clients start at once. 1 to 4096.

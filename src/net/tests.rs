@@ -1,6 +1,7 @@
 //! Tests with real endpoints on loopback: delivery, authentication and injected faults. Every wait is bounded.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::endpoint::{Arrival, Endpoint, NetError};
 use super::fault::{FaultControl, FaultSocket, Rule};
 use super::link::{CloseCode, EndedBy, Link, LinkEnd, SendError, Sink};
 use super::options::NetOptions;
+use super::resolve::Resolver;
 use super::tls::{ClusterAuthority, Identity, PeerIdentity, Role, TlsError};
 use crate::wire::frame::Class;
 
@@ -442,6 +444,46 @@ async fn timeout_port_in_use_and_bad_address_have_distinct_errors() {
     let taken: SocketAddr = addr.parse().unwrap();
     let error = Endpoint::bind(taken, identity(&authority, "b", Role::Node), NetOptions::default()).unwrap_err();
     assert!(error.to_string().contains(&addr), "{error}");
+}
+
+/// Opens a dial-only endpoint on loopback that looks names up with `resolver`.
+fn dialler(authority: &ClusterAuthority, resolver: Resolver, options: NetOptions) -> Endpoint {
+    let socket = super::socket::wrap(UdpSocket::bind("127.0.0.1:0").unwrap(), 64 << 10).unwrap();
+    Endpoint::open(socket, None, identity(authority, "a", Role::Node), options, resolver).unwrap()
+}
+
+#[tokio::test]
+async fn a_slow_or_silent_name_server_does_not_fail_dials() {
+    let authority = authority("shop");
+    let (b, _) = bind(&authority, "b", NetOptions::default());
+    let (address, answered) = (b.local_addr().unwrap(), AtomicBool::new(false));
+    let options = NetOptions { dial_timeout_ms: 1_500, ..NetOptions::default() };
+    let lookup_time = Duration::from_millis(options.dial_timeout_ms + 200);
+    // The first lookup takes longer than the dial timeout, and later ones never finish.
+    let resolver = Resolver::new(move |_| {
+        let is_silent = answered.swap(true, Ordering::Relaxed);
+        async move {
+            if is_silent {
+                std::future::pending::<()>().await;
+            }
+            tokio::time::sleep(lookup_time).await;
+            Ok(vec![address])
+        }
+    });
+    let a = dialler(&authority, resolver, options);
+    for _ in 0..3 {
+        pair(&a, &b, "b.invalid:9001", "b").await;
+    }
+    assert_eq!(a.stats().counts().dials_failed, 0);
+}
+
+#[tokio::test]
+async fn a_lookup_timeout_blames_the_name_server_and_not_the_peer() {
+    let mut resolver = Resolver::new(|_| std::future::pending());
+    resolver.first_answer_wait = Duration::from_millis(10);
+    let a = dialler(&authority("shop"), resolver, NetOptions::default());
+    let error = soon(a.dial("b.invalid:9001", "b", Recorder::new().0)).await.unwrap_err();
+    assert_eq!(error.to_string(), "cannot resolve b.invalid:9001: no name server answered within 10 ms");
 }
 
 #[tokio::test]
