@@ -36,11 +36,30 @@ const SEGMENTED_BYTES_MAX: usize = 65_507;
 /// Requests larger buffers and wraps `socket` for quinn. A burst that overflows the receive buffer is lost, and
 /// retransmission costs far more than the memory.
 pub(super) fn wrap(socket: UdpSocket, buffer_bytes: usize) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    let options = socket2::SockRef::from(&socket);
-    // The kernel caps these at its own limit. On an error the default size stays, which also works.
-    let _ = options.set_recv_buffer_size(buffer_bytes);
-    let _ = options.set_send_buffer_size(buffer_bytes);
+    for warning in request_buffers(&socket, buffer_bytes) {
+        tracing::warn!("{warning}");
+    }
     Ok(Arc::new(Udp::new(socket)?))
+}
+
+/// Requests send and receive buffers of `wanted` bytes. Returns a warning for each buffer that came out smaller.
+fn request_buffers(socket: &UdpSocket, wanted: usize) -> Vec<String> {
+    let socket = socket2::SockRef::from(socket);
+    // The kernel caps both sizes without an error, so only reading them back shows the result.
+    let _ = socket.set_recv_buffer_size(wanted);
+    let _ = socket.set_send_buffer_size(wanted);
+    let buffers = [("receive", "rmem_max", socket.recv_buffer_size()), ("send", "wmem_max", socket.send_buffer_size())];
+    let warning = |(buffer, limit, reported): (&str, &str, io::Result<usize>)| {
+        // Linux reports twice the granted size, to account for its bookkeeping (socket(7)).
+        let granted = reported.ok()? / 2;
+        (granted < wanted).then(|| {
+            format!(
+                "the kernel limits the UDP {buffer} buffer to {granted} bytes instead of {wanted}, so bursts can lose \
+                 packets: raise the limit with `sysctl -w net.core.{limit}={wanted}` and restart"
+            )
+        })
+    };
+    buffers.into_iter().filter_map(warning).collect()
 }
 
 /// A socket wrapper that keeps segmented sends within the kernel's size limit. quinn batches ten packets regardless of
@@ -123,5 +142,21 @@ impl AsyncUdpSocket for Segmented {
 
     fn may_fragment(&self) -> bool {
         self.inner.may_fragment()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_capped_by_the_kernel_is_reported_with_its_sysctl() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        assert_eq!(request_buffers(&socket, 16 << 10), Vec::<String>::new());
+        // Linux never grants more than half of this, whatever its limits are.
+        let wanted = i32::MAX as usize;
+        let [receive, send] = &request_buffers(&socket, wanted)[..] else { panic!("expected two warnings") };
+        assert!(receive.contains(&format!("net.core.rmem_max={wanted}")), "{receive}");
+        assert!(send.contains(&format!("net.core.wmem_max={wanted}")), "{send}");
     }
 }
