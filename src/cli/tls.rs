@@ -43,16 +43,32 @@ fn init(args: &TlsInitArgs) -> Result<ExitCode, CliError> {
 
 fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
     let authority = open_authority(&args.dir)?;
-    let out = args.out.as_ref().unwrap_or(&args.dir);
-    let hosts = hosts(args, out)?;
+    let folder = args.out.as_ref().unwrap_or(&args.dir);
+    let hosts = hosts(args, folder)?;
     let bearer = Bearer { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
-    issue_certificate(&authority, out, bearer, args.force)?;
-    let (name, out, days) = (&args.name, out.display(), args.days);
+    issue_certificate(&authority, folder, bearer, args.force)?;
+    let (name, out, days) = (&args.name, folder.display(), args.days);
     let hosts = if hosts.is_empty() { String::new() } else { format!("Hosts: {}.\n", hosts.join(", ")) };
     print(&format!(
         "{out}/{name}.crt and {out}/{name}.key are good for {days} days; use them with {out}/ca.crt.\n{hosts}"
     ))?;
+    let file = |extension: &str| folder.join(format!("{name}.{extension}"));
+    let wall_ms = clock::wall_ms();
+    if let Ok(identity) = Identity::load(&folder.join("ca.crt"), &file("crt"), &file("key"), wall_ms) {
+        print(&authority_warning(&identity, wall_ms))?;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a line of warning if the certificate's authority expires before the certificate, and otherwise no text.
+fn authority_warning(identity: &Identity, wall_ms: u64) -> String {
+    if !identity.outlives_authority() {
+        return String::new();
+    }
+    let (subject, days) = (identity.bearer(), identity.days_left(wall_ms));
+    format!(
+        "Warning: the authority expires in {days} days, before the certificate of {subject}: replace the authority.\n"
+    )
 }
 
 /// Returns the `--host` values or, if there are none, the hosts of the certificate being renewed, which clients still
@@ -97,6 +113,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
                         "role": role_name(identity.bearer().role()),
                         "cluster": identity.cluster(),
                         "days_left": identity.days_left(wall_ms),
+                    "outlives_authority": identity.outlives_authority(),
                         "fingerprint": identity.fingerprint().to_string(),
                     }),
                     Err(error) => json!({ "file": path.display().to_string(), "error": error.to_string() }),
@@ -125,6 +142,9 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
                     Err(error) => format!("{}: {error}\n", path.display()),
                 };
             }
+            text.extend(
+                shown.iter().filter_map(|(_, identity)| Some(authority_warning(identity.as_ref().ok()?, wall_ms))),
+            );
             print(&text)?;
         }
     }

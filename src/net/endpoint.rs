@@ -63,8 +63,6 @@ pub struct Endpoint(Arc<Inner>);
 struct Inner {
     quinn: quinn::Endpoint,
     identity: Identity,
-    /// Client configuration that accepts any node of the cluster, for dialling an address whose node name is unknown.
-    any_node: ClientConfig,
     resolver: Resolver,
     options: NetOptions,
     stats: Arc<NetStats>,
@@ -156,22 +154,17 @@ impl Endpoint {
         let connection_id_key = identity.connection_id_key();
         config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_id_key)));
         config.max_udp_payload_size(options.udp_bytes_max.max(1_472)).expect("clamped far below QUIC's own limit");
-        let accepts = server.is_some();
         let socket = Arc::new(Segmented::new(socket, options.udp_bytes_max));
-        let mut quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))
+        let quinn = quinn::Endpoint::new_with_abstract_socket(config, server.clone(), socket, Arc::new(TokioRuntime))
             .map_err(|source| NetError::Socket { source })?;
-        let mut client = ClientConfig::new(Arc::new(identity.quic_client()?));
-        client.transport_config(Arc::new(options.transport()));
-        quinn.set_default_client_config(client);
-        let mut any_node = ClientConfig::new(Arc::new(identity.quic_client_of_any_node()?));
-        any_node.transport_config(Arc::new(options.transport()));
 
         let stats = Arc::new(NetStats::default());
         let (authenticated, arrivals) = mpsc::channel(options.handshakes_max);
         let (mismatch, layout_mismatches) = mpsc::channel(options.handshakes_max);
-        if accepts {
+        if let Some(server) = server {
             tokio::spawn(accept(
                 quinn.clone(),
+                server,
                 identity.clone(),
                 options.clone(),
                 stats.clone(),
@@ -181,17 +174,7 @@ impl Endpoint {
         }
         let (arrivals, layout_mismatches, links) =
             (Mutex::new(arrivals), Mutex::new(layout_mismatches), AtomicU64::new(0));
-        Ok(Self(Arc::new(Inner {
-            quinn,
-            identity,
-            any_node,
-            resolver,
-            options,
-            stats,
-            arrivals,
-            layout_mismatches,
-            links,
-        })))
+        Ok(Self(Arc::new(Inner { quinn, identity, resolver, options, stats, arrivals, layout_mismatches, links })))
     }
 
     /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
@@ -293,14 +276,13 @@ impl Endpoint {
         expect: Option<&str>,
     ) -> Result<(Authenticated, RecvStream), NetError> {
         let unreachable = |why: String| NetError::Unreachable { addr: addr.to_owned(), why };
-        let connecting = match expect {
-            Some(name) => self.0.quinn.connect(address, &self.0.identity.server_name(name)?),
-            None => {
-                // TLS requires a server name, but the any-node verifier ignores it.
-                let server_name = self.0.identity.server_name("any")?;
-                self.0.quinn.connect_with(self.0.any_node.clone(), address, &server_name)
-            }
-        };
+        let identity = &self.0.identity;
+        let tls = if expect.is_some() { identity.quic_client()? } else { identity.quic_client_of_any_node()? };
+        let mut config = ClientConfig::new(Arc::new(tls));
+        config.transport_config(Arc::new(self.0.options.transport()));
+        // TLS requires a server name even where the any-node verifier ignores it.
+        let server_name = identity.server_name(expect.unwrap_or("any"))?;
+        let connecting = self.0.quinn.connect_with(config, address, &server_name);
         let connecting = connecting.map_err(|error| unreachable(error.to_string()))?;
         let expected = expect.unwrap_or(ANY);
         let lost = |error: ConnectionError| self.dial_error(addr, expected, error);
@@ -387,6 +369,7 @@ impl Arrival {
 /// Runs incoming handshakes, a bounded number at a time, until the endpoint is closed.
 async fn accept(
     quinn: quinn::Endpoint,
+    server: ServerConfig,
     identity: Identity,
     options: NetOptions,
     stats: Arc<NetStats>,
@@ -410,11 +393,11 @@ async fn accept(
             }
         };
         let (identity, stats, arrivals) = (identity.clone(), stats.clone(), arrivals.clone());
-        let layout_mismatches = layout_mismatches.clone();
+        let (server, layout_mismatches) = (server.clone(), layout_mismatches.clone());
         tokio::spawn(async move {
             let _slot = slot;
             let remote = incoming.remote_address();
-            let outcome = match timeout(limit, handshake(incoming, &identity, &layout_mismatches)).await {
+            let outcome = match timeout(limit, handshake(incoming, server, &identity, &layout_mismatches)).await {
                 Ok(Ok(authenticated)) => timeout(limit, arrivals.send(authenticated))
                     .await
                     .map(|_| ())
@@ -434,12 +417,16 @@ async fn accept(
     }
 }
 
+/// Runs one incoming handshake with the identity's current credentials.
 async fn handshake(
     incoming: Incoming,
+    mut server: ServerConfig,
     identity: &Identity,
     layout_mismatches: &mpsc::Sender<PeerIdentity>,
 ) -> Result<Authenticated, String> {
-    let connection = incoming.await.map_err(|error| match &error {
+    server.crypto = Arc::new(identity.quic_server().map_err(|error| error.to_string())?);
+    let connecting = incoming.accept_with(Arc::new(server)).map_err(|error| error.to_string())?;
+    let connection = connecting.await.map_err(|error| match &error {
         ConnectionError::TransportError(inner) if alert(inner.code).is_some() => inner.reason.clone(),
         _ => error.to_string(),
     })?;

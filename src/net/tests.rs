@@ -351,6 +351,22 @@ async fn an_authority_is_replaced_node_by_node() {
 }
 
 #[tokio::test]
+async fn a_renewal_applies_to_new_links_in_both_directions_and_keeps_old_ones() {
+    let (old, new) = (authority("shop"), authority("shop"));
+    let (a, a_addr) = bind(&old, "a", NetOptions::default());
+    let (b, b_addr) = bind(&old, "b", NetOptions::default());
+    let (c, c_addr) = bind(&new, "c", NetOptions::default());
+    let mut before = pair(&a, &b, &b_addr, "b").await;
+    assert!(soon(c.dial(&a_addr, "a", Recorder::new().0)).await.is_err());
+
+    a.identity().renew(&identity(&new, "a", Role::Node)).unwrap();
+    pair(&a, &c, &c_addr, "c").await;
+    pair(&c, &a, &a_addr, "a").await;
+    assert!(soon(b.dial(&a_addr, "a", Recorder::new().0)).await.is_err(), "the old authority is no longer used");
+    exchange_frames(&before.dialled, &mut before.acceptor_events, 10).await;
+}
+
+#[tokio::test]
 async fn a_client_certificate_cannot_act_as_a_node() {
     let authority = authority("shop");
     let (b, addr) = bind(&authority, "b", NetOptions::default());

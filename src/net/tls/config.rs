@@ -1,4 +1,7 @@
 //! Builds the rustls configurations for QUIC links and for the RESP listener.
+//!
+//! Each handshake builds its configuration from the identity's current credentials, so a renewed certificate takes
+//! effect at once. That costs a few allocations, which is little beside the handshake's cryptography.
 
 use std::sync::Arc;
 
@@ -29,14 +32,14 @@ impl Identity {
     }
 
     pub(in crate::net) fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
             .map_err(setup_error)?;
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(setup_error)?
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.credentials().certified)));
         config.alpn_protocols = self.protocols();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -45,7 +48,7 @@ impl Identity {
 
     /// Builds the client configuration for dialling a node by name.
     pub(in crate::net) fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
-        let verifier = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+        let verifier = WebPkiServerVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
             .map_err(setup_error)?;
         self.quic_client_with(verifier)
@@ -53,7 +56,7 @@ impl Identity {
 
     /// Builds the client configuration that accepts any node of this cluster.
     pub(in crate::net) fn quic_client_of_any_node(&self) -> Result<QuicClientConfig, TlsError> {
-        let inner = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
+        let inner = WebPkiServerVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
             .map_err(setup_error)?;
         self.quic_client_with(Arc::new(AnyNode { inner, cluster: self.cluster.clone() }))
@@ -65,7 +68,7 @@ impl Identity {
             .map_err(setup_error)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.certified.clone())));
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.credentials().certified)));
         config.alpn_protocols = self.protocols();
         config.resumption = Resumption::disabled();
         QuicClientConfig::try_from(config).map_err(setup_error)
@@ -74,35 +77,46 @@ impl Identity {
 
 /// Performs the server side of TLS handshakes with Redis clients.
 #[derive(Clone)]
-pub struct TlsAcceptor(tokio_rustls::TlsAcceptor);
+pub struct TlsAcceptor {
+    identity: Identity,
+    require_client_cert: bool,
+}
 
 /// A TLS connection with a Redis client.
 pub type TlsStream = tokio_rustls::server::TlsStream<tokio::net::TcpStream>;
 
 impl TlsAcceptor {
     pub async fn accept(&self, stream: tokio::net::TcpStream) -> std::io::Result<TlsStream> {
-        self.0.accept(stream).await
+        let config = resp_config(&self.identity, self.require_client_cert).map_err(std::io::Error::other)?;
+        tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(stream).await
     }
 }
 
 /// Builds the TLS acceptor for the RESP listener. With `require_client_cert`, clients need a certificate from the
 /// cluster's authority.
 pub fn resp_server_config(identity: &Identity, require_client_cert: bool) -> Result<TlsAcceptor, TlsError> {
+    // Report an unusable identity now rather than at the first connection.
+    resp_config(identity, require_client_cert)?;
+    Ok(TlsAcceptor { identity: identity.clone(), require_client_cert })
+}
+
+fn resp_config(identity: &Identity, require_client_cert: bool) -> Result<rustls::ServerConfig, TlsError> {
     let builder = rustls::ServerConfig::builder_with_provider(identity.provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(setup_error)?;
     let builder = if require_client_cert {
-        let verifier = WebPkiClientVerifier::builder_with_provider(identity.roots.clone(), identity.provider.clone())
-            .build()
-            .map_err(setup_error)?;
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(identity.credentials().roots, identity.provider.clone())
+                .build()
+                .map_err(setup_error)?;
         builder.with_client_cert_verifier(verifier)
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified.clone())));
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.credentials().certified)));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(TlsAcceptor(tokio_rustls::TlsAcceptor::from(Arc::new(config))))
+    Ok(config)
 }
 
 /// The base ALPN protocol, which all endpoints offer. Clients offer only this one.

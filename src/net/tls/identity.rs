@@ -1,7 +1,7 @@
 //! Loads and validates the TLS credentials of a node or client.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
@@ -22,14 +22,24 @@ use crate::net::fingerprint::Fingerprint;
 pub struct Identity {
     pub(super) cluster: Arc<str>,
     bearer: PeerIdentity,
-    pub(super) certified: Arc<CertifiedKey>,
-    pub(super) roots: Arc<RootCertStore>,
+    /// Shared by all clones, so that a renewal reaches every endpoint and listener.
+    credentials: Arc<RwLock<Credentials>>,
     pub(super) provider: Arc<CryptoProvider>,
     reset_key: Arc<::ring::hmac::Key>,
-    not_after_s: i64,
     /// Hash of the node's layout; `None` for clients.
     pub(super) layout: Option<u64>,
     refused: Arc<[Fingerprint]>,
+}
+
+/// The part of an identity that can be replaced while the process runs.
+#[derive(Clone)]
+pub(super) struct Credentials {
+    pub certified: Arc<CertifiedKey>,
+    pub roots: Arc<RootCertStore>,
+    /// Expiry of the certificate, in Unix seconds.
+    not_after_s: i64,
+    /// Expiry of the authority that issued the certificate, in Unix seconds.
+    authority_not_after_s: i64,
 }
 
 impl std::fmt::Debug for Identity {
@@ -72,10 +82,11 @@ impl Identity {
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(provider());
         let mut roots = RootCertStore::empty();
-        for root in certificates(authority_pem, &origins.authority)? {
-            cluster_of_authority(&root, &origins.authority)?;
+        let authorities = certificates(authority_pem, &origins.authority)?;
+        for root in &authorities {
+            cluster_of_authority(root, &origins.authority)?;
             let refused = |error: rustls::Error| bad_certificate(&origins.authority, error);
-            roots.add(root).map_err(refused)?;
+            roots.add(root.clone()).map_err(refused)?;
         }
         let roots = Arc::new(roots);
         let chain = certificates(certificate_pem, &origins.certificate)?;
@@ -86,9 +97,42 @@ impl Identity {
         let (cluster, bearer) = subject_of(end_entity, &origins.certificate)?;
         let not_after_s = parsed(end_entity, &origins.certificate)?.validity().not_after.timestamp();
         check_issued(&certified, &roots, &provider, not_after_s, &origins, wall_ms)?;
-        let certified = Arc::new(certified);
+        // While an authority is being replaced, the file holds two. Only the issuer's expiry matters.
+        let mut authority_not_after_s = None;
+        for root in &authorities {
+            let mut only = RootCertStore::empty();
+            only.add_parsable_certificates([root.clone()]);
+            if check_issued(&certified, &Arc::new(only), &provider, not_after_s, &origins, wall_ms).is_ok() {
+                let expiry_s = parsed(root, &origins.authority)?.validity().not_after.timestamp();
+                authority_not_after_s = authority_not_after_s.max(Some(expiry_s));
+            }
+        }
+        let authority_not_after_s = authority_not_after_s.unwrap_or(not_after_s);
+        let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, authority_not_after_s };
+        let credentials = Arc::new(RwLock::new(credentials));
         let (cluster, refused) = (cluster.into(), Arc::default());
-        Ok(Self { cluster, bearer, certified, roots, provider, reset_key, not_after_s, layout: None, refused })
+        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, refused })
+    }
+
+    /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.
+    /// Later handshakes use them; open connections are not affected.
+    ///
+    /// Fails, and changes nothing, if `new` has another subject or cluster, or if its certificate is refused.
+    pub(crate) fn renew(&self, new: &Identity) -> Result<(), TlsError> {
+        if (&new.bearer, &new.cluster) != (&self.bearer, &self.cluster) {
+            let (found, expected) = (&new.bearer, &self.bearer);
+            let why = format!("it is for {found} of {}, but this is {expected} of {}", new.cluster, self.cluster);
+            return Err(TlsError::BadCertificate { origin: "the new certificate".to_owned(), why });
+        }
+        let credentials = new.credentials();
+        self.check_refused(&credentials.certified.cert[0], &new.bearer)?;
+        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        Ok(())
+    }
+
+    /// Returns a snapshot of the current credentials.
+    pub(super) fn credentials(&self) -> Credentials {
+        self.credentials.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets this node's layout hash. Links to nodes with a different hash are refused.
@@ -100,13 +144,13 @@ impl Identity {
     /// listed.
     pub fn refusing(self, refused: &[Fingerprint]) -> Result<Self, TlsError> {
         let identity = Self { refused: refused.into(), ..self };
-        identity.check_refused(&identity.certified.cert[0], &identity.bearer)?;
+        identity.check_refused(&identity.credentials().certified.cert[0], &identity.bearer)?;
         Ok(identity)
     }
 
     /// Returns the fingerprint of this identity's certificate.
     pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&self.certified.cert[0])
+        Fingerprint::of(&self.credentials().certified.cert[0])
     }
 
     /// Returns the role and name in this identity's certificate.
@@ -118,9 +162,17 @@ impl Identity {
         &self.cluster
     }
 
-    /// Returns the whole days from `wall_ms` until the certificate expires; negative after expiry.
+    /// Returns the whole days from `wall_ms` until the certificate or the authority that issued it expires, whichever
+    /// comes first; negative after expiry.
     pub fn days_left(&self, wall_ms: u64) -> i64 {
-        (self.not_after_s - (wall_ms / 1000) as i64).div_euclid(SECONDS_A_DAY as i64)
+        let credentials = self.credentials();
+        days_until(credentials.not_after_s.min(credentials.authority_not_after_s), wall_ms)
+    }
+
+    /// Returns true if the issuing authority expires at least a day before the certificate does.
+    pub(crate) fn outlives_authority(&self) -> bool {
+        let credentials = self.credentials();
+        credentials.not_after_s - credentials.authority_not_after_s >= SECONDS_A_DAY as i64
     }
 
     /// Returns the TLS server name to request when dialling the node `name`.
@@ -150,7 +202,8 @@ impl Identity {
     }
 
     /// Returns the key that signs QUIC stateless resets. Peers accept a restarted node's reset only under the key it
-    /// used before, so the key is derived from the private key.
+    /// used before, so the key is derived from the private key. A renewal keeps the key, because open links depend
+    /// on it; peers then notice the first crash after a renewal by timeout instead.
     pub(in crate::net) fn reset_key(&self) -> Arc<::ring::hmac::Key> {
         self.reset_key.clone()
     }
@@ -199,6 +252,10 @@ fn check_issued(
         }
         error => bad_certificate(&origin, error),
     })
+}
+
+fn days_until(expiry_s: i64, wall_ms: u64) -> i64 {
+    (expiry_s - (wall_ms / 1000) as i64).div_euclid(SECONDS_A_DAY as i64)
 }
 
 fn reset_key(key: &PrivateKeyDer<'_>) -> ::ring::hmac::Key {

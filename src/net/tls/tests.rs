@@ -35,6 +35,38 @@ fn an_identity_reports_its_subject_and_expiry() {
 }
 
 #[test]
+fn days_left_is_limited_by_the_issuing_authority() {
+    let [short, long] = [5, 100].map(|days| ClusterAuthority::create("shop", days, NOW_MS).unwrap());
+    let both = format!("{}{}", short.certificate_pem(), long.certificate_pem());
+    for (issuer, expected) in [(&short, (5, true)), (&long, (10, false))] {
+        let node = issue(issuer, "n1", Role::Node);
+        let identity = Identity::from_pem(&both, &node.certificate_pem, &node.key_pem, NOW_MS).unwrap();
+        assert_eq!((identity.days_left(NOW_MS), identity.outlives_authority()), expected);
+    }
+}
+
+#[test]
+fn a_renewal_reaches_all_clones_and_a_wrong_one_changes_nothing() {
+    let mut authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
+    let load = |authority: &ClusterAuthority, name: &str, role: Role, days: u32| {
+        let issued = authority.issue(name, role, &[], days, NOW_MS).unwrap();
+        Identity::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem, NOW_MS).unwrap()
+    };
+    let [first, stolen, renewed] = [10, 20, 30].map(|days| load(&authority, "n1", Role::Node, days));
+    let identity = first.refusing(&[stolen.fingerprint()]).unwrap();
+    let (clone, before) = (identity.clone().with_layout(7), identity.fingerprint());
+    let mut wrong = vec![stolen, load(&authority, "n2", Role::Node, 30), load(&authority, "n1", Role::Client, 30)];
+    authority.cluster = "stage".to_owned();
+    wrong.push(load(&authority, "n1", Role::Node, 30));
+    for wrong in &wrong {
+        assert!(identity.renew(wrong).is_err(), "{wrong:?}");
+        assert_eq!(clone.fingerprint(), before);
+    }
+    identity.renew(&renewed).unwrap();
+    assert_eq!((clone.fingerprint(), clone.days_left(NOW_MS)), (renewed.fingerprint(), 30));
+}
+
+#[test]
 fn a_reloaded_authority_issues_certificates_that_the_original_trusts() {
     let authority = ClusterAuthority::create("shop", 100, NOW_MS).unwrap();
     let again = ClusterAuthority::from_pem(authority.certificate_pem(), &authority.key_pem()).unwrap();
@@ -90,8 +122,8 @@ fn a_certificate_of_another_cluster_under_one_authority_is_not_ours() {
     let ca = authority.certificate_pem();
     let identity = Identity::from_pem(ca, &ours.certificate_pem, &ours.key_pem, NOW_MS).unwrap();
     let other = Identity::from_pem(ca, &theirs.certificate_pem, &theirs.key_pem, NOW_MS).unwrap();
-    assert!(identity.identify(&identity.certified.cert[0]).is_ok());
-    assert!(identity.identify(&other.certified.cert[0]).is_err());
+    assert!(identity.identify(&identity.credentials().certified.cert[0]).is_ok());
+    assert!(identity.identify(&other.credentials().certified.cert[0]).is_err());
 }
 
 #[tokio::test]
@@ -109,9 +141,11 @@ async fn the_resp_acceptor_requires_a_client_certificate_only_if_asked() {
         let builder = ClientConfig::builder_with_provider(identity.provider.clone())
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(identity.roots.clone());
+            .with_root_certificates(identity.credentials().roots);
         let config = match shown {
-            true => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified.clone()))),
+            true => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.credentials().certified)))
+            }
             false => builder.with_no_client_auth(),
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
