@@ -1,9 +1,11 @@
-//! One anti-entropy round: owners tell each other what they have seen, and ask for what they lack.
+//! Anti-entropy bookkeeping: decides which causal contexts to report to peers and which missing writes to pull.
 //!
-//! Reports are digests, and only of partitions that changed since the last: mostly the peer has seen the same, and where it has not, both tell
-//! what they have seen in full. A dot must have been missing over two rounds before it is
-//! asked for, because most missing dots are merely under way; only from a peer that has just come up it is asked for at once. Cost
-//! follows what differs. This machine decides; the shard reads and writes.
+//! Each round, an owner reports a digest of its causal context for every partition that changed. Usually the peer's
+//! digest matches; if not, the two exchange full contexts. A dot is pulled only if it is still missing at the end of a
+//! round, because most missing dots are merely in flight. Dots reported by a peer that has just come up are pulled
+//! immediately. The cost is therefore proportional to the difference between replicas, not to the amount of data.
+//!
+//! The shard does the reading, writing and sending. See `docs/design/anti-entropy.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,97 +15,106 @@ use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::wire::status::SyncStatus;
 
-/// Pulls under way in one lane.
+/// Maximum number of log pulls and full syncs in flight in one shard.
 const PULLS_MAX: usize = 32;
-/// Of these, those that are answered as fast as can be, from the log: requests wait for a page where it is read, and where it is taken. Full
-/// syncs have a pace of their own.
+/// Maximum number of log pulls in flight to nearby peers. It is low because reading and applying a log page delays
+/// requests on both nodes. Full syncs have their own rate limit.
 const LOG_PULLS_MAX: usize = 2;
-/// One more for each so long that a peer is away: a page costs nobody anything while it travels.
+/// One extra concurrent log pull is allowed for each multiple of this in the peer's round-trip time, since a page in
+/// transit uses no CPU.
 const FAR_US: u64 = 20_000;
-/// A pull that is not answered for this long is given up and may be sent to somebody else.
+/// A pull that gets no reply within this time is abandoned and may be retried with another peer.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
-/// After this many rounds everything is reported again, whatever was told before.
+/// After this many rounds every partition is reported again, even if it has not changed.
 const REFRESH_ROUNDS: u64 = 60;
 
+/// One shard's anti-entropy state: the causal contexts that peers reported, and the queued and in-flight pulls.
 #[derive(Default)]
 pub struct Exchange {
-    /// What each peer said it has seen.
+    /// The causal context that each peer last reported for each partition.
     seen: BTreeMap<NodeId, BTreeMap<Partition, Context>>,
-    /// What of this is doubtful until the peer has said it anew: good for telling a user, and for nothing else.
+    /// Reported contexts that may be out of date because the peer may have lost its disk. Used only for status output.
     withdrawn: BTreeMap<(Partition, NodeId), Context>,
-    /// Version of the state last reported to each peer.
+    /// For each peer and partition, one more than the version of the local context last reported to that peer.
     reported: BTreeMap<NodeId, BTreeMap<Partition, u64>>,
-    /// What a peer had and this replica lacked at the last round.
+    /// Peer contexts that contained dots missing locally. If the dots are still missing at the end of the round, they
+    /// are pulled.
     lacking: BTreeMap<(Partition, NodeId), Context>,
-    /// What this replica had at an earlier round and a peer seemed to lack.
+    /// The local context at the previous round, kept for peers that appeared to lack part of it.
     doubted: BTreeMap<(Partition, NodeId), Context>,
     pulls: BTreeMap<Partition, Pull>,
-    /// What is to be pulled, and from whom, as soon as there is room.
+    /// Pulls waiting for a free slot, as (partition, peer to pull from).
     ready: BTreeSet<(Partition, NodeId)>,
-    /// Of the last pull. The next is for a partition behind it: those that fall behind anew all the time must not keep the others waiting.
+    /// The partition pulled most recently. Selection continues after it, so that partitions that keep falling behind do
+    /// not starve the others.
     pulled: Option<Partition>,
-    /// Nothing is pulled from logs before this, in monotonic microseconds; 0: it may be at once.
+    /// Monotonic time before which no new pull starts, in microseconds. 0 means that pulls are not paused.
     rests_until_us: u64,
-    /// How long each peer has lately taken for a page of its log at least, in microseconds.
+    /// Each peer's shortest recent response time for a log page, in microseconds. It estimates the network round trip.
     quickest_us: BTreeMap<NodeId, u64>,
-    /// Peers that have not answered a pull in time: others are asked first.
+    /// Peers that went down or let a pull time out. Other peers are tried first.
     silent: BTreeSet<NodeId>,
-    /// Peers whose reports are acted on at once, and for how many ends of rounds yet.
+    /// Peers that just came up, whose reports trigger pulls immediately, with the number of rounds for which that still
+    /// holds.
     returned: BTreeMap<NodeId, u8>,
-    /// Of what a peer has told since it returned last.
+    /// For each peer, the partitions that it has reported since it last came up.
     told: BTreeMap<NodeId, BTreeSet<Partition>>,
     rounds: u64,
 }
 
+/// An in-flight log pull or full sync of one partition.
 struct Pull {
     from: NodeId,
     asked_us: u64,
     deadline_us: u64,
-    /// A whole partition is asked for.
+    /// True if this is a full sync instead of a log pull.
     whole: bool,
-    /// What its first page promised.
+    /// The state of the full sync, set when its first page arrives.
     full: Option<Promise>,
-    /// When a page is to be asked for, in monotonic microseconds, and after which row; `None`: it has been.
+    /// The next full-sync page to request: its monotonic due time and the row key to continue after. `None` if no
+    /// request is pending.
     due: Option<(u64, Option<Bytes>)>,
 }
 
-/// A full sync's promise, of its first page.
+/// The state of a running full sync: the sender's causal context at the first page, which the receiver adopts after the
+/// last page, and the current position.
 #[derive(Clone, Default)]
 pub struct Promise {
-    /// What the peer had seen when it began.
+    /// The sender's causal context when it served the first page.
     pub seen: Context,
-    /// What was removed there before it came.
+    /// The sender's pre-removed dots: writes whose removal reached the sender before the writes themselves did.
     pub dead: Vec<Dot>,
-    /// Rows came whose dots it does not cover, or an earlier sync had left some: they are to be entered as seen at the end.
+    /// True if the partition holds rows with dots outside `seen`, from this sync or an earlier unfinished one. Those
+    /// dots must be added to the local context after the sync.
     pub left: bool,
-    /// Where the page that was asked for begins.
+    /// The row key after which the requested page starts. `None` for the first page.
     pub after: Option<Bytes>,
 }
 
 impl Exchange {
-    /// A peer is up again: report everything to it, and act on its reports at once. They come after the round that is made for it now, and
-    /// before the next has ended.
+    /// Records that a peer came up. Every partition is reported to it again, and its reports trigger pulls immediately
+    /// for two rounds: the round started for it now, and the next one, during which its replies arrive.
     pub fn peer_returned(&mut self, peer: NodeId) {
         self.reported.remove(&peer);
         self.returned.insert(peer, 2);
         self.hear_anew(peer);
         self.silent.remove(&peer);
-        // It may be another way away.
+        // The network path to the peer may have changed.
         self.quickest_us.remove(&peer);
     }
 
-    /// What a peer has told does not count as told since it returned: it is to say it again.
+    /// Marks all of a peer's reports as stale, so that [`Self::told_by`] ignores them until the peer reports again.
     pub fn hear_anew(&mut self, peer: NodeId) {
         self.told.insert(peer, BTreeSet::new());
     }
 
-    /// What a peer has seen, if it has said so since it returned last.
+    /// Returns a peer's causal context for a partition, but only if the peer has reported it since it last came up.
     pub fn told_by(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
         let is_old = self.told.get(&peer).is_some_and(|told| !told.contains(&partition));
         self.seen_by(peer, partition).filter(|_| !is_old)
     }
 
-    /// Nothing that a peer said, and nothing that it was told, is true any more: its data lie in another store.
+    /// Discards all reports from and to a peer, and all pulls from it, because the peer's data directory was wiped.
     pub fn forget_peer(&mut self, peer: NodeId) {
         self.seen.remove(&peer);
         self.withdrawn.retain(|(_, from), _| *from != peer);
@@ -114,6 +125,7 @@ impl Exchange {
         self.ready.retain(|(_, from)| *from != peer);
     }
 
+    /// Records that a peer went down or lost its connection, and cancels the pulls from it.
     pub fn peer_left(&mut self, peer: NodeId) {
         self.pulls.retain(|_, pull| pull.from != peer);
         self.ready.retain(|(_, from)| *from != peer);
@@ -121,12 +133,14 @@ impl Exchange {
         self.silent.insert(peer);
     }
 
-    /// Begins a round. True: report everything again.
+    /// Starts a round: abandons pulls that timed out and, every `REFRESH_ROUNDS` rounds, schedules all partitions to be
+    /// reported again.
     pub fn begin_round(&mut self, now_us: u64) {
         self.rounds += 1;
         if self.rounds.is_multiple_of(REFRESH_ROUNDS) {
             self.reported.clear();
-            // A way that has become longer is learnt, but slowly: a peer that has too much to do must not pass for one that is far away.
+            // Let the round-trip estimate grow, but slowly, so that an overloaded peer is not mistaken for a distant
+            // one.
             self.quickest_us
                 .values_mut()
                 .for_each(|quickest_us| *quickest_us = (*quickest_us * 2).min(PULL_TIMEOUT_US));
@@ -141,23 +155,26 @@ impl Exchange {
         });
     }
 
-    /// Must this state of a partition be reported to this peer? It is taken as done.
+    /// Returns true if this version of the partition's causal context has not been reported to the peer yet, and
+    /// records it as reported.
     pub fn must_report(&mut self, peer: NodeId, partition: Partition, version: u64) -> bool {
         let reported = self.reported.entry(peer).or_default();
         let version = version + 1;
         reported.insert(partition, version) != Some(version)
     }
 
-    /// Does a peer seem to lack what was here a round ago already, or has it said nothing yet? Then either report was lost, or it is slow: it is to be asked.
+    /// Returns true if the peer should be asked for a fresh report: it has never reported, or its last report lacks
+    /// dots that this replica already had a round ago. Either a report was lost or the peer is lagging. Call once per
+    /// round.
     pub fn doubts(&mut self, peer: NodeId, partition: Partition, mine: &Context) -> bool {
-        // Whoever has said nothing may have what is not here.
+        // A peer that has never reported may hold writes that are missing here.
         let theirs = self.seen.get(&peer).and_then(|seen| seen.get(&partition));
         let has = |mine: &Context| theirs.is_some_and(|theirs| theirs.covers(mine));
         let at = (partition, peer);
         match self.doubted.get_mut(&at) {
             Some(before) => {
                 let still = !has(before);
-                // What is done is forgotten a round later.
+                // Drop the entry once the peer has caught up and the local context was unchanged for a round.
                 if *before == *mine && !still {
                     self.doubted.remove(&at);
                 } else {
@@ -174,7 +191,8 @@ impl Exchange {
         }
     }
 
-    /// Takes a peer's report.
+    /// Records a peer's reported causal context. If it contains dots that `mine` lacks, schedules a pull: immediately
+    /// if the peer just came up, otherwise subject to a check at the end of the round.
     pub fn take_report(&mut self, from: NodeId, partition: Partition, theirs: Context, mine: &Context) {
         if mine.lacks(&theirs) > 0 {
             if self.returned.contains_key(&from) {
@@ -190,14 +208,16 @@ impl Exchange {
         self.seen.entry(from).or_default().insert(partition, theirs);
     }
 
-    /// What a peer said may not be true any more: it counts for nothing until it is said anew.
+    /// Stops relying on a peer's last report for a partition until the peer reports again, because it may have lost
+    /// data.
     pub fn withdraw_report(&mut self, from: NodeId, partition: Partition) {
         if let Some(said) = self.seen.get_mut(&from).and_then(|seen| seen.remove(&partition)) {
             self.withdrawn.insert((partition, from), said);
         }
     }
 
-    /// The end of a round for some partitions: what has been missing since their last one is to be pulled.
+    /// Ends the round for the partitions selected by `is_in`: queues a pull wherever previously reported dots are still
+    /// missing from the local context, which `mine` returns.
     pub fn end_round(&mut self, is_in: impl Fn(Partition) -> bool, mine: impl Fn(Partition) -> Option<Context>) {
         let due: Vec<_> = self.lacking.keys().filter(|(partition, _)| is_in(*partition)).copied().collect();
         for at @ (partition, peer) in due {
@@ -213,7 +233,7 @@ impl Exchange {
         }
     }
 
-    /// The end of a round for all of them.
+    /// Ends a whole round by counting down the period in which a returned peer's reports trigger immediate pulls.
     pub fn end_all(&mut self) {
         self.returned.retain(|_, rounds| {
             *rounds -= 1;
@@ -221,7 +241,8 @@ impl Exchange {
         });
     }
 
-    /// The next pull to send, if there is room for one. It is taken as sent.
+    /// Returns the next pull to send and records it as in flight. Returns `None` if none is queued, pulls are paused or
+    /// a concurrency limit is reached.
     pub fn next_pull(&mut self, now_us: u64) -> Option<(Partition, NodeId)> {
         if now_us < self.rests_until_us {
             return None;
@@ -229,7 +250,7 @@ impl Exchange {
         self.rests_until_us = 0;
         let first = (Partition(self.pulled.map_or(0, |pulled| pulled.0.wrapping_add(1))), NodeId(0));
         let in_turn = || self.ready.range(first..).chain(self.ready.range(..first));
-        // One that does not answer, as when only the link to it is cut, must not keep from asking others that have the same.
+        // Prefer responsive peers: one with a broken link must not block pulls from others that hold the same data.
         let free = || in_turn().filter(|(partition, _)| !self.pulls.contains_key(partition));
         let next = *free().find(|(_, peer)| !self.silent.contains(peer)).or_else(|| free().next())?;
         let from_log = self.pulls.values().filter(|pull| !pull.whole).count();
@@ -245,8 +266,8 @@ impl Exchange {
         Some(next)
     }
 
-    /// For how long the page that has just come was held up by what others wanted: it took longer than the quickest of its peer, and than its own
-    /// work, `work_us`.
+    /// Estimates the queueing delay of the log page that just arrived: its response time minus the peer's best response
+    /// time and the page's own processing time, `work_us`.
     pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
         let Some(pull) = self.pulls.get(&partition) else { return 0 };
         let took_us = now_us.saturating_sub(pull.asked_us);
@@ -255,26 +276,26 @@ impl Exchange {
         took_us.saturating_sub(*quickest_us + work_us)
     }
 
-    /// Nothing is pulled from logs for so much longer.
+    /// Extends the pause before the next pull by `pause_us`.
     pub fn rest(&mut self, now_us: u64, pause_us: u64) {
         if pause_us > 0 {
             self.rests_until_us = self.rests_until_us.max(now_us) + pause_us;
         }
     }
 
-    /// When the next pull is due, if one waits for its time alone.
+    /// Returns the time at which the pause ends, if pulls are paused and at least one is queued.
     pub fn pulls_due_us(&self) -> Option<u64> {
         (self.rests_until_us > 0 && !self.ready.is_empty()).then_some(self.rests_until_us)
     }
 
-    /// The page that a pull was answered with was not the last: the next is to be asked for.
+    /// Re-queues a partition's pull because the peer's log has more pages.
     pub fn pull_more(&mut self, partition: Partition) {
         if let Some(pull) = self.pulls.remove(&partition) {
             self.ready.insert((partition, pull.from));
         }
     }
 
-    /// Is this the answer that is waited for? Prolongs it.
+    /// Returns true if a pull of this partition from this peer is in flight, and if so extends the pull's deadline.
     pub fn answers_pull(&mut self, partition: Partition, from: NodeId, now_us: u64) -> bool {
         match self.pulls.get_mut(&partition) {
             Some(pull) if pull.from == from => {
@@ -286,22 +307,23 @@ impl Exchange {
         }
     }
 
-    /// Remembers what the first page of a full sync promises.
+    /// Records the sender's causal context from the first page of a full sync.
     pub fn begin_full_sync(&mut self, partition: Partition, promise: Promise) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
             pull.full = Some(promise);
         }
     }
 
-    /// A page brought what is newer than the promise, and which nobody may have by the time that it is asked for.
+    /// Records that a full-sync page contained dots newer than the first page's context. They must be added to the
+    /// local context after the sync, because no peer may be able to supply them later.
     pub fn bring_more(&mut self, partition: Partition) {
         if let Some(promise) = self.pulls.get_mut(&partition).and_then(|pull| pull.full.as_mut()) {
             promise.left = true;
         }
     }
 
-    /// Is this the page of a full sync that was asked for? One that comes twice, or late, belongs to no sync any more: were it the last
-    /// of an earlier one, this one would end before its time.
+    /// Returns true if a full-sync page that starts after `after` is the one that was requested. Duplicate and late
+    /// pages must be ignored: the last page of an earlier sync would otherwise end the current sync early.
     pub fn expects_page(&self, partition: Partition, after: Option<&Bytes>) -> bool {
         match (self.promised(partition), after) {
             (None, after) => after.is_none(),
@@ -309,7 +331,7 @@ impl Exchange {
         }
     }
 
-    /// A page is to be asked for at that time: the first, or the next after some row.
+    /// Schedules the request for a full-sync page at `due_us`: the first page, or the page after the row key `after`.
     pub fn ask_page(&mut self, partition: Partition, after: Option<Bytes>, due_us: u64) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
             pull.deadline_us = due_us + PULL_TIMEOUT_US;
@@ -321,7 +343,8 @@ impl Exchange {
         }
     }
 
-    /// A page that is due, of whom it is to be asked, and after which row. It is taken as asked for.
+    /// Returns a full-sync page request that is due, as (peer, partition, row key to continue after), and records it as
+    /// sent.
     pub fn next_page(&mut self, now_us: u64) -> Option<(NodeId, Partition, Option<Bytes>)> {
         self.pulls.iter_mut().find_map(|(partition, pull)| {
             let (_, after) = pull.due.take_if(|(due_us, _)| *due_us <= now_us)?;
@@ -329,20 +352,22 @@ impl Exchange {
         })
     }
 
-    /// When the next page is due.
+    /// Returns the monotonic time at which the next full-sync page request is due.
     pub fn pages_due_us(&self) -> Option<u64> {
         self.pulls.values().filter_map(|pull| pull.due.as_ref()).map(|(due_us, _)| *due_us).min()
     }
 
-    /// Is any full sync under way?
+    /// Returns true if any full sync is running.
     pub fn takes_whole(&self) -> bool {
         self.pulls.values().any(|pull| pull.whole)
     }
 
-    /// Full syncs under way and how far they have come, with those that are done and their rows.
+    /// Returns the progress of the running full syncs, combined with the caller's totals of completed syncs and
+    /// received rows.
     pub fn syncs(&self, done: u64, rows: u64) -> SyncStatus {
         let whole = self.pulls.values().filter(|pull| pull.whole);
-        // Rows lie in the order of 64-bit hashes behind the partition's number: where the page begins tells the share.
+        // Row keys are ordered by a 64-bit hash after the partition number, so the current position gives the fraction
+        // done.
         let share = |pull: &Pull| {
             let after = pull.full.as_ref().and_then(|promise| promise.after.as_ref());
             let hash = after.and_then(|at| at.get(2..10)?.try_into().ok()).map_or(0, u64::from_be_bytes);
@@ -359,19 +384,23 @@ impl Exchange {
         }
     }
 
-    /// What a full sync under way will have brought at its end.
+    /// Returns the state of the partition's running full sync, or `None` if no first page has arrived.
     pub fn promised(&self, partition: Partition) -> Option<&Promise> {
         self.pulls.get(&partition)?.full.as_ref()
     }
 
-    /// Is one of these dots, not `seen` yet, among what a full sync under way is going to bring, or to tell that it is dead? It might be put
-    /// after its page has passed, and be taken for seen and standing at the end though the page said that it is gone.
+    /// Returns true if one of these dots is not in `seen` yet and a running full sync will add it, as applied or as
+    /// pre-removed.
+    ///
+    /// A write with such a dot must be refused. If it were applied after the page for its row had passed, the row would
+    /// stay live although the sender had already removed it.
     pub fn is_to_bring(&self, partition: Partition, seen: &Context, mut dots: impl Iterator<Item = Dot>) -> bool {
         self.promised(partition).is_some_and(|promise| {
             dots.any(|dot| (promise.seen.contains(dot) || promise.dead.contains(&dot)) && !seen.contains(dot))
         })
     }
 
+    /// Returns true if a log pull or a full sync of this partition is in flight.
     pub fn is_pulling(&self, partition: Partition) -> bool {
         self.pulls.contains_key(&partition)
     }
@@ -380,7 +409,8 @@ impl Exchange {
         self.pulls.remove(&partition);
     }
 
-    /// What every one of these owners is known to have seen.
+    /// Returns the dots that this replica and all of `others` are known to have applied. The result is empty if one of
+    /// them has not reported.
     pub fn stable(&self, partition: Partition, mine: &Context, others: impl Iterator<Item = NodeId>) -> Context {
         let mut stable = mine.clone();
         for other in others {
@@ -392,15 +422,18 @@ impl Exchange {
         stable
     }
 
+    /// Returns the causal context that a peer last reported for a partition, unless that report was withdrawn.
     pub fn seen_by(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
         self.seen.get(&peer)?.get(&partition)
     }
 
-    /// What a peer said last, for whoever asks how far apart they are.
+    /// Returns the causal context that a peer last reported, even if the report was withdrawn. Use it only to display
+    /// replication lag.
     pub fn last_said(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
         self.seen_by(peer, partition).or_else(|| self.withdrawn.get(&(partition, peer)))
     }
 
+    /// Returns the number of log pulls and full syncs in flight.
     pub fn pulls(&self) -> usize {
         self.pulls.len()
     }

@@ -1,19 +1,26 @@
-//! Who has been away for too long, and must come back empty.
+//! Fencing: excludes a member that has been down too long, so that garbage collection can proceed without it.
 //!
-//! An absent member holds the floor for all (`node::floor`): it may keep hints, and writes that nobody else has seen. Beyond a declared
-//! horizon it is fenced instead: what its store held by then is no part of the cluster any more, and nothing that comes from it is
-//! taken. It is known by its store's id, so it is taken back when it has been emptied, and only then. As many members as make a quorum, or
-//! one of a zone, are never fenced, be they owners of the same partitions or not: cut off together they may have acknowledged what nobody
-//! else has, the one as an owner and the other in place of one. Neither are so many that the owners that are left make no quorum: what was
-//! acknowledged by two would lie on one disk.
+//! A down member blocks garbage collection (`node::gc_watermark`), because it may hold hints or writes that no other
+//! node has. After the maximum downtime (the `horizon` setting) it is fenced: its data no longer belongs to the cluster
+//! and its messages are refused. A fence names the member's store ID, so the member is accepted again exactly when its
+//! data directory has been wiped.
 //!
-//! A member may begin to fence only while it is with more than half of all members, and an absent one no longer counts for a floor only
-//! when every other has fenced it too, durably, before it promised: what came from it until then is asked about like anything else.
+//! Fencing must not lose an acknowledged write, so the number of fenced members is limited:
+//!
+//! - The fenced members never add up to a quorum, or to a quorum within one zone, even if they own no partition in
+//!   common. Cut off together, an owner and a fallback node may have acknowledged a write that no other node has.
+//! - The remaining owners must still form a quorum. Otherwise a write acknowledged by two nodes could be left on one
+//!   disk.
+//!
+//! A node proposes a fence only while it sees a majority of the members as up. A GC round excludes a member only if
+//! every other member durably fenced it before promising a watermark, so the round covers all writes received from that
+//! member until then.
 //!
 //! ```text
-//! Meta  'f' node u64 | store u64  -> fenced
-//! Meta  'm' node u64              -> store u64, in which its data lay when it was last up
-//! Meta  'a' node u64 | other u64 | lane u16  -> the other was fenced or emptied, and this lane has not been level with this one since
+//! Meta  'f' node u64 | store u64             -> (empty) this store is fenced
+//! Meta  'm' node u64                         -> store u64: the member's last known store ID
+//! Meta  'a' node u64 | other u64 | lane u16  -> (empty) `other` was fenced or wiped, and this lane
+//!                                               has not caught up with `node` since
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,36 +36,38 @@ const TAG: u8 = b'f';
 const STORE_TAG: u8 = b'm';
 const AWAY_TAG: u8 = b'a';
 
-/// How one member stands.
+/// The downtime and fencing state of a member that is down or fenced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Absence {
-    /// Microseconds since it was last up, or since this process began.
+    /// Microseconds since the member was last seen up, or since this process started if that is later.
     pub for_us: u64,
-    /// Microseconds until it is fenced; `None`: it is, or is not going to be as things stand.
+    /// Microseconds until the member is due to be fenced. `None` if it is already fenced or is not expected to be.
     pub left_us: Option<u64>,
     pub fenced: bool,
 }
 
+/// One shard's record of fenced members, and of the facts needed to decide whether another may be fenced.
 #[derive(Default)]
 pub struct Fences {
     fenced: BTreeMap<NodeId, BTreeSet<StoreId>>,
-    /// What each member's data lay in when it was last up, which a process that has started since cannot hear from who is away.
+    /// Each member's last known store ID. It is persisted, because after a restart a down member cannot announce it.
     stores: BTreeMap<NodeId, StoreId>,
     absent_since_us: BTreeMap<NodeId, u64>,
-    /// Whom this process has met. What it took in together with one of these nobody else may have, and another may have missed that one
-    /// for much longer.
+    /// Members that this process has seen up. This node may share writes with such a member that no other node has, so
+    /// it requires the full maximum downtime by its own clock, even if the proposer lost contact much earlier.
     met: BTreeSet<NodeId>,
-    /// Who has been fenced or emptied since this node was level with that member: what the two had acknowledged together the one does not
-    /// bring back. Each with the lane that wrote it down: a lane answers for its partitions alone.
+    /// For each member, the other members that were fenced or wiped since this node last caught up with it. The member
+    /// may now hold the only copy of writes that it acknowledged together with them. Each entry names the lane that
+    /// recorded it, because a lane catches up only on its own partitions.
     fenced_since: BTreeMap<NodeId, BTreeSet<(NodeId, u16)>>,
     lane: u16,
     lanes: u16,
-    /// 0: nobody is ever fenced.
+    /// Maximum downtime in microseconds before a member is fenced. 0 disables fencing.
     horizon_us: u64,
 }
 
 impl Fences {
-    /// Reads who has been fenced. `lane` of `lanes`: whose partitions it is about.
+    /// Loads the persisted fencing state for shard number `lane` of `lanes`.
     pub fn load(turn: &Turn, horizon_us: u64, lane: u16, lanes: u16) -> Result<Self, StoreError> {
         let mut fences = Self { horizon_us, lane, lanes: lanes.max(1), ..Self::default() };
         turn.scan(Space::Meta, &[TAG], &upper_bound(&[TAG]), &mut |key, _| {
@@ -74,7 +83,7 @@ impl Fences {
             true
         })?;
         turn.scan(Space::Meta, &[AWAY_TAG], &upper_bound(&[AWAY_TAG]), &mut |key, _| {
-            // What another lane wrote holds here too until its own has ended: there may have been more or fewer of them.
+            // Load the records of all lanes, because the number of lanes may have changed since they were written.
             if let (Some(away), Some(other), Some(lane)) = (number_at(key, 1), number_at(key, 9), key.last_chunk()) {
                 let since = fences.fenced_since.entry(NodeId(away)).or_default();
                 since.insert((NodeId(other), u16::from_be_bytes(*lane)));
@@ -84,19 +93,23 @@ impl Fences {
         Ok(fences)
     }
 
-    /// Is anybody remembered to have gone before this node was level with another?
+    /// Returns true if some member was fenced or wiped and this node has not caught up with all remaining members
+    /// since.
     pub fn waits(&self) -> bool {
         !self.fenced_since.is_empty()
     }
 
-    /// Writes down what the members' data lie in, where that is news, and who is back. `is_level`: this node holds all that a member has told of
-    /// since it returned last. True: one has been emptied, and what the others told before says nothing of what they had together.
+    /// Persists changed store IDs, and clears the records of members that this node has caught up with. `is_level`
+    /// returns true if this node has applied everything that a member reported since it last came up.
+    ///
+    /// Returns true if a member was newly found to be wiped. The caller must then get fresh reports from all peers,
+    /// because older ones may omit writes that a peer shared only with the wiped member.
     pub fn learn(&mut self, turn: &mut Turn, view: &View, me: NodeId, is_level: impl Fn(NodeId) -> bool) -> bool {
         let is_other = |node: NodeId| {
             let told = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
             told.is_some_and(|store| self.stores.get(&node).is_some_and(|held| *held != store))
         };
-        // Or has been back, with another store, while this node was not there to see it.
+        // Also clear the records of a member that has itself been wiped, even if this node missed its return.
         let back = |node: &NodeId| view.is_up(*node) && is_level(*node) || is_other(*node);
         let back: Vec<NodeId> = view.peers_of(me).map(|member| member.id).filter(back).collect();
         for node in back {
@@ -117,9 +130,9 @@ impl Fences {
                 let key = [&[STORE_TAG][..], &member.id.0.to_be_bytes()].concat();
                 turn.put(Space::Meta, key, store.0.to_be_bytes().to_vec());
             }
-            // What was fenced had gone before.
+            // The loss of a fenced store was already recorded when it was fenced.
             if held.is_some_and(|held| held != store && !self.has_fenced(member.id, held)) {
-                // Also those that are up: they may go before this node has what they hold.
+                // Include live members: they may go down before this node has copied their writes.
                 self.gone_since(turn, view.peers_of(me).map(|other| other.id), member.id);
                 is_any_gone = true;
             }
@@ -127,7 +140,8 @@ impl Fences {
         is_any_gone
     }
 
-    /// What this member and the others had acknowledged together, only they bring back from now on.
+    /// Records that member `gone` was fenced or wiped, so each of `others` may hold the only copy of writes that it
+    /// acknowledged together with `gone`.
     pub fn gone_since(&mut self, turn: &mut Turn, others: impl Iterator<Item = NodeId>, gone: NodeId) {
         for other in others.filter(|other| *other != gone) {
             if self.fenced_since.entry(other).or_default().insert((gone, self.lane)) {
@@ -136,12 +150,13 @@ impl Fences {
         }
     }
 
+    /// Returns a member's store ID from the view or else the last persisted one, or the default ID if it is unknown.
     fn store_of(&self, view: &View, node: NodeId) -> StoreId {
         let told = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
         told.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
     }
 
-    /// Takes note of who is up.
+    /// Updates each peer's downtime from a new cluster view.
     pub fn observe(&mut self, view: &View, me: NodeId, now_us: u64) {
         for member in view.peers_of(me) {
             let store = view.store_of(member.id);
@@ -151,7 +166,7 @@ impl Fences {
                 self.met.insert(member.id);
                 self.absent_since_us.remove(&member.id);
             } else if was_here {
-                // It has come back empty, which this node was not there to see, and has gone again.
+                // The member rejoined with an empty disk and went down again without this node seeing it up.
                 self.absent_since_us.insert(member.id, now_us);
             } else {
                 self.absent_since_us.entry(member.id).or_insert(now_us);
@@ -159,12 +174,13 @@ impl Fences {
         }
     }
 
-    /// Is what this member has to say not to be taken? What its data lie in now must be known when one of its stores was ever fenced.
+    /// Returns true if messages from this member must be refused: its current store is fenced, or its current store is
+    /// unknown and an earlier one was fenced.
     pub fn refuses(&self, view: &View, node: NodeId) -> bool {
         self.is_store_fenced(node, view.store_of(node))
     }
 
-    /// Is what this member's data lay in when it was last up no part of the cluster any more?
+    /// Returns true if the member's last known store is fenced.
     pub fn is_fenced(&self, view: &View, node: NodeId) -> bool {
         self.is_store_fenced(node, self.store_of(view, node))
     }
@@ -173,12 +189,12 @@ impl Fences {
         self.fenced.get(&node).is_some_and(|stores| store == StoreId::default() || stores.contains(&store))
     }
 
-    /// Was this store of a member ever fenced?
+    /// Returns true if this particular store of the member was ever fenced.
     pub fn has_fenced(&self, node: NodeId, store: StoreId) -> bool {
         self.fenced.get(&node).is_some_and(|stores| stores.contains(&store))
     }
 
-    /// Whom a floor may be asked for without: those that are fenced, and those that are to be.
+    /// Returns the down members that a GC round may exclude: those already fenced and those now due to be fenced.
     pub fn without(&self, turn: &Turn, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
         let most = view.up_members().count() * 2 > view.layout.members.len();
         let mut without = Vec::new();
@@ -201,8 +217,10 @@ impl Fences {
         Ok(without)
     }
 
-    /// May this member be fenced, beside those that are and those that are away and come before it? Not where as many as make a quorum were
-    /// gone then: they may have acknowledged together what nobody else has. It is fenced for all lanes, so what any of them still lacks counts.
+    /// Returns true if this member can be fenced without losing acknowledged writes.
+    ///
+    /// Members that are already fenced or wiped, and down members earlier in the layout, count first against the limit
+    /// on fenced members. A fence applies to the whole node, so the records of all lanes are considered.
     fn is_dispensable(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
         if self.is_fenced(view, node) {
             return Ok(true);
@@ -230,16 +248,18 @@ impl Fences {
         Ok(gone.contains(&node))
     }
 
-    /// How many may be fenced at a time.
+    /// Returns the maximum number of members that may be fenced at the same time.
     fn most(view: &View) -> usize {
-        // A quorum of a zone may be as small as two, where there are several.
+        // With several zones, a quorum within one zone can be as small as two nodes.
         let most = if view.zone_names().len() > 1 { 1 } else { usize::MAX };
         (view.owner_count().saturating_sub(1) / 2).min(most)
     }
 
-    /// May this member be left out? It is fenced, or it has been away from here: for `settle_us` where this process has never met it,
-    /// otherwise for as long as from anybody. That it was fenced and has come back empty since, which the asker may not know, is no reason:
-    /// it may have taken what nobody else has.
+    /// Returns true if the member is already fenced or has been down long enough, from this node's view, to be fenced:
+    /// `settle_us` if this process has never seen it up, otherwise the maximum downtime.
+    ///
+    /// A fence on an earlier store does not count. The proposer may have missed that the member rejoined empty and
+    /// accepted new writes.
     fn is_away(&self, view: &View, fence: Fence, now_us: u64, settle_us: u64) -> bool {
         let is_up = view.is_up(fence.node);
         let away_us = self.away_us(fence.node, now_us);
@@ -253,13 +273,14 @@ impl Fences {
         }
     }
 
-    /// What the member's data lie in instead, as known here, if that is not fenced.
+    /// Returns the member's last known store ID if it is unfenced and differs from the store that `fence` names.
     fn other_store(&self, view: &View, fence: Fence) -> Option<StoreId> {
         let known = self.store_of(view, fence.node);
         (known != StoreId::default() && !self.has_fenced(fence.node, known) && known != fence.store).then_some(known)
     }
 
-    /// May a floor be asked for without this member? All are asked before any fences it: whoever needs it still must be heard first.
+    /// Returns true if this node would agree to the proposed fence. A GC round asks every member this before any member
+    /// applies the fence, so that each can veto it.
     pub fn may_be_fenced(
         &self,
         turn: &Turn,
@@ -271,8 +292,11 @@ impl Fences {
         Ok(self.is_away(view, fence, now_us, settle_us) && self.is_dispensable(turn, view, fence.node)?)
     }
 
-    /// Fences a member that another has found to be away for too long, unless it is here. What was under way from it must have arrived,
-    /// so it must have been away from here too, for `settle_us` at the least. `Some(true)`: it is fenced from now on, and that must be made durable.
+    /// Applies a fence that a GC round proposed, if this node agrees. The member must have been down from this node's
+    /// view for at least `settle_us`, so that none of its messages is still in flight.
+    ///
+    /// Returns `None` if this node disagrees, `Some(false)` if the fence already existed, and `Some(true)` if it is new
+    /// and the caller must fsync it.
     pub fn agree(
         &mut self,
         turn: &mut Turn,
@@ -284,18 +308,19 @@ impl Fences {
         if !self.may_be_fenced(turn, view, fence, now_us, settle_us)? {
             return Ok(None);
         }
-        // The member is left out, not one of its stores: when the asker has missed that it was emptied, the other goes too.
+        // The round excludes the member as a whole. If the proposer missed that the member was wiped, fence the newer
+        // store too.
         let other = self.other_store(view, fence).map(|store| Fence { store, ..fence });
         let fresh = [self.adopt(turn, fence), other.is_some_and(|other| self.adopt(turn, other))];
         Ok(Some(fresh.contains(&true)))
     }
 
-    /// Has this node written down that a store is fenced, be it in another lane?
+    /// Returns true if any shard of this node has persisted this fence.
     pub fn is_written(turn: &Turn, fence: Fence) -> Result<bool, StoreError> {
         Ok(turn.get(Space::Meta, &fence_key(fence))?.is_some())
     }
 
-    /// Takes over that a store is fenced. True: it was not, here.
+    /// Records a fence without checking whether it is justified. Returns true if the fence is new to this shard.
     pub fn adopt(&mut self, turn: &mut Turn, fence: Fence) -> bool {
         let is_new = self.fenced.entry(fence.node).or_default().insert(fence.store);
         if is_new {
@@ -306,7 +331,7 @@ impl Fences {
         is_new
     }
 
-    /// All that are fenced.
+    /// Returns every fenced store.
     pub fn all(&self) -> Vec<Fence> {
         let of = |(node, stores): (&NodeId, &BTreeSet<StoreId>)| {
             let node = *node;
@@ -315,7 +340,7 @@ impl Fences {
         self.fenced.iter().flat_map(of).collect()
     }
 
-    /// Those that are away, and those that are fenced.
+    /// Returns the downtime and fencing state of each peer that is down or fenced.
     pub fn absences<'a>(
         &'a self,
         view: &'a View,
@@ -327,7 +352,7 @@ impl Fences {
             let away = self.absent_since_us.contains_key(&node);
             let for_us = self.away_us(node, now_us);
             let may_be = self.horizon_us > 0 && !fenced && Self::most(view) > 0;
-            // Where it stays so beyond the horizon, others have gone before it.
+            // A member that is still unfenced after the maximum downtime is held back by the limit on fenced members.
             let left_us = self.horizon_us.checked_sub(for_us).filter(|left_us| may_be && *left_us > 0);
             (fenced || away).then_some((node, Absence { for_us, left_us, fenced }))
         })
@@ -338,7 +363,7 @@ impl Fences {
     }
 }
 
-/// Which stores of which members a store says are fenced. For whoever checks it from outside.
+/// Reads the fenced (member, store ID) pairs from a store. For tools and tests that inspect a store.
 pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, StoreError> {
     let fences = Fences::load(&Turn::new(store), 0, 0, 1)?;
     Ok(fences
@@ -429,7 +454,7 @@ mod tests {
         assert!(!fences.is_fenced(&back.with_store(node(2), StoreId(99)), node(2)), "it has been emptied");
     }
 
-    /// Found by reading: it was left out of floors at once when it went away again, with what it alone held.
+    /// An old fence must not exclude a rejoined member at its next outage: it may hold the only copy of new writes.
     #[test]
     fn who_was_fenced_once_and_came_back_empty_is_waited_for_as_long_as_anybody() {
         let store = MemoryStore::default();
@@ -458,7 +483,7 @@ mod tests {
         assert_eq!(fences.all(), [older, before, now]);
     }
 
-    /// Found by reading: two of three owners, cut off together, had acknowledged writes that nobody else knew.
+    /// Two of three owners that are cut off together may have acknowledged writes that no other node has.
     #[test]
     fn as_many_as_make_a_quorum_are_never_fenced() {
         let store = MemoryStore::default();
@@ -473,7 +498,7 @@ mod tests {
         assert_eq!(fences.agree(&mut turn, &away, first, HORIZON_US, SETTLE_US).unwrap(), Some(true));
         assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
         assert_eq!(fences.agree(&mut turn, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
-        // Nor when the first has been replaced by an empty one, which does not bring back what the two had.
+        // Replacing the first member with an empty one does not restore the writes that only those two held.
         let replaced = view_of([true, true, true, true, false]).with_store(node(3), StoreId(99));
         fences.observe(&replaced, node(0), HORIZON_US);
         fences.learn(&mut turn, &replaced, node(0), |_| true);
@@ -497,7 +522,7 @@ mod tests {
         );
     }
 
-    /// Found by reading: it was fenced with the only copy of what it and the other had acknowledged before that one's disk was destroyed.
+    /// The down member may hold the only copy of writes that it acknowledged together with the wiped one.
     #[test]
     fn who_went_away_before_another_was_emptied_is_never_fenced() {
         let store = MemoryStore::default();
@@ -510,7 +535,7 @@ mod tests {
         let fence = Fence { node: node(2), store: StoreId(12) };
         assert!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
         assert_eq!(fences.agree(&mut turn, &away, fence, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
-        // It has been back since, but for too short.
+        // The member returns, but not for long enough for this node to catch up with it.
         let back = view([true; 3]).with_store(node(1), StoreId(99));
         fences.learn(&mut turn, &back, node(0), |_| false);
         assert!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
@@ -518,7 +543,7 @@ mod tests {
         assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [fence]);
     }
 
-    /// Found by reading: it was up then, and went away before it had brought what only the two had.
+    /// The member is up during the wipe, but goes down before this node has copied the writes that only those two held.
     #[test]
     fn who_went_away_after_another_was_emptied_is_fenced_once_all_was_had_from_it() {
         let store = MemoryStore::default();
@@ -537,7 +562,7 @@ mod tests {
         assert!(!fences.waits(), "nothing is remembered of a cluster that is well");
     }
 
-    /// Found by reading: the first lane that was level forgot it for all.
+    /// One lane catching up must not clear the record for the other lanes.
     #[test]
     fn each_lane_answers_for_its_own_partitions() {
         let store = MemoryStore::default();
@@ -555,7 +580,7 @@ mod tests {
         let turn = Turn::new(&store as &dyn Storage);
         let fence = Fence { node: node(2), store: StoreId(12) };
         for fences in &mut lanes {
-            // Also while the process runs that was there: it is fenced for both.
+            // A fence applies to both lanes, so the record of either one blocks it, even without a restart.
             fences.observe(&emptied, node(0), 0);
             assert!(fences.without(&turn, &emptied, node(0), HORIZON_US).unwrap().is_empty());
             assert!(!fences.may_be_fenced(&turn, &emptied, fence, HORIZON_US, SETTLE_US).unwrap());
@@ -571,7 +596,7 @@ mod tests {
         }
     }
 
-    /// Found by reading: two nodes of one zone never own the same partition, but the one had stood in for an owner beside the other.
+    /// Two nodes of one zone never own the same partition, but one can be the fallback node in a quorum with the other.
     #[test]
     fn nodes_that_own_nothing_together_may_have_made_a_quorum_all_the_same() {
         let store = MemoryStore::default();
@@ -594,7 +619,7 @@ mod tests {
         assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), 1);
     }
 
-    /// Found by reading: cut off together, two of five owners had met the local quorum of their zone.
+    /// Two of five owners that are cut off together can satisfy the local quorum of their zone.
     #[test]
     fn as_many_as_make_a_quorum_of_a_zone_are_never_fenced() {
         let store = MemoryStore::default();
@@ -614,7 +639,8 @@ mod tests {
         }
     }
 
-    /// Found by reading: it was fenced on the word of who had been cut off from both, while the other was the only one to have the rest.
+    /// The proposer may have lost contact long before this node did, while this node and the member kept accepting
+    /// writes.
     #[test]
     fn who_has_met_a_member_must_have_missed_it_for_as_long_as_the_asker() {
         let store = MemoryStore::default();
@@ -628,7 +654,7 @@ mod tests {
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + HORIZON_US, SETTLE_US).unwrap(), Some(true));
     }
 
-    /// Found by reading: with two replicas, what both an owner and a stand-in had was left to the other owner alone.
+    /// With two replicas, fencing one owner would leave acknowledged writes on the other owner's disk alone.
     #[test]
     fn the_owners_that_are_left_make_a_quorum() {
         let store = MemoryStore::default();

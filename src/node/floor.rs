@@ -1,24 +1,30 @@
-//! When may what nobody needs any more be dropped? The floor and the cut, asked for one partition at a time.
+//! The protocol that decides when garbage collection is safe, run by each owner for one partition at a time.
 //!
-//! A delete row, a closed life, a forgotten operation id may go when no mutation can come any more that it would have to hold off.
-//! That is asked, not assumed, in five steps, by each owner for itself:
+//! A tombstone, an expired TTL generation or an operation ID may be dropped only when no write that it must suppress
+//! can still arrive. A GC round establishes that in five steps:
 //!
-//! 1. **Floor.** Every member promises a time below which it mints nothing more in this partition, and only while it keeps no hint
-//!    there. The least of them is the floor: whatever is stamped below it exists by now. Nobody promises a time to come, by the clocks of
-//!    whoever asks and of whoever answers, and whoever asks promises last, no more than the others: a clock that is an hour ahead for a
-//!    moment must not have values end an hour early, nor operation ids refused for an hour.
-//! 2. **Settling.** What was under way at that moment arrives, or its request has ended.
-//! 3. **Hints.** Every member says again that it keeps none: what arrived late as a hint has been handed over. It hears of the floor, since
-//!    others are about to drop what had ended by then.
-//! 4. **Seen.** Every owner says what it has seen. The join of all is the cut: each mutation below the floor is in it.
-//! 5. **Reached.** Every owner says that it has seen all of the cut, and this one must have seen whatever they had by then: what they
-//!    minted before they knew of the removal.
+//! 1. **Watermark.** Every member promises a time below which it will timestamp no more writes in this partition. A
+//!    member that stores hints for the partition refuses. The lowest promise is the GC watermark: every write below it
+//!    already exists. No promise exceeds the wall clock of the initiator or of the member, and the initiator promises
+//!    last and no more than the others. Otherwise a clock that was briefly an hour ahead would expire values an hour
+//!    early and reject operation IDs for an hour.
+//! 2. **Settling.** The initiator waits until messages that were in flight have arrived or their requests have ended.
+//! 3. **Hints.** Every member confirms again that it stores no hints, so late hints have been delivered too. Each
+//!    member also records the watermark, because values that expired before it are about to be dropped.
+//! 4. **Contexts.** Every owner sends its causal context. Their join is the stable frontier, which contains every write
+//!    below the watermark.
+//! 5. **Confirmation.** Every owner confirms that it has applied the whole frontier. The initiator must also apply
+//!    everything that the owners had at that point, which includes the writes that they made before they learned of a
+//!    removal.
 //!
-//! A member that is away or keeps hints holds the floor for all: `status` names it, and beyond the horizon it is fenced and left out
-//! (`node::fence`). (Causal stability: Baquero, Almeida, Shoker,
-//! "Making operation-based CRDTs operation-based", 2014; the floor is the same for what is ordered by stamps instead of dots.)
+//! A member that is down or stores hints blocks garbage collection for all owners, and `tidewater status` names it.
+//! After the maximum downtime it is fenced and excluded (`node::fence`).
 //!
-//! This machine decides whom to ask what; the shard sends and answers, `replica::collect` drops.
+//! Steps 4 and 5 establish causal stability (Baquero, Almeida and Shoker, "Making operation-based CRDTs
+//! operation-based", 2014). The watermark is the equivalent for data ordered by timestamps instead of dots.
+//!
+//! This module only decides which questions to ask. The shard sends and answers them, and the replica drops the rows.
+//! See `docs/design/garbage-collection.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
@@ -29,27 +35,29 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::planted::Planted;
 use crate::wire::message::{Answer, Fence, Question, Ticket};
 
-/// An answer that has not come for this long is asked for again.
+/// A question that gets no reply within this time is sent again.
 const AGAIN_US: u64 = 3_000_000;
-/// Whoever cannot answer as it must is asked again after this.
+/// A member that replied "not yet" (it stores hints or lags) is asked again after this time.
 const HOLDING_AGAIN_US: u64 = 900_000;
-/// A cut that is not reached for this long is asked for anew: what was in it may have been lost with a disk.
+/// A GC round restarts if the owners have not all applied its stable frontier within this time, because a write in the
+/// frontier may have been lost with a disk.
 const REACHED_MAX_US: u64 = 30_000_000;
 
-/// What the answers came to.
+/// The result of a GC round: the bounds within which one partition's garbage may be dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Cut {
-    /// Nothing stamped below it will come that has not been seen.
+    /// The GC watermark: every write with an earlier timestamp has already been applied here.
     pub floor: Hlc,
-    /// This node's time when the asking began.
+    /// This node's hybrid logical clock when the GC round started.
     pub began: Hlc,
-    /// What every owner has seen.
+    /// The stable frontier: dots that every owner has applied.
     pub target: Context,
 }
 
+/// The steps of a GC round, in order. The module documentation explains each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// Whoever is to be left out must be away for all others too, before anybody fences it.
+    /// Every member confirms that the members to be excluded are down from its view too, before any member fences them.
     Away,
     Floor,
     Settling,
@@ -59,22 +67,26 @@ enum Step {
     Done,
 }
 
+/// The state of one partition's GC round.
 struct Ask {
     number: Ticket,
     step: Step,
     since_us: u64,
-    /// Members that are fenced, and not asked.
+    /// Members excluded from this round because they are fenced or about to be.
     without: Vec<Fence>,
-    /// Who has not answered as it must.
+    /// Members that have not yet given a satisfactory answer in the current step.
     waiting: BTreeSet<NodeId>,
-    /// Those that said what keeps them from it.
+    /// The members in `waiting` that replied "not yet" instead of staying silent.
     holding: BTreeSet<NodeId>,
-    /// Not to be asked again before this.
+    /// Per member, the earliest monotonic time at which the question is repeated.
     again_us: BTreeMap<NodeId, u64>,
+    /// Monotonic time at which the settling step ends.
     settled_us: u64,
-    /// When the cut was known.
+    /// Monotonic time at which the stable frontier was computed.
     cut_us: u64,
     cut: Cut,
+    /// The join of the contexts that owners sent in the confirmation step. This replica must cover it before
+    /// collecting.
     reached: Context,
 }
 
@@ -93,27 +105,28 @@ fn is_among(fences: &[Fence], node: NodeId) -> bool {
     fences.iter().any(|fence| fence.node == node)
 }
 
-/// Why nothing is dropped in a partition yet.
+/// Describes the members that are blocking garbage collection in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     pub partition: Partition,
-    /// Microseconds since it was first asked.
+    /// Microseconds since the GC round started.
     pub for_us: u64,
     pub by: Vec<NodeId>,
-    /// They keep hints, or lag; otherwise they have not answered.
+    /// True if the members in `by` replied that they store hints or lag. False if they have not replied.
     pub told: bool,
 }
 
+/// Tracks the GC rounds that one shard has started, at most one per partition.
 pub struct Floors {
-    /// Who asks.
+    /// The local node, which initiates these rounds.
     me: NodeId,
     asks: BTreeMap<Partition, Ask>,
     rest_until_us: BTreeMap<Partition, u64>,
-    /// From the floor until nothing older can be under way.
+    /// How long a round waits after fixing the watermark, so that older in-flight writes arrive.
     settle_us: u64,
-    /// Between two askings of one partition.
+    /// Minimum pause between two GC rounds of one partition.
     rest_us: u64,
-    /// See [`Planted`].
+    /// The bug that the simulator injects to test its checkers. Always `None` in production.
     pub planted: Planted,
 }
 
@@ -122,18 +135,19 @@ impl Floors {
         Self { me, asks: BTreeMap::new(), rest_until_us: BTreeMap::new(), settle_us, rest_us, planted: Planted::None }
     }
 
-    /// As after a restart.
+    /// Abandons all GC rounds in progress, as a restart would.
     pub fn begin_anew(&mut self) {
         self.asks.clear();
     }
 
-    /// May this partition be asked for now?
+    /// Returns true if the partition has no GC round in progress and the pause since its last round is over.
     pub fn may_begin(&self, partition: Partition, now_us: u64) -> bool {
         !self.asks.contains_key(&partition)
             && self.rest_until_us.get(&partition).is_none_or(|until_us| *until_us <= now_us)
     }
 
-    /// Begins to ask these members. `began`: this node's time.
+    /// Starts a GC round with ID `number` that asks all `members` except the fenced ones in `without`. `began` is this
+    /// node's current hybrid logical clock.
     pub fn begin(
         &mut self,
         partition: Partition,
@@ -160,7 +174,7 @@ impl Floors {
         self.asks.insert(partition, ask);
     }
 
-    /// Takes an answer. One to an earlier asking, or to another question, is none.
+    /// Records a member's answer in a GC round. Answers to an earlier round or to a different question are ignored.
     pub fn take(&mut self, now_us: u64, from: NodeId, partition: Partition, number: Ticket, answer: Answer) {
         let Some(ask) = self.asks.get_mut(&partition).filter(|ask| ask.number == number) else { return };
         if !ask.waiting.contains(&from) {
@@ -197,8 +211,11 @@ impl Floors {
         }
     }
 
-    /// What is to be asked now, and of whom: this node itself too. `only`: the partition of which an answer has just come; after an outage
-    /// all are asked for at once, and to look at each for every answer would take a second. `wall`: the time by this node's wall clock.
+    /// Advances the GC rounds and returns the questions to send now, including those addressed to this node. `wall` is
+    /// this node's wall clock.
+    ///
+    /// Pass `only` after an answer to advance just that partition. After an outage all partitions run rounds at once,
+    /// and visiting each of them for every answer would be quadratic.
     pub fn poll(
         &mut self,
         only: Option<Partition>,
@@ -267,7 +284,8 @@ impl Floors {
         questions
     }
 
-    /// These are fenced, or are to be: whoever waits for one of them asks anew, without it. And with it, if it is back.
+    /// Updates the set of fenced members that GC rounds exclude. A round restarts if it is waiting for a newly excluded
+    /// member, or if a member that it excluded has returned.
     pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
         for ask in self.asks.values_mut() {
             let back = ask.without.iter().any(|fence| !without.contains(fence));
@@ -279,8 +297,9 @@ impl Floors {
         }
     }
 
-    /// A partition in which everything below the cut may go, now that this node has seen what the owners had. It is not asked for
-    /// again before it has rested.
+    /// Returns a partition that is ready for garbage collection, with its bounds, and starts the pause before its next
+    /// round. A partition is ready when its round is complete and the local context, which `mine` returns, covers the
+    /// contexts that the owners confirmed.
     pub fn next_cut<'a>(
         &mut self,
         now_us: u64,
@@ -289,7 +308,7 @@ impl Floors {
         let is_done = |(partition, ask): &(&Partition, &Ask)| {
             ask.step == Step::Done && mine(**partition).is_some_and(|mine| mine.covers(&ask.reached))
         };
-        // Whoever has waited longest: the others are soon asked for again.
+        // Take the oldest round first, so that partitions that finish rounds quickly do not starve it.
         let (partition, _) = self.asks.iter().filter(is_done).min_by_key(|(_, ask)| ask.since_us)?;
         let partition = *partition;
         let ask = self.asks.remove(&partition).expect("found just above");
@@ -297,17 +316,17 @@ impl Floors {
         Some((partition, ask.cut))
     }
 
-    /// Who holds the floor of a partition.
+    /// Returns the members that the partition's GC round is waiting for, or `None` if no round is in progress.
     pub fn held(&self, partition: Partition, now_us: u64) -> Option<Held> {
         let ask = self.asks.get(&partition)?;
         let told = !ask.holding.is_empty();
         let by = if told { &ask.holding } else { &ask.waiting };
-        // This node waits for the others itself, unless it is the last.
+        // This node promises last, so it counts as a blocker only if it refused or is the only member left.
         let by = by.iter().copied().filter(|node| told || *node != self.me || by.len() == 1);
         Some(Held { partition, for_us: now_us.saturating_sub(ask.since_us), by: by.collect(), told })
     }
 
-    /// The partition that has been asked for longest.
+    /// Returns the blockers of the longest-running GC round.
     pub fn oldest(&self, now_us: u64) -> Option<Held> {
         let (partition, _) = self.asks.iter().min_by_key(|(_, ask)| ask.since_us)?;
         self.held(*partition, now_us)
@@ -323,7 +342,7 @@ mod tests {
     const SETTLE_US: u64 = 10_000_000;
     const ME: NodeId = NodeId(9);
     const WALL: Hlc = Hlc(85);
-    /// When answers come.
+    /// The time at which answers arrive in these tests.
     const AT_US: u64 = 2 * AGAIN_US;
 
     fn seen(upto: u64) -> Context {
@@ -419,7 +438,7 @@ mod tests {
         }
         assert_eq!(asked(&mut floors, AT_US).len(), 2);
         for node in [1, 2] {
-            // The disk that had the fourth has been lost.
+            // The only disk that held dot 4 has been lost.
             floors.take(AT_US, NodeId(node), P, 7, Answer::Seen(seen(3)));
         }
         assert_eq!(asked(&mut floors, AT_US + REACHED_MAX_US).len(), 3, "the floor again");

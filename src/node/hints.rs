@@ -1,10 +1,11 @@
-//! Hints: deltas kept on disk for owners that are away, with their names, until they have been handed over.
+//! Hint storage: writes (deltas) that this node keeps on disk for unreachable owners until it can deliver them.
 //!
 //! ```text
 //! Hints   partition u16 | owner u64 | key hash u64 | key length u16 | key | dot 16  -> delta
 //! ```
-//! A hint never changes, so deleting it after the owner's acknowledgement is compare-and-delete. Counts and bytes per owner are held
-//! in memory and counted anew at start. A stand-in answers reads with its hints; that it has none means nothing.
+//! A stored hint is immutable, so deleting it after the owner's acknowledgement cannot lose a newer write. Counts and
+//! sizes are held in memory and recomputed at start-up. A fallback node answers reads with its hints, but having no
+//! hints for a key is not evidence that the key is absent.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,13 @@ use crate::node::replica::{Turn, decode, upper_bound};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
+/// Stores and retrieves one shard's hints, and tracks their number and size.
 #[derive(Default)]
 pub struct Hints {
     kept: BTreeMap<(NodeId, Partition), Count>,
     pub count: u64,
     pub bytes: u64,
-    /// There was no room for one since this was cleared.
+    /// Set when a hint is refused because the size limit is reached. The shard clears it once per anti-entropy round.
     pub refused: bool,
 }
 
@@ -32,7 +34,7 @@ struct Count {
 }
 
 impl Hints {
-    /// Counts what the store holds for these partitions.
+    /// Scans the stored hints of these partitions to rebuild the in-memory counts.
     pub fn load(turn: &Turn, partitions: impl Iterator<Item = Partition>) -> Result<Self, StoreError> {
         let mut hints = Self::default();
         for partition in partitions {
@@ -47,7 +49,8 @@ impl Hints {
         Ok(hints)
     }
 
-    /// Keeps a delta for all of these owners. False when there is no room for all; nothing is kept then.
+    /// Stores a delta as a hint for each of these owners. Returns false and stores none if the total would exceed
+    /// `bytes_max`. A hint that is already stored is skipped.
     pub fn keep(
         &mut self,
         turn: &mut Turn,
@@ -80,7 +83,7 @@ impl Hints {
         Ok(true)
     }
 
-    /// The hints for a key, whoever they are for.
+    /// Returns the distinct deltas stored for a key, across all intended owners.
     pub fn of_key(&self, turn: &Turn, partition: Partition, key: &Key) -> Result<Vec<Delta>, StoreError> {
         let mut deltas: Vec<Delta> = Vec::new();
         for (owner, _) in self.kept.keys().filter(|(_, held)| *held == partition) {
@@ -93,12 +96,13 @@ impl Hints {
         Ok(deltas)
     }
 
-    /// How many hints are kept for an owner of this key.
+    /// Returns the number of hints stored for one key and one intended owner.
     pub fn of_key_for(&self, turn: &Turn, partition: Partition, owner: NodeId, key: &Key) -> Result<u64, StoreError> {
         Ok(scan(turn, &key_prefix(partition, owner, key), usize::MAX)?.len() as u64)
     }
 
-    /// The next hints for an owner in one partition, with the keys to drop them by.
+    /// Returns about `bytes_max` bytes of an owner's hints in one partition, each with its storage key for
+    /// [`Hints::drop_one`].
     pub fn page(
         &self,
         turn: &Turn,
@@ -111,6 +115,7 @@ impl Hints {
         scan(turn, &prefix, bytes_max)
     }
 
+    /// Deletes the hint with this storage key, if it exists.
     pub fn drop_one(&mut self, turn: &mut Turn, at: &[u8]) -> Result<(), StoreError> {
         let (Some(owner), Some(value)) = (owner_of(at), turn.get(Space::Hints, at)?) else { return Ok(()) };
         let partition = Partition(u16::from_be_bytes([at[0], at[1]]));
@@ -128,16 +133,17 @@ impl Hints {
         Ok(())
     }
 
-    /// Whom hints are kept for, and where.
+    /// Returns every (intended owner, partition) pair that has at least one stored hint.
     pub fn owed(&self) -> impl Iterator<Item = (NodeId, Partition)> + '_ {
         self.kept.keys().copied()
     }
 
-    /// Is any kept in this partition?
+    /// Returns true if any hint is stored for this partition.
     pub fn has_any(&self, partition: Partition) -> bool {
         self.kept.keys().any(|(_, held)| *held == partition)
     }
 
+    /// Returns the number of stored hints per intended owner.
     pub fn by_owner(&self) -> BTreeMap<NodeId, u64> {
         let mut owners = BTreeMap::new();
         for ((owner, _), count) in &self.kept {
@@ -186,7 +192,7 @@ fn key_prefix(partition: Partition, owner: NodeId, key: &Key) -> Vec<u8> {
     at
 }
 
-/// What a hint says: where, for whom, what. For whoever explains or checks a store from outside.
+/// Decodes a stored hint into its partition, intended owner and delta. For tools and tests that inspect a store.
 pub fn inspect_hint(at: &[u8], value: &[u8]) -> Option<(Partition, NodeId, Delta)> {
     let partition = Partition(u16::from_be_bytes(at.get(..2)?.try_into().ok()?));
     Some((partition, owner_of(at)?, decode(value, "a hint").ok()?))
@@ -204,7 +210,8 @@ mod tests {
     use crate::data::mutation::Mutation;
     use crate::storage::{MemoryStore, Storage};
 
-    /// What is put once more brings what was put at first along, before what is new.
+    /// A write that is re-sent with extra mutations lists its original mutations first, so hints are keyed by the last
+    /// dot.
     #[test]
     fn a_second_round_is_kept_beside_the_first_and_each_of_them_once() {
         let store = MemoryStore::default();

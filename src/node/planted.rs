@@ -1,7 +1,10 @@
-//! Bugs that the simulator plants, one at a time, to prove that its checkers would see them. Each breaks one rule on which a promise
-//! rests. Nothing but the simulator and its tests ever sets one: no setting and no message can.
+//! Bugs that the simulator injects, one at a time, to prove that its checkers detect them.
+//!
+//! Each bug breaks one rule that a guarantee depends on. Only the simulator and its tests set one; no setting or
+//! message can enable a bug on a real node.
 
-/// A rule broken on purpose.
+/// A deliberate bug for testing the simulator's checkers. [`InjectedBug::breaks`] describes the rule that each variant
+/// violates.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Planted {
     #[default]
@@ -59,6 +62,7 @@ pub enum Planted {
 }
 
 impl Planted {
+    /// Every bug, excluding `None`.
     pub const ALL: [Planted; 50] = [
         Planted::PagesOfOne,
         Planted::CountsNotTold,
@@ -112,6 +116,7 @@ impl Planted {
         Planted::StraysNotTold,
     ];
 
+    /// Returns the name that selects this bug in `tidewater sim --plant`.
     pub fn name(self) -> &'static str {
         match self {
             Planted::None => "none",
@@ -168,7 +173,7 @@ impl Planted {
         }
     }
 
-    /// The rule that it breaks.
+    /// Returns a description of the correctness rule that this bug violates.
     pub fn breaks(self) -> &'static str {
         match self {
             Planted::None => "nothing",

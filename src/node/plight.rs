@@ -1,32 +1,37 @@
-//! What an outage brings that lasts for a while: told when it begins and when it is over, and not for each event in between.
+//! Tracks degraded conditions that last for a while, so that each is logged when it starts and when it ends instead of
+//! once per event.
 //!
-//! A lane looks once a round. What is not met for some rounds is over: hints for an owner that is only slow come and go.
+//! A shard checks its conditions once per anti-entropy round. A condition ends only after several checks without it,
+//! because some flap: hints for a slow owner come and go.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::id::NodeId;
 use crate::ring::view::View;
 
-/// So many looks at which it was not met.
+/// Number of consecutive checks without a condition after which the condition counts as ended.
 const OVER_AFTER: u32 = 10;
 
+/// A lasting degraded state of a node that is logged when it starts and ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Plight {
-    /// The log is not kept any more for owners that are away.
+    /// The replication log exceeded its limit and is no longer kept for unreachable owners.
     LogTooLong,
+    /// Hint storage is full and has refused hints.
     HintsFull,
+    /// This node stores hints for the given owner.
     HintsFor(NodeId),
-    /// Partitions are taken whole from other owners.
+    /// This node is copying whole partitions from other owners (full sync).
     Syncing,
 }
 
 impl Plight {
-    /// Does it need somebody, or is it merely good to know?
+    /// Returns true if the condition needs an operator's attention, and false if it is only informational.
     pub fn is_bad(self) -> bool {
         matches!(self, Plight::LogTooLong | Plight::HintsFull)
     }
 
-    /// What is said of it when it begins, and when it is over.
+    /// Returns the log message for the start (`begins`) or the end of the condition.
     pub fn text(self, begins: bool, view: &View) -> String {
         let text = match (self, begins) {
             (Plight::LogTooLong, true) => {
@@ -50,12 +55,12 @@ impl Plight {
     }
 }
 
-/// What holds now, and at how many looks it has not been met since.
+/// The active conditions of one shard, each with the number of consecutive checks at which it was absent.
 #[derive(Default)]
 pub struct Plights(BTreeMap<Plight, u32>);
 
 impl Plights {
-    /// One more look, at what is met. What has begun (`true`), and what is over.
+    /// Records the conditions observed at one check. Returns those that started (`true`) or ended (`false`).
     pub fn look(&mut self, met: &BTreeSet<Plight>) -> Vec<(Plight, bool)> {
         let mut turns: Vec<_> =
             met.iter().filter(|plight| self.0.insert(**plight, 0).is_none()).map(|plight| (*plight, true)).collect();
@@ -69,12 +74,13 @@ impl Plights {
     }
 }
 
-/// In how many lanes of a node each holds.
+/// Counts how many of a node's shards have each condition, so that the node logs the condition only once.
 #[derive(Debug, Default)]
 pub struct Shared(BTreeMap<Plight, usize>);
 
 impl Shared {
-    /// Is it the first lane in which it begins, or the last in which it is over?
+    /// Records that a condition started or ended in one shard. Returns true if that changes the node's state: the shard
+    /// is the first in which it started or the last in which it ended.
     pub fn is_news(&mut self, plight: Plight, begins: bool) -> bool {
         let lanes = self.0.entry(plight).or_default();
         *lanes = if begins { *lanes + 1 } else { lanes.saturating_sub(1) };

@@ -1,9 +1,9 @@
-//! Read repair: an owner whose answer lacked rows is sent them, unless they come by themselves.
+//! The queue of pending read repairs.
 //!
-//! Most of what a read finds lacking is merely under way: a write that other owners have had a moment longer. It is looked at again two
-//! to three rounds of exchange later, when the owner has reported what it has seen since; so a healthy cluster under load repairs
-//! nothing, and what is repaired was really missing. What this node itself lacks it asks for in the exchange. This machine remembers;
-//! the shard looks.
+//! When a read finds that an owner lacks rows, the write is usually still in flight to that owner. The repair is
+//! therefore delayed by two to three anti-entropy rounds and sent only if the owner's latest report still lacks the
+//! dots, so a healthy cluster under load sends no repairs. Rows that this node itself lacks arrive by anti-entropy. The
+//! shard sends the repairs.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,10 @@ use crate::data::id::{Dot, NodeId};
 use crate::data::op::Key;
 use crate::data::path::Path;
 
-/// What is remembered at most, in bytes. What is beyond is left to the exchange.
+/// Approximate memory limit of the read-repair queue, in bytes. Repairs that do not fit are left to anti-entropy.
 const BYTES_MAX: usize = 1 << 20;
 
-/// What an owner lacked when it was read.
+/// A pending read repair: the rows of one key, with their dots, that an owner lacked when it answered a read.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Lack {
     pub node: NodeId,
@@ -29,22 +29,24 @@ impl Lack {
         64 + self.key.bytes.len() + self.rows.iter().map(row).sum::<usize>()
     }
 
-    /// The rows of which the owner has not seen everything by its last report. `None`: it has made none.
+    /// Returns the paths of the rows that the owner still lacks according to `reported`, its latest causal context.
+    /// Returns all paths if the owner has not reported.
     pub fn still(&self, reported: Option<&Context>) -> Vec<&Path> {
         let lacks = |dots: &[Dot]| reported.is_none_or(|seen| dots.iter().any(|dot| !seen.contains(*dot)));
         self.rows.iter().filter(|(_, dots)| lacks(dots)).map(|(path, _)| path).collect()
     }
 }
 
+/// A size-limited FIFO queue of delayed read repairs.
 #[derive(Default)]
 pub struct Repairs {
-    /// In the order of their times.
+    /// Pending repairs with their due times, earliest first.
     waiting: VecDeque<(u64, Lack)>,
     bytes: usize,
 }
 
 impl Repairs {
-    /// Remembers it until then. False: there is no room.
+    /// Queues a repair to be checked at `due_us`. Returns false if the queue is full.
     pub fn remember(&mut self, due_us: u64, lack: Lack) -> bool {
         let bytes = lack.bytes();
         if self.bytes + bytes > BYTES_MAX {
@@ -55,7 +57,7 @@ impl Repairs {
         true
     }
 
-    /// The next that is to be looked at again. It is taken as done.
+    /// Removes and returns the next repair that is due.
     pub fn next(&mut self, now_us: u64) -> Option<Lack> {
         self.due_us().filter(|due_us| *due_us <= now_us)?;
         let (_, lack) = self.waiting.pop_front()?;
@@ -63,7 +65,7 @@ impl Repairs {
         Some(lack)
     }
 
-    /// When the next is to be looked at.
+    /// Returns the monotonic time at which the next repair is due.
     pub fn due_us(&self) -> Option<u64> {
         self.waiting.front().map(|(due_us, _)| *due_us)
     }

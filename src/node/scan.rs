@@ -1,8 +1,9 @@
-//! One page of a scan, put together from what several owners tell.
+//! Merges one page of a key scan from the pages of several owners.
 //!
-//! A majority of the owners is asked, so that a write that a quorum acknowledged is met. What they all tell stands. A key that only
-//! some tell may have been written or deleted where the others have not heard of it yet: it is read, as anybody would read it. That
-//! is dear, so a page ends after some of these. An owner that may lack what it once had counts for nothing while others can be asked.
+//! The coordinator asks a majority of the owners, so the scan sees every write that a quorum acknowledged. A key that
+//! all pages list with the same type is returned directly. Any other key may have been written or deleted on some
+//! owners only, so it is resolved by a normal read. Reads are expensive, so their number per page is limited. A
+//! bootstrapping replica does not count toward the majority while other owners can be asked.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +12,32 @@ use crate::data::op::{Key, Kind, RequestError, ScanPage};
 use crate::data::path::key_hash;
 use crate::wire::message::ToldPage;
 
-/// Keys of one page that are read because the owners differ.
+/// Maximum number of keys per page that need an individual read because the owners' pages disagree about them.
 const DOUBTED_MAX: usize = 256;
 
-/// Who has been asked for a page, and what they told.
+/// Collects one scan page from a majority of a partition's owners: tracks which owners were asked and their replies.
 #[derive(Debug)]
 pub struct Gathering {
     needed: usize,
-    /// So many more are asked, in the place of those who are slow.
+    /// Number of extra owners to ask because the awaited ones are slow.
     spare: usize,
-    /// Not asked yet, the best last.
+    /// Owners not asked yet, with the most preferred last.
     left: Vec<NodeId>,
     awaited: Vec<NodeId>,
     pages: Vec<ToldPage>,
     refused: Option<RequestError>,
 }
 
-/// What the pages say together.
+/// The result of merging several owners' pages of a key scan.
 #[derive(PartialEq, Debug)]
 pub struct Merged {
-    /// In the order of their hashes; `None` where the owners differ.
+    /// The keys in hash order, each with its type, or `None` if the owners disagree and the key must be read.
     pub keys: Vec<(Key, Option<Kind>)>,
     pub next: Option<u64>,
 }
 
 impl Gathering {
-    /// `up`: the owners that can be asked, of `owners` in all, the best first.
+    /// Starts collecting for a partition with `owners` owners. `up` lists the live ones, most preferred first.
     pub fn new(owners: usize, mut up: Vec<NodeId>) -> Self {
         up.reverse();
         Self { needed: owners / 2 + 1, spare: 0, left: up, awaited: Vec::new(), pages: Vec::new(), refused: None }
@@ -46,7 +47,7 @@ impl Gathering {
         self.pages.iter().filter(|told| !told.novice).count()
     }
 
-    /// Who is to be asked now: must be called until nobody is.
+    /// Returns the next owner to ask and marks it as awaited. Call repeatedly until it returns `None`.
     pub fn ask_next(&mut self) -> Option<NodeId> {
         if self.votes() + self.awaited.len() >= self.needed + self.spare {
             return None;
@@ -56,7 +57,8 @@ impl Gathering {
         Some(node)
     }
 
-    /// Those who are awaited are slow: another is to be asked for each. True: there is none, and somebody has told.
+    /// Treats the awaited owners as slow, which allows one extra owner to be asked for each. Returns true if no owner
+    /// is left to ask and at least one page has arrived.
     pub fn hurry(&mut self) -> bool {
         self.spare = self.awaited.len();
         self.left.is_empty() && !self.pages.is_empty()
@@ -70,7 +72,7 @@ impl Gathering {
         &self.awaited
     }
 
-    /// An answer of one that was asked.
+    /// Records an owner's page or error.
     pub fn take(&mut self, from: NodeId, page: Result<ToldPage, RequestError>) {
         self.awaited.retain(|node| *node != from);
         match page {
@@ -79,17 +81,18 @@ impl Gathering {
         }
     }
 
-    /// Have enough told, or all who can be asked?
+    /// Returns true if a majority has sent pages, or every reachable owner has replied.
     pub fn is_done(&self) -> bool {
         self.votes() >= self.needed || self.left.is_empty() && self.awaited.is_empty()
     }
 
-    /// When fewer than a majority have told: how many that would be, and how many have.
+    /// Returns (pages needed, pages received) if fewer than a majority of the owners sent a page.
     pub fn falls_short(&self) -> Option<(u8, u8)> {
         (self.pages.len() < self.needed).then_some((self.needed as u8, self.pages.len() as u8))
     }
 
-    /// The pages of those who told, or why nobody did.
+    /// Returns the pages to merge, without those of bootstrapping replicas if the rest form a majority. If there is no
+    /// page, returns the last error received, if any.
     pub fn end(mut self) -> Result<Vec<ScanPage>, Option<RequestError>> {
         if self.votes() >= self.needed {
             self.pages.retain(|told| !told.novice);
@@ -101,7 +104,8 @@ impl Gathering {
     }
 }
 
-/// Only what all pages have reached is told: the walk goes on at the end of the shortest.
+/// Merges several owners' pages of a key scan. The result ends where the shortest page ends, and the scan continues
+/// from there.
 pub fn merge(mut pages: Vec<ScanPage>) -> Merged {
     let next = pages.iter().filter_map(|page| page.next).min();
     let alike = pages.windows(2).all(|two| two[0].keys == two[1].keys);

@@ -1,12 +1,14 @@
-//! Scrub: owners compare what they hold, row by row, to find what should not exist: a damaged disk, a bug.
+//! Scrubbing: owners compare their stored rows to detect disk corruption and bugs.
 //!
-//! Exchange believes what each owner says it has seen; a scrub believes nobody. It goes through the partitions of this node in pieces,
-//! sends the sum of the digests of a piece with what it had seen, and compares only with an owner that has seen just the same. What is
-//! merely waiting to be dropped is left out of the sum, since each owner drops in its own time. A difference must stand three times
-//! before it is believed. Then the odd one out, if there is one, forgets the partition and takes it anew from the others; where it
-//! cannot be said who is wrong, nothing is changed. Either way it is counted and told loudly.
+//! Anti-entropy trusts each owner's causal context; a scrub checks the rows themselves. It goes through this node's
+//! partitions one row range at a time and sends each range's digest with the local context. Only owners with an
+//! identical context are compared. Rows awaiting garbage collection are left out, because each owner collects on its
+//! own schedule.
 //!
-//! This machine decides what is compared next and what came of it; the shard reads rows and sends.
+//! A mismatch counts only after three consecutive comparisons. If all other owners agree with each other, this node
+//! drops the partition and copies it again. Otherwise no data is changed. Both cases raise an alarm.
+//!
+//! This module decides which range is next and evaluates the replies. The shard reads the rows and sends the messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,46 +18,51 @@ use crate::data::id::{NodeId, Partition};
 use crate::wire::message::Ticket;
 use crate::wire::status::ScrubStatus;
 
-/// A piece that is not answered for this long is asked for again.
+/// A comparison that is not answered by all owners within this time is retried.
 const ANSWER_US: u64 = 2_000_000;
-/// Before a piece is compared again: when owners had not seen the same, and when they differed.
+/// Delay before retrying a range that could not be compared, for example because the owners' causal contexts differed.
 const AGAIN_US: u64 = 200_000;
+/// Delay before comparing a range again after its digests differed.
 const DOUBT_US: u64 = 2_000_000;
-/// Owners that never have seen the same at one moment, or do not answer, are not compared.
+/// Number of retries after which a partition is skipped, because its owners are unreachable or never have equal
+/// contexts.
 const TRIES_MAX: u32 = 20;
-/// Differences in a row until they are believed.
+/// Number of consecutive digest mismatches needed to report a finding.
 const DOUBTS_MAX: u32 = 3;
 
-/// The rows of a partition from here on.
+/// The start of the next row range that a scrub compares.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     pub partition: Partition,
-    /// A row's key; empty: from the first on.
+    /// The first row key of the range. Empty for the start of the partition.
     pub from: Bytes,
 }
 
-/// A piece that was read here and is being compared.
+/// A row range whose local digest has been computed and whose comparison with the other owners is in flight.
 struct Asked {
     number: Ticket,
     digest: u128,
-    /// Where the next piece begins; `None`: it was the last.
+    /// The row key at which the next range starts, or `None` if this is the partition's last range.
     next: Option<Bytes>,
     rows: u64,
     waiting: BTreeSet<NodeId>,
-    /// `None`: had not seen the same, or has too much there that waits to be dropped.
+    /// Each owner's digest. `None` if the owner could not compare: its causal context differs, or too many of its rows
+    /// await garbage collection.
     answers: BTreeMap<NodeId, Option<u128>>,
     until_us: u64,
 }
 
-/// What is to be done with a compared piece.
+/// A confirmed mismatch between this node's rows and those of other owners.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// All others agree with each other and not with this node.
+    /// All other owners agree with each other and differ from this node, so the local copy is wrong.
     OddOneOut(Partition),
-    /// Who is wrong cannot be said, or it is somebody else, who will find it himself.
+    /// The listed owners differ from this node. Either the faulty copy cannot be identified, or it is on another node,
+    /// whose own scrub will find it.
     Differs(Partition, Vec<NodeId>),
 }
 
+/// The progress of one shard's scrub: a pass that compares its stored rows with those of the other owners.
 #[derive(Default)]
 pub struct Scrub {
     queue: VecDeque<Partition>,
@@ -69,7 +76,8 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    /// Begins a pass over these partitions, unless one is under way; then that one hurries if it is to. `pause_us`: between pieces.
+    /// Starts a scrub of these partitions with `pause_us` between row ranges. If a scrub is already running, it
+    /// continues with the shorter of the two pauses.
     pub fn begin(&mut self, partitions: impl Iterator<Item = Partition>, now_us: u64, pause_us: u64) {
         if self.report.running {
             self.pause_us = self.pause_us.min(pause_us);
@@ -93,11 +101,12 @@ impl Scrub {
         }
     }
 
+    /// Returns the progress of the current or most recent scrub.
     pub fn report(&self) -> ScrubStatus {
         self.report
     }
 
-    /// When `next` wants to be called.
+    /// Returns the monotonic time at which [`Scrub::next`] should be called.
     pub fn poll_timeout(&self) -> u64 {
         match (&self.asked, &self.piece) {
             (Some(asked), _) => asked.until_us,
@@ -106,7 +115,7 @@ impl Scrub {
         }
     }
 
-    /// The piece to read and compare now, if any.
+    /// Returns the row range to read and compare now, if one is due.
     pub fn next(&mut self, now_us: u64) -> Option<Piece> {
         if let Some(asked) = self.asked.take_if(|asked| asked.until_us <= now_us) {
             drop(asked);
@@ -118,7 +127,7 @@ impl Scrub {
         self.piece.clone()
     }
 
-    /// The piece could not be compared now.
+    /// Schedules a retry of the current row range after `wait_us`, or skips the partition after too many retries.
     pub fn try_again(&mut self, now_us: u64, wait_us: u64) {
         self.tries += 1;
         self.next_us = now_us + wait_us.max(self.pause_us);
@@ -129,12 +138,13 @@ impl Scrub {
         }
     }
 
-    /// An owner is away.
+    /// Postpones the current row range because an owner is down or the partition is still catching up.
     pub fn cannot_ask(&mut self, now_us: u64) {
         self.try_again(now_us, AGAIN_US);
     }
 
-    /// The piece has been read here, and these owners are asked for theirs.
+    /// Records the local digest of the current row range and starts waiting for the digests of `others`. `next` is the
+    /// start of the following range.
     pub fn ask(
         &mut self,
         number: Ticket,
@@ -151,7 +161,8 @@ impl Scrub {
         if alone { self.compare(now_us) } else { None }
     }
 
-    /// Takes an owner's digest of the piece; `None`: it cannot be compared now.
+    /// Records an owner's digest of the current row range (`None` if the owner cannot compare now). Returns a finding
+    /// if this reply confirms a mismatch.
     pub fn take(&mut self, from: NodeId, number: Ticket, digest: Option<u128>, now_us: u64) -> Option<Finding> {
         let asked = self.asked.as_mut().filter(|asked| asked.number == number)?;
         if !asked.waiting.remove(&from) {
@@ -211,7 +222,7 @@ mod tests {
         scrub
     }
 
-    /// Compares one piece with two others.
+    /// Runs one comparison against two other owners.
     fn compare(scrub: &mut Scrub, now_us: u64, mine: u128, theirs: [Option<u128>; 2]) -> Option<Finding> {
         scrub.next(now_us).expect("a piece is due");
         assert_eq!(scrub.ask(now_us, mine, None, 10, [NodeId(2), NodeId(3)].into_iter(), now_us), None);

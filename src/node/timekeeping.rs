@@ -1,20 +1,22 @@
-//! WHAT TIME IT IS. Members tell each other what their wall clocks say. A node goes by its own as long as that is near the middle of all,
-//! and by the middle when it is not.
+//! Clock correction. Members exchange their wall-clock readings. A node uses its own clock while that is close to the
+//! cluster's median, and the median otherwise.
 //!
 //! ```text
-//!   a member's datagram --> the time by its machine --heard--> Clocks --offset_us--> host::clock, from which all others have the time
-//!                                this machine's own ----------/
+//! peers' wall clocks (datagrams) --heard--> Clocks --offset_us--> host::clock --> the rest of the node
+//!        this machine's wall clock -----------^
 //! ```
 //!
-//! Without it every write of a node whose clock is an hour ahead is refused by the others, who must not let it win over theirs for an hour, and
-//! a value ends there an hour early. Nothing depends on this being right: what is decided by the wall clock bears any clock.
+//! Without correction, peers would refuse every write from a node whose clock is an hour ahead (its timestamps would
+//! win for an hour), and values would expire an hour early on that node. Safety does not depend on this module: the
+//! protocols that use the wall clock tolerate any clock.
 //!
-//! 1. What is told is what the machine says, never what was made of it: nodes that followed each other could wander off together.
-//! 2. Half of the members cannot move the middle: whoever has not been heard counts as if it agreed with this one. So of two, each
-//!    keeps its own time.
-//! 3. Clocks are kept as how far they are ahead of one that never leaps, nor stands still while the machine sleeps. So a step of its
-//!    wall clock is seen for what it is, and who is cut off still has the others' time, for a while: a machine whose clocks all stood still
-//!    (a virtual one, paused from outside) and whose wall clock was then set right is not to be held back for ever.
+//! 1. A node sends its machine's raw clock, never the corrected one. Nodes that followed each other's corrections could
+//!    drift away together.
+//! 2. Only a majority can move the median, because a member that has not been heard counts as agreeing with this node.
+//!    In a two-node cluster each node keeps its own time.
+//! 3. Readings are stored as offsets from a steady clock, which never steps and keeps running during suspend. A step of
+//!    the local wall clock is therefore detected, and a partitioned node keeps the cluster's time. Readings eventually
+//!    expire, so that a paused virtual machine whose wall clock was then corrected is not held back forever.
 
 use std::collections::BTreeMap;
 
@@ -22,17 +24,19 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::data::id::NodeId;
 
-/// The first byte of a datagram that tells the time. Membership's own begin with their version, which is far from it.
+/// The first byte of a clock datagram. Membership datagrams start with a small version number, so the two cannot be
+/// confused.
 const TAG: u8 = b'T';
-/// The best of a member's words of so long counts, and of as long before: the one that was under way for the shortest time. After a
-/// pause of this process many come late at once.
+/// Length of a sampling window. A peer's clock is estimated from the least-delayed datagram of the current and the
+/// previous window, because many datagrams arrive late after this process was stalled.
 const SPAN_US: u64 = 10_000_000;
-/// So long is believed what a member said that says no more; for as long as it takes while most are heard, itself counted.
+/// How long the last reading of a silent peer stays valid. Readings do not expire while this node hears from a
+/// majority, counting itself.
 const HEARD_US: u64 = 600_000_000;
-/// A time that fits into a stamp.
+/// The largest wall-clock time, in milliseconds, that fits in a hybrid logical clock timestamp.
 const WALL_MS_MAX: u64 = (1 << 48) - 1;
 
-/// The wall clock of a machine, to be told to another.
+/// Encodes this machine's wall clock as a datagram for its peers.
 pub fn tell(wall_ms: u64) -> Bytes {
     let mut datagram = BytesMut::with_capacity(9);
     datagram.put_u8(TAG);
@@ -40,37 +44,40 @@ pub fn tell(wall_ms: u64) -> Bytes {
     datagram.freeze()
 }
 
-/// What a datagram tells; `None`: it is about something else.
+/// Decodes the wall-clock time from a clock datagram. Returns `None` for any other datagram or an out-of-range time.
 pub fn told(mut datagram: &[u8]) -> Option<u64> {
     let tells = datagram.len() == 9 && datagram.get_u8() == TAG;
     tells.then(|| datagram.get_u64()).filter(|wall_ms| *wall_ms <= WALL_MS_MAX)
 }
 
-/// A member's clock: how far it is ahead of this machine's steady one, and somewhat less, since words take their time.
+/// An estimate of a peer's wall clock, as its offset from this machine's steady clock. Network delay makes it slightly
+/// too low.
 struct Reading {
     heard_us: u64,
-    /// The span under way.
+    /// Steady-clock time at which the current sampling window started.
     began_us: u64,
     best_us: i64,
     best_before_us: i64,
 }
 
-/// The clocks of all members, as one of them knows them.
+/// One node's estimates of all members' wall clocks, from which it derives its corrected time.
 pub struct Clocks {
-    /// With this one.
+    /// Number of cluster members, including this node.
     members: usize,
+    /// The largest distance from the median at which the local clock is used uncorrected.
     near_us: i64,
     readings: BTreeMap<NodeId, Reading>,
 }
 
 impl Clocks {
-    /// For one of so many members. `ahead_max_ms`: how far ahead of its own clock a node takes what another stamped.
+    /// Creates the estimator for a cluster of `members` nodes. `ahead_max_ms` is how far a write's timestamp may be
+    /// ahead of a replica's clock; the local clock is corrected once it is more than half of that from the median.
     pub fn new(members: usize, ahead_max_ms: u64) -> Self {
         let near_us = i64::try_from(ahead_max_ms.saturating_mul(500)).unwrap_or(i64::MAX / 4);
         Self { members, near_us, readings: BTreeMap::new() }
     }
 
-    /// Another member's clock said this a moment ago. `now_us`: by this machine's steady clock.
+    /// Records a peer's wall-clock reading, received at `now_us` on this machine's steady clock.
     pub fn heard(&mut self, from: NodeId, wall_ms: u64, now_us: u64) {
         let ahead_us = (wall_ms.min(WALL_MS_MAX) * 1_000).cast_signed().saturating_sub_unsigned(now_us);
         let first = Reading { heard_us: now_us, began_us: now_us, best_us: ahead_us, best_before_us: ahead_us };
@@ -82,15 +89,16 @@ impl Clocks {
         reading.heard_us = now_us;
     }
 
-    /// How far ahead of the steady clock the time is, in microseconds, when this machine's wall clock is ahead by `own_us`.
+    /// Returns the corrected time as an offset from the steady clock, in microseconds. `own_us` is the offset of this
+    /// machine's wall clock.
     ///
-    /// Between "near", where it is that, and "far", where it is the middle, it goes from one to the other without a leap: a clock
-    /// at the border does not make time jump to and fro.
+    /// The result is the local clock when that is near the median and the median when it is far. In between it changes
+    /// continuously, so that a clock at the threshold does not make time jump back and forth.
     pub fn offset_us(&self, own_us: i64, now_us: u64) -> i64 {
         let mut all: Vec<i64> = self.others(now_us).collect();
         all.resize(self.members.max(all.len() + 1), own_us);
         all.sort_unstable();
-        // Of an even number there are two in the middle, and what lies between them is as good.
+        // An even number of members has two medians, and any value between them is acceptable.
         let middle_us = own_us.clamp(all[(all.len() - 1) / 2], all[all.len() / 2]);
         let apart_us = own_us.saturating_sub(middle_us);
         let far_us = self.near_us.saturating_mul(2);
@@ -98,7 +106,8 @@ impl Clocks {
         middle_us + kept_us * apart_us.signum()
     }
 
-    /// Whoever has not been heard yet could not change much.
+    /// Returns true if enough members agree on the time that readings from the remaining members could not change it
+    /// much.
     pub fn is_settled(&self, own_us: i64, now_us: u64) -> bool {
         let time_us = self.offset_us(own_us, now_us);
         let is_near = |clock_us: &i64| clock_us.abs_diff(time_us) <= self.near_us.unsigned_abs();
@@ -123,7 +132,7 @@ mod tests {
     const AHEAD_MAX_MS: u64 = 500;
     const NEAR_US: i64 = 250_000;
     const HOUR_US: i64 = 3_600_000_000;
-    /// The true time is so far ahead of the steady clock.
+    /// The offset of the true time from the steady clock.
     const TRUE_US: i64 = 1_700_000_000_000_000;
 
     fn say(clocks: &mut Clocks, node: u64, off_us: i64, sent_us: u64, late_us: u64) {
@@ -131,7 +140,7 @@ mod tests {
         clocks.heard(NodeId(node), wall_ms, sent_us + late_us);
     }
 
-    /// As one of `members` knows them by words that were under way for 0 to 7 ms.
+    /// Builds the estimates of one of `members` nodes from datagrams delayed by 0 to 7 ms.
     fn clocks(members: usize, others_us: &[i64]) -> Clocks {
         let mut clocks = Clocks::new(members, AHEAD_MAX_MS);
         for (node, off_us) in others_us.iter().enumerate() {

@@ -1,7 +1,8 @@
-//! What goes into a lane's brain and what comes out: the words of the contract between deciding and doing.
+//! The inputs, outputs and settings of a shard: the contract between the pure `node` layer and the code that does I/O.
 //!
-//! The host (or the simulator) hands in inputs one by one over one overlay of the store, then commits the overlay's batch once, and
-//! only then sends and replies what the outbox holds. *Write before you speak* is that order and nothing else.
+//! The host (or the simulator) passes a batch of inputs to the shard, which buffers its writes in one overlay of the
+//! store. The host commits the overlay once and only then sends the contents of the [`Outbox`]. This order guarantees
+//! that no message or reply describes an uncommitted write.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -16,120 +17,130 @@ use crate::node::planted::Planted;
 use crate::ring::view::View;
 use crate::wire::message::{PeerMessage, Ticket};
 
-/// A door's number for a request that it waits for.
+/// The ID that the host assigns to a client request in order to match the shard's reply to it.
 pub type DoorTicket = u64;
 
-/// One thing that happened.
+/// An event for a shard to process.
 #[derive(Clone, Debug)]
 pub enum Input {
+    /// A client request for one key.
     Request {
         ticket: DoorTicket,
         request: Request,
-        /// Whoever waits for the answer asks nobody else under the same operation id: however long it lay here, it is the only try, unless
-        /// the request itself says otherwise.
+        /// True if the caller never resends this operation ID to another node. The request then counts as the only
+        /// attempt however long it was queued, unless the request itself is marked as a retry.
         sole: bool,
     },
-    /// Whoever waited for these has given up. He may ask elsewhere, under another operation id, and go on from there.
+    /// The clients of these requests have disconnected. They may retry on another node with a new operation ID and then
+    /// issue later writes.
     Left(BTreeSet<DoorTicket>),
+    /// A client request for one page of a partition's keys.
     Scan {
         ticket: DoorTicket,
         scan: ScanRequest,
     },
+    /// A message from a peer.
     Message {
         from: NodeId,
         message: PeerMessage,
     },
-    /// Who is up changed, or the layout did.
+    /// A member went up or down, or the cluster layout changed.
     View(Arc<View>),
-    /// Compare all rows with the other owners, now.
+    /// An operator asked for a scrub: a comparison of all stored rows with the other owners.
     Scrub,
-    /// There is a link to a peer, where there was none: what was told it meanwhile went nowhere.
+    /// A connection to this peer was established. Messages sent while there was none were lost.
     LinkUp(NodeId),
-    /// The link to a peer broke: what was asked of it will not be answered.
+    /// The connection to this peer broke. Requests in flight to the peer will not be answered.
     LinkDown(NodeId),
 }
 
-/// What to do once the batch is committed.
+/// The messages and replies that the host sends after it has committed the batch's writes.
 #[derive(Default, Debug)]
 pub struct Outbox {
-    /// The commit must be durable before anything below is said.
+    /// If true, the commit must be fsynced before any message or reply in this outbox is sent.
     pub sync: bool,
     pub sends: Vec<(NodeId, Traffic, PeerMessage)>,
     pub replies: Vec<(DoorTicket, Response)>,
     pub pages: Vec<(DoorTicket, Result<ScanPage, RequestError>)>,
-    /// What was read for a scan: its number, the place in its page, and what stands there. The shard takes it when the turn ends.
+    /// Results of the type lookups that a scan started, as (scan ticket, index in the page, result). The shard consumes
+    /// these itself at the end of the batch.
     pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,
 }
 
-/// Which budget a message is sent from.
+/// The priority class of an outgoing peer message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Traffic {
-    /// Somebody waits for it.
+    /// A client request is waiting for this message.
     Foreground,
-    /// Repair, hints, reports.
+    /// Maintenance traffic: read repair, hinted handoff, anti-entropy, garbage collection and scrubs.
     Background,
 }
 
-/// What a lane must know of its node and its settings.
+/// The identity, limits and timing settings of one shard.
 #[derive(Clone, Debug)]
 pub struct ShardOptions {
     pub me: NodeId,
-    /// This lane's number and how many there are: it keeps the partitions with `partition % lanes == lane`.
+    /// The index of this shard among the node's `lanes` shards. It serves the partitions with `partition % lanes ==
+    /// lane`.
     pub lane: u16,
     pub lanes: u16,
     pub key_size_max: u64,
     pub value_size_max: u64,
     pub siblings_max: u64,
-    /// A key with more rows of fields or members is not deleted at once, nor is one replaced of which more are visible: reading them would
-    /// hold up everybody for long, and naming them would not fit a message.
+    /// Maximum number of set members or hash fields that a single request may delete or replace. Reading more would
+    /// delay other requests, and listing their dots would not fit in one message.
     pub entries_max: usize,
-    /// Bytes of hints this lane may keep.
+    /// Maximum bytes of hints that this shard may store for unreachable owners.
     pub hint_bytes_max: u64,
-    /// Requests under way in this lane; more are refused as overloaded.
+    /// Maximum number of in-flight requests in this shard. Further requests are refused as overloaded.
     pub requests_max: usize,
-    /// How far ahead of this machine's clock a stamp may be, in milliseconds.
+    /// How far a write's timestamp may be ahead of this node's clock before the write is refused, in milliseconds.
     pub clock_ahead_max_ms: u64,
-    /// How long a client's operation id is remembered, in milliseconds.
+    /// How long a client's operation ID is remembered for deduplicating retries, in milliseconds.
     pub op_id_window_ms: u64,
-    /// How often replicas tell each other what they have seen, in microseconds.
+    /// Interval between anti-entropy rounds, in microseconds.
     pub exchange_interval_us: u64,
-    /// An owner that has not acknowledged for this long gets a stand-in, in microseconds.
+    /// How long the coordinator waits for an owner's acknowledgement before it also writes to a fallback node, in
+    /// microseconds.
     pub stand_in_after_us: u64,
     pub default_consistency: Consistency,
-    /// The log, which has the operation ids, is kept for at least this long after every owner has it, in microseconds: a door's retry
-    /// may be under way.
+    /// How long a replication log entry is kept after every owner has applied it, in microseconds. Entries carry
+    /// operation IDs, which are needed to deduplicate retries that are still in flight.
     pub log_keep_us: u64,
-    /// Entries of the log that are kept for owners that are away. With more, every start takes long, and the disk fills: such an owner is brought
-    /// level by full syncs.
+    /// Maximum number of replication log entries kept for unreachable owners. A longer log slows start-up and fills the
+    /// disk, so beyond this limit the log is trimmed and those owners catch up by full sync.
     pub log_entries_max: u64,
-    /// What was sent or begun this long ago has arrived or ended, in microseconds. No request lives longer. Delete rows wait for it.
+    /// The assumed upper bound on the lifetime of any request or message, in microseconds. Request timeouts are capped
+    /// at this value, and garbage collection waits this long for in-flight writes to arrive.
     pub settle_us: u64,
-    /// How long a partition rests between two rounds of dropping what nobody needs any more, in microseconds.
+    /// Minimum pause between two garbage-collection rounds of one partition, in microseconds.
     pub collect_rest_us: u64,
-    /// How often all rows are compared between owners, in microseconds; 0: only when asked for.
+    /// Interval between background scrubs, which compare all rows between owners, in microseconds. 0 disables them.
     pub scrub_interval_us: u64,
-    /// A member that is away for longer is fenced, in microseconds; 0: never.
+    /// Maximum downtime in microseconds. A member that is down for longer is fenced and must rejoin with an empty disk.
+    /// 0 disables fencing.
     pub horizon_us: u64,
-    /// What this node's data lie in.
+    /// The ID of this node's data directory. It changes when the directory is wiped.
     pub store: StoreId,
-    /// What it acknowledged last may be gone, as after a power cut: what is missing here means nothing until it is level with the others.
+    /// True if the node may have lost recently acknowledged writes, as after a power cut. Until the replica has caught
+    /// up, a missing row is not evidence that the row does not exist.
     pub tail_lost: bool,
-    /// How fast the rows of full syncs may come in, in bytes a second; 0: as fast as they can.
+    /// Rate limit for incoming full-sync data, in bytes per second. 0 means unlimited.
     pub sync_bytes_per_second: u64,
-    /// Bytes of one page of log rows, rows or hints.
+    /// Target size in bytes of one page of log entries, full-sync rows or hints.
     pub page_bytes: usize,
-    /// Bytes that a message to another node may have.
+    /// Maximum size in bytes of a message to another node.
     pub message_bytes_max: usize,
-    /// Bytes of objects that this lane may remember rather than read again.
+    /// Capacity in bytes of this shard's in-memory object cache.
     pub objects_bytes: u64,
-    /// By which they are hashed: unknown to clients, so that they cannot choose keys that collide.
+    /// Hash seed of the object cache. It is secret, so that clients cannot choose keys that collide.
     pub seed: u64,
-    /// A rule to break, for the simulator.
+    /// The bug that the simulator injects to test its checkers. Always `None` in production.
     pub planted: Planted,
 }
 
 impl ShardOptions {
-    /// The defaults of `deploy/node.toml`, for one lane.
+    /// Returns the default settings of `deploy/node.toml` for a node with a single shard.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -164,7 +175,7 @@ impl ShardOptions {
     }
 }
 
-/// Plain counters since the start, by name.
+/// Named event counters, accumulated since the process started.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stats {
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
@@ -175,7 +186,7 @@ impl Stats {
         *self.counts.entry(name).or_insert(0) += count;
     }
 
-    /// In the order of names.
+    /// Returns all counters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let mut counts: Vec<_> = self.counts.iter().map(|(name, count)| (*name, *count)).collect();
         counts.sort_unstable();
@@ -187,7 +198,8 @@ impl Stats {
     }
 }
 
-/// Names are our own: nobody chooses them to collide. Every request counts several things.
+/// A fast, unkeyed hasher for counter names. Every request updates several counters, and the names are constants in
+/// this crate, so collision attacks are not a concern.
 #[derive(Clone, Default)]
 pub struct NameHasher(u64);
 
@@ -197,7 +209,7 @@ impl Hasher for NameHasher {
     }
 
     fn write_u8(&mut self, _: u8) {
-        // What ends a string.
+        // Ignore the terminator byte that `str::hash` appends.
     }
 
     fn finish(&self) -> u64 {

@@ -1,4 +1,5 @@
-//! Asking for floors, answering for one, collecting below them; and who is fenced, so that they need not be waited for.
+//! The shard's side of garbage collection: runs the watermark rounds of `node::gc_watermark`, answers the questions of
+//! other members' rounds, drives the collector, and fences members that have been down too long.
 
 use crate::data::clock::{Hlc, Now};
 use crate::data::id::{NodeId, Partition, StoreId};
@@ -14,17 +15,17 @@ use crate::wire::message::{Answer, Body, Fence, Question};
 
 use super::{FENCED_OUT, Shard, background};
 
-/// Partitions that begin to be asked for a floor in one round.
+/// Maximum number of partitions that start a GC round during one anti-entropy round.
 const ASKS_MAX: usize = 64;
-/// Between two steps of the collector: whoever waits comes first.
+/// Pause between two steps of the garbage collector, to let requests through.
 const COLLECT_PAUSE_US: u64 = 5_000;
 
 impl Shard {
-    /// Begins to ask for a floor where something waits for one, and goes on where it has begun.
+    /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
     pub(super) fn seek_floors(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let view = self.view.clone();
         let me = self.options.me;
-        // What was known when this process began is written down now.
+        // Persist the store IDs of the initial view too, which arrived without a view change.
         self.learn_absences(turn);
         let without = self.fences.without(turn, &view, me, now.mono_us)?;
         let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
@@ -55,7 +56,8 @@ impl Shard {
         self.ask(now, None, turn, out)
     }
 
-    /// Asks what is to be asked: of one partition, or of all.
+    /// Sends the due questions of the GC round for partition `only`, or of all rounds if `None`. Questions to this node
+    /// are answered directly.
     pub(super) fn ask(
         &mut self,
         now: Now,
@@ -89,6 +91,7 @@ impl Shard {
         Ok(())
     }
 
+    /// Answers one question of a GC round, whether the round belongs to a peer or to this node.
     pub(super) fn answer(
         &mut self,
         now: Now,
@@ -101,7 +104,7 @@ impl Shard {
         Ok(match question {
             Question::Floor { without, .. } if !self.fence(now, &without, turn, out)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {
-                // A promise that a power cut takes back is none.
+                // The promise must survive a power cut.
                 out.sync = true;
                 Answer::Floor(Some(self.replica.promise(turn, now, partition, upto)?))
             }
@@ -121,7 +124,8 @@ impl Shard {
         })
     }
 
-    /// Are all of these fenced here, now if not before?
+    /// Fences each of these members if this node agrees that it has been down too long. Returns true if all of them are
+    /// now fenced here.
     pub(super) fn fence(
         &mut self,
         now: Now,
@@ -140,7 +144,7 @@ impl Shard {
                 Some(false) => {}
                 Some(true) => {
                     out.sync = true;
-                    // By the lane that was first.
+                    // Another shard of this node recorded the fence first and has raised the alarm.
                     if is_told {
                         continue;
                     }
@@ -155,8 +159,8 @@ impl Shard {
         Ok(true)
     }
 
-    /// Tells a peer who is fenced: it may have lost its disk, and with it that it knew. In each partition of this lane, since any may be of
-    /// another of the peer's lanes.
+    /// Sends a peer the list of fenced stores, which the peer forgets if it loses its disk. The list is sent once per
+    /// partition of this shard, because the peer may divide its partitions among shards differently.
     pub(super) fn tell_fences(&mut self, peer: NodeId, out: &mut Outbox) {
         let fences = self.fences.all();
         if fences.is_empty() {
@@ -168,7 +172,8 @@ impl Shard {
         }
     }
 
-    /// Another says that this node has been away beyond the horizon.
+    /// Handles the news that peer `by` has fenced this node: raises an alarm, fails all in-flight requests and refuses
+    /// new ones.
     pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Outbox) {
         self.fenced_out = true;
         let name = self.view.name_of(self.options.me).to_string();
@@ -181,21 +186,22 @@ impl Shard {
         });
     }
 
-    /// Why this node takes nothing any more, if others have fenced it.
+    /// Returns the reason why this node refuses all requests, if its peers have fenced it for being down too long.
     pub fn fenced_out(&self) -> Option<&'static str> {
         self.fenced_out.then_some(FENCED_OUT)
     }
 
-    /// Has this node fenced a store?
+    /// Returns true if this node has fenced the given data directory of the given member.
     pub fn has_fenced(&self, node: NodeId, store: StoreId) -> bool {
         self.fences.has_fenced(node, store)
     }
 
-    /// The partition in which rows are being dropped that nobody needs any more, and below which cut.
+    /// Returns the partition that is being garbage-collected, if any, and the agreed bounds of that collection.
     pub fn collecting(&self) -> Option<(Partition, &Cut)> {
         self.collecting.as_ref().map(|(partition, cut, _)| (*partition, cut))
     }
 
+    /// If the collector is idle, starts it on the next partition whose GC round is complete.
     pub(super) fn begin_collecting(&mut self, now: Now) {
         if self.collecting.is_some() {
             return;
@@ -209,7 +215,7 @@ impl Shard {
         }
     }
 
-    /// One step of dropping what nobody needs any more.
+    /// Runs one bounded step of the garbage collector and schedules the next.
     pub(super) fn collect(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         self.collect_at_us = u64::MAX;
         let Some((partition, cut, mut position)) = self.collecting.take() else { return Ok(()) };

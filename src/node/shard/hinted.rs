@@ -1,4 +1,5 @@
-//! Hints on their way to their owners, or to others in their stead.
+//! Hinted handoff: delivers stored hints to their intended owners, or offloads them to the other owners when the
+//! intended owner is fenced or hint storage is nearly full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,30 +14,33 @@ use crate::wire::message::{Body, Role, Ticket};
 
 use super::{Collapse, Shard, background};
 
-/// A page of hints that is not acknowledged for this long is sent again.
+/// A hint that is not acknowledged within this time is sent again.
 const HINT_RETRY_US: u64 = 3_000_000;
-/// Partitions of which an owner is sent hints at a time: it takes requests meanwhile.
+/// Maximum number of hint pages (one per partition) in flight to one owner, so that the owner can keep serving
+/// requests.
 const HINT_PAGES_MAX: usize = 2;
-/// Bytes of hints on their way to others than their owners, about: no turn reads more of them, and requests are taken meanwhile.
+/// Approximate limit on the bytes of hints being offloaded to other owners at once. It bounds the work of one batch, so
+/// that requests are not delayed.
 const COLLAPSING_BYTES_MAX: usize = 512 << 10;
 
-/// A hint on its way to its owner.
+/// A hint that was sent to its intended owner and is not acknowledged yet.
 pub(super) struct Delivery {
     pub owner: NodeId,
     pub partition: Partition,
+    /// The hint's storage key.
     pub at: Vec<u8>,
     deadline_us: u64,
 }
 
-/// Hints on their way to their owners, a page of a partition at a time.
+/// Tracks in-flight hints, which are sent in pages of one owner and one partition.
 #[derive(Default)]
 pub(super) struct Deliveries {
     under_way: BTreeMap<Ticket, Delivery>,
-    /// How many of a page are not acknowledged.
+    /// Number of unacknowledged hints in each in-flight page.
     pages: BTreeMap<(NodeId, Partition), usize>,
-    /// Pages on their way to the other owners instead, with their bytes.
+    /// Size in bytes of each page that is being offloaded to the other owners.
     collapsing: BTreeMap<(NodeId, Partition), usize>,
-    /// The last of them that was begun: those behind it come next.
+    /// The page offloaded most recently. Round-robin selection resumes after it.
     collapsed: Option<(NodeId, Partition)>,
 }
 
@@ -63,7 +67,8 @@ impl Deliveries {
         Some(delivery)
     }
 
-    /// The link to an owner is down, or it has not answered in time: what was on its way to it is sent again some day.
+    /// Stops tracking the deliveries that match the predicate, after a link failure or a timeout. Their hints stay on
+    /// disk and are sent again later.
     pub fn give_up(&mut self, gone: impl Fn(&Delivery) -> bool) {
         let gone: Vec<Ticket> = self.under_way.iter().filter(|(_, one)| gone(one)).map(|(ticket, _)| *ticket).collect();
         for ticket in gone {
@@ -77,13 +82,14 @@ impl Deliveries {
 }
 
 impl Shard {
-    /// Hints fill so much of their room that those collapse which the other owners can bring themselves.
+    /// Returns true if hints use more than three quarters of their size limit, the point at which offloading starts.
     pub(super) fn is_short_of_room(&self) -> bool {
         self.hints.bytes > self.options.hint_bytes_max / 4 * 3
     }
 
-    /// Begins to collapse what is for owners that are fenced and, where room is short, for all: as much as may be on its way. One that is up
-    /// may take nothing either, as with a full disk.
+    /// Starts offloading hints to other owners, up to the in-flight limit. Hints for fenced owners are always eligible.
+    /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
+    /// full disk).
     pub(super) fn collapse_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let collapses = &self.collapses;
         self.deliveries.collapsing.retain(|(owner, partition), _| {
@@ -100,7 +106,7 @@ impl Shard {
             (is_short || self.fences.is_fenced(&view, page.0)) && !self.deliveries.collapsing.contains_key(page)
         };
         let mut due: Vec<(NodeId, Partition)> = self.hints.owed().filter(is_due).collect();
-        // Those whose hints are not taken must not keep the others from their turn.
+        // Go round-robin, so that a page that keeps being refused does not starve the others.
         let next = due.partition_point(|page| Some(*page) <= self.deliveries.collapsed);
         due.rotate_left(next);
         for (owner, partition) in due {
@@ -112,8 +118,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Hands hints for an owner that does not take them, or is fenced, to the other owners instead. When enough of them hold the writes
-    /// durably, exchange brings those to that owner, and the hints go. Gives how many bytes are on their way.
+    /// Sends one page of the hints for `owner` to the partition's other owners, and returns the number of bytes sent.
+    ///
+    /// Each hint is deleted once all recipients have fsynced it. Anti-entropy later carries the writes to `owner`.
     fn collapse_hints(
         &mut self,
         now: Now,
@@ -124,13 +131,15 @@ impl Shard {
     ) -> Result<usize, StoreError> {
         let view = self.view.clone();
         let others = || view.owners(partition).filter(|node| *node != owner && !self.fences.is_fenced(&view, *node));
-        // A quorum, so that no acknowledgement gets weaker. With two replicas there is none without that owner.
+        // Require a quorum of recipients, so that no acknowledged write ends up with fewer copies. With two replicas
+        // there is no quorum without the intended owner.
         let needed = view.owner_count() / 2 + 1;
         let others: Vec<NodeId> = others().filter(|node| view.is_up(*node)).collect();
         if others.len() < needed {
             return Ok(0);
         }
-        // A write may have been acknowledged for having a copy in this zone. That one goes only when it must.
+        // A write may have been acknowledged because it had a copy in this zone. Give up that copy only if the intended
+        // owner is fenced.
         let is_here = |node: &NodeId| view.zone_of(*node) == view.zone_of(self.options.me);
         if !self.fences.is_fenced(&view, owner) && !others.iter().any(is_here) {
             return Ok(0);
@@ -164,6 +173,8 @@ impl Shard {
         Ok(bytes)
     }
 
+    /// Records one owner's reply to an offloaded hint. Deletes the hint once every recipient has accepted it, and
+    /// abandons the offload if one refuses.
     pub(super) fn take_collapsed(
         &mut self,
         from: NodeId,
@@ -185,7 +196,8 @@ impl Shard {
         Ok(())
     }
 
-    /// The owner has acknowledged a hint: when it was the last of its page, the next is sent, of that partition or of another.
+    /// Continues the handoff after an owner acknowledged a hint. If that completed a page, sends the owner's next
+    /// pages.
     pub(super) fn deliver_on(
         &mut self,
         now: Now,
@@ -200,7 +212,7 @@ impl Shard {
         self.deliver_all(now, owner, turn, out)
     }
 
-    /// Sends as many hints of an owner as it takes at a time.
+    /// Sends an owner pages of its hints from any partition, up to [`HINT_PAGES_MAX`] in flight.
     pub(super) fn deliver_all(
         &mut self,
         now: Now,
@@ -217,7 +229,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Sends the next hints of a partition to their owner, unless there are enough under way.
+    /// Sends an owner the next page of its hints in one partition, unless the owner is down, fenced or at its in-flight
+    /// limit.
     pub(super) fn deliver_hints(
         &mut self,
         now: Now,
@@ -255,7 +268,7 @@ impl Shard {
     }
 }
 
-/// What a partition's hints for one owner begin with (`node::hints`).
+/// Returns the storage-key prefix of one owner's hints in one partition. See `node::hints` for the key layout.
 fn page_start(owner: NodeId, partition: Partition) -> Vec<u8> {
     let mut start = partition.0.to_be_bytes().to_vec();
     start.extend_from_slice(&owner.0.to_be_bytes());

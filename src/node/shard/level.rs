@@ -1,4 +1,5 @@
-//! Levelling replicas: rounds of reports, pulls of the log, full syncs, and repairs that reads asked for.
+//! The shard's side of anti-entropy: sends reports, pulls log entries, runs full syncs, sends read repairs and trims
+//! the replication log. `node::anti_entropy` holds the bookkeeping that decides when and from which peer to pull.
 
 use std::collections::BTreeSet;
 
@@ -18,31 +19,38 @@ use crate::wire::packed_log::PackedLog;
 
 use super::{Shard, background};
 
-/// Between two pages of rows that a full sync left, entered as seen.
+/// Pause between two pages when the rows of an unfinished full sync are added to the causal context.
 const ENTER_PAUSE_US: u64 = 5_000;
-/// After each row that came from a log while requests came too. To take it costs about a third of that, here and where it comes from: a
-/// member that is back then leaves most of the machines to the requests.
+/// Pause per pulled log entry while the node is also serving requests. An entry costs the sender and the receiver about
+/// a third of this time, so catch-up leaves most of the CPU to requests.
 const LOG_ROW_PAUSE_US: u64 = 100;
 
-/// A page that was held up came where there is more to do than can be done, and each further one holds up the requests in turn: the pause is so many
-/// times as long. Without it a cluster at its limit fell behind further by the second until all was level, and requests were lost.
+/// Multiplier from a log page's queueing delay to the extra pause before the next pull.
+///
+/// A delayed page indicates overload, and further pages would delay requests too. Without this back-off, a saturated
+/// cluster falls further behind and fails requests until catch-up ends.
 const HELD_UP_PAUSES: u64 = 4;
-/// No longer than that for each row that it brought: however much there is to do, a lane takes some 700 rows a second.
+/// Upper limit on the overload back-off per pulled log entry. It guarantees a catch-up rate of about 700 entries per
+/// second per shard under any load.
 const HELD_UP_ROW_PAUSE_US_MAX: u64 = 1_250;
 
-/// Nobody has asked for anything for so long: a member that is back may take all that there is.
+/// After this long without a request the shard counts as idle and pulls log entries at full speed.
 const IDLE_US: u64 = 20_000;
 
-/// A round is made in parts, each for some of the partitions: requests wait for one of them, not for all.
+/// Number of parts in an anti-entropy round. Each part covers a fraction of the partitions, so that requests never wait
+/// for a whole round.
 pub(super) const ROUND_PARTS: u16 = 8;
 
-/// Entries of the log dropped in one turn, about, and the pause between two: longer when a partition had many.
+/// Approximate number of log entries trimmed in one batch.
 const TRIMMED_AT_ONCE: u64 = 256;
+/// Minimum pause between two batches of log trimming.
 const TRIM_PAUSE_US: u64 = 1_000;
+/// Pause per trimmed log entry, which lengthens the pause after a partition with many entries.
 const TRIMMED_ENTRY_PAUSE_US: u64 = 10;
 
 impl Shard {
-    /// See [`Exchange::is_to_bring`](crate::node::exchange::Exchange::is_to_bring).
+    /// Returns true if a running full sync will deliver one of these dots, in which case the write must be refused.
+    /// [`AntiEntropy::is_to_bring`](crate::node::anti_entropy::AntiEntropy::is_to_bring) explains the race.
     pub(super) fn in_sync(
         &mut self,
         turn: &Turn,
@@ -53,7 +61,8 @@ impl Shard {
         Ok(self.options.planted != Planted::WritesAmidSync && self.exchange.is_to_bring(partition, seen, dots))
     }
 
-    /// The parts of rounds that are due: one, mostly, but all of them when a peer is back or time has leapt.
+    /// Runs the parts of the anti-entropy round that are due: normally one, but up to a whole round after a peer
+    /// returns or the timer fires late.
     pub(super) fn rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if now.mono_us < self.round_at_us {
             return Ok(());
@@ -64,13 +73,14 @@ impl Shard {
         for _ in 0..due {
             self.round(now, turn, out)?;
         }
-        // Whoever has just been reported on is looked at again after as long as ever.
+        // After a whole round, wait a full interval, so that no partition is reported again sooner than usual.
         let is_whole = due >= u64::from(ROUND_PARTS);
         self.round_at_us = now.mono_us + if is_whole { self.options.exchange_interval_us } else { pause_us };
         Ok(())
     }
 
-    /// One part of a round: what concerns its partitions, and with the first and the last what concerns all.
+    /// Runs one part of the anti-entropy round: reports its partitions, schedules their log trimming and starts due
+    /// pulls. The first and last parts also do the once-per-round work.
     fn round(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let (part, lanes) = (self.part, self.options.lanes);
         self.part = (part + 1) % ROUND_PARTS;
@@ -83,14 +93,15 @@ impl Shard {
         let view = self.view.clone();
         let mut level = Vec::new();
         let is_long = self.replica.log_entries > self.options.log_entries_max;
-        // Who is up and lacks so much takes nothing, as with a full disk, and may do so for days.
+        // At twice the limit, stop keeping the log even for live peers. A live peer that lags this far is not accepting
+        // writes (its disk may be full) and may stay that way for days.
         let is_longest = self.replica.log_entries / 2 > self.options.log_entries_max;
         for (partition, state) in self.replica.partitions_loaded() {
             if !is_in(partition) || !view.is_owner(partition, me) {
                 continue;
             }
             let mut digest = None;
-            // Nothing seen is worth a word too: it may have been more before the disk was lost.
+            // Report an empty context too: peers may remember a larger one from before this node lost its disk.
             for peer in view.owners(partition).filter(|peer| *peer != me && view.is_up(*peer)) {
                 let waits = state.novice || state.behind || state.tail_lost || self.fences.waits();
                 let answer = self.exchange.doubts(peer, partition, &state.seen)
@@ -133,8 +144,10 @@ impl Shard {
         Ok(())
     }
 
-    /// Does this owner hold all that the others have told of? One that is away may be the only one that has something. `up`: only those who
-    /// are up are asked about.
+    /// Returns true if this replica has applied every dot that the partition's other unfenced owners have reported.
+    ///
+    /// With `up`, only live owners are considered. That is a weaker result, because a down owner may hold the only copy
+    /// of a write.
     fn is_level(&self, partition: Partition, state: &PartitionState, up: bool) -> bool {
         let (me, view) = (self.options.me, &self.view);
         let counts = |peer: &NodeId| !self.fences.is_fenced(view, *peer) && (!up || view.is_up(*peer));
@@ -143,10 +156,11 @@ impl Shard {
         !state.unsure && others.all(knows)
     }
 
-    /// What is done once a round.
+    /// Does the once-per-round maintenance: checks the clock, updates conditions, starts garbage collection and retries
+    /// hints.
     fn look_after(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.replica.clock.begins_anew(now, self.options.clock_ahead_max_ms) {
-            // Both go by what the clock said.
+            // The clock was set back, and both of these hold timestamps from before the step.
             self.floors.begin_anew();
             self.collecting = None;
         }
@@ -164,6 +178,7 @@ impl Shard {
         self.collapse_next(now, turn, out)
     }
 
+    /// Determines which degraded conditions hold now and queues the changes for the host to log.
     fn look_at_plights(&mut self) {
         let mut met: BTreeSet<Plight> = self.hints.by_owner().into_keys().map(Plight::HintsFor).collect();
         met.extend(std::mem::take(&mut self.hints.refused).then_some(Plight::HintsFull));
@@ -173,8 +188,8 @@ impl Shard {
         self.turns.extend(turns);
     }
 
-    /// Drops some of what every owner has seen for long enough from the log. A pause after each part: together it may be what was written in ten
-    /// seconds, and requests go on meanwhile.
+    /// Trims one batch of log entries that every owner applied at least `log_keep_us` ago. The backlog can be ten
+    /// seconds of writes, so the batches are spaced out to let requests through.
     pub(super) fn trim_logs(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         if now.mono_us < self.trim_at_us {
             return Ok(());
@@ -183,7 +198,7 @@ impl Shard {
         while dropped < TRIMMED_AT_ONCE
             && let Some(partition) = self.trims.pop_first()
         {
-            // A cut that is no more counted on what a peer had reported, and that has lost its disk.
+            // The frontier is missing if it was discarded because a peer lost its disk.
             if let Some((cut, _)) = self.cuts.remove(&partition) {
                 dropped += self.replica.trim(turn, partition, &cut)?;
             }
@@ -197,7 +212,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Sends owners what a read found them to lack and they have not seen since, as it stands here now.
+    /// Sends the read repairs that are due: the current local version of each row that an owner lacked during a read
+    /// and has not reported since.
     pub(super) fn repair(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
         while let Some(lack) = self.repairs.next(now.mono_us) {
             let partition = self.replica.partition_of(&lack.key);
@@ -216,7 +232,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Where a full sync did not come to its end, its rows are to be entered as seen.
+    /// Finds partitions with rows left by an unfinished full sync, and schedules adding those rows' dots to the causal
+    /// context.
     pub(super) fn begin_entering(&mut self, now: Now) {
         let exchange = &self.exchange;
         let left = |(partition, state): &(Partition, &crate::node::replica::PartitionState)| {
@@ -231,12 +248,12 @@ impl Shard {
         }
     }
 
-    /// The next page of them. A pause after each: requests go on meanwhile.
+    /// Adds the dots of one page of leftover full-sync rows to the causal context, then pauses to let requests through.
     pub(super) fn enter_rows(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         if now.mono_us < self.enter_at_us {
             return Ok(());
         }
-        // A sync that has begun anew brings them again.
+        // A restarted full sync delivers these rows again.
         let exchange = &self.exchange;
         self.entering.retain(|partition, _| !exchange.is_pulling(*partition));
         if let Some((partition, after)) = self.entering.pop_first() {
@@ -248,12 +265,12 @@ impl Shard {
         Ok(())
     }
 
-    /// Sends as many pulls as there is room for.
+    /// Sends queued log pulls until the concurrency limit is reached.
     pub(super) fn pull_next(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
         while let Some((partition, from)) = self.exchange.next_pull(now.mono_us) {
             let have = self.replica.state(turn, partition)?.seen.clone();
-            // What has come in the meantime needs no asking. Its report may be doubted just now: two whose rounds fall together would doubt
-            // each other's at each.
+            // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
+            // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
             let lacks = self.exchange.seen_by(from, partition).is_none_or(|theirs| have.lacks(theirs) > 0);
             if !lacks || !self.view.is_up(from) {
                 self.exchange.end_pull(partition);
@@ -265,7 +282,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Takes what a pull was answered with, and asks for more: at once when there is nothing else to do, else after a pause.
+    /// Applies a page of a peer's log and schedules the next pull: immediately if the shard is idle, otherwise after a
+    /// pause. If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn take_log_page(
         &mut self,
@@ -281,7 +299,7 @@ impl Shard {
         self.stats.add("exchange_rows_taken_total", taken);
         self.replica.take_log_rows(turn, now, partition, entries.unpack())?;
         if trimmed {
-            // One that comes twice begins nothing.
+            // A duplicate reply must not restart a running full sync.
             if self.exchange.promised(partition).is_none() {
                 self.stats.add("full_syncs_total", 1);
                 self.exchange.ask_page(partition, None, now.mono_us.max(self.page_at_us));
@@ -301,6 +319,8 @@ impl Shard {
         self.pull_next(now, turn, out)
     }
 
+    /// Merges one page of a full sync, then requests the next page or, after the last one, adopts the causal context
+    /// that the sender had at the first page.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn take_sync_page(
         &mut self,
@@ -330,7 +350,7 @@ impl Shard {
             context
         };
         if first {
-            // What it brings may lie before the place that has been come to.
+            // The new sync may write rows before the position that the scan for leftover rows has reached.
             self.entering.remove(&partition);
             let left = self.replica.begin_sync(turn, partition)?;
             let left = left || self.exchange.promised(partition).is_some_and(|before| before.left);
@@ -338,7 +358,8 @@ impl Shard {
         } else if self.exchange.promised(partition).is_some_and(|promise| !seen.covers(&promise.seen))
             && self.options.planted != Planted::SyncSourceTrusted
         {
-            // Its disk is not the one that promised: what comes from here on is not what is missing.
+            // The sender's context shrank, so it lost its disk. Its remaining pages would lack rows that the first
+            // page's context covers.
             self.stats.add("syncs_broken_off_total", 1);
             self.exchange.end_pull(partition);
             return self.pull_next(now, turn, out);
@@ -380,7 +401,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Asks for the next pages of full syncs, as fast as they may come.
+    /// Requests every full-sync page that the rate limit allows by now.
     pub(super) fn ask_pages(&mut self, now: Now, out: &mut Outbox) {
         while let Some((from, partition, after)) = self.exchange.next_page(now.mono_us) {
             background(out, from, partition, Body::SyncPull { after });

@@ -1,9 +1,20 @@
-//! A lane's brain: one match from input to the machine that owns it, and the clockwork of background rounds.
+//! A shard: the state machine for one subset of a node's partitions. Each lane (a task in `host`) runs one shard.
 //!
-//! It decides nothing about requests (that is the coordinator), rows (the replica), hints or rounds (the exchange); it hands each
-//! input to its machine and carries answers from one to another. Here are the start, the turn, and what peers say; in the rooms below
-//! what is done in rounds: `level` (reports, pulls, full syncs, repairs), `hinted` (hints on their way), `floors` (what may go, and who is
-//! fenced), `scrubbing`, and `scans`.
+//! The shard routes every input to the component that handles it and drives the periodic background work. The
+//! components (`coordinator`, `replica`, `hints`, `anti_entropy`, ...) make the decisions; the shard passes results
+//! between them, reads and writes the store and queues messages. This file holds the state, start-up, the batch cycle
+//! and the timers.
+//!
+//! | Submodule | Job |
+//! |---|---|
+//! | `dispatch` | handles messages from peers |
+//! | `view` | reacts to peers going down, returning or losing their disk |
+//! | `status` | reports statistics, alarms and per-key diagnostics |
+//! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
+//! | `handoff` | delivers and offloads hints |
+//! | `gc` | agrees on GC watermarks, collects garbage and fences members |
+//! | `scrub` | compares stored rows with the other owners |
+//! | `scans` | lists the keys of a partition |
 
 mod floors;
 mod hinted;
@@ -45,54 +56,66 @@ use hinted::Deliveries;
 use level::ROUND_PARTS;
 use scans::Scanning;
 
-/// Between two pieces of a scrub: one that was asked for, and one in the background.
+/// Pause between two row ranges of a scrub that an operator requested.
 const SCRUB_PAUSE_US: u64 = 5_000;
+/// Pause between two row ranges of a periodic background scrub.
 const SCRUB_BACKGROUND_PAUSE_US: u64 = 100_000;
-/// What a node that was away beyond the horizon tells.
+/// The error text of a node that its peers have fenced for exceeding the maximum downtime.
 const FENCED_OUT: &str = "it was away for longer than the horizon, and what it holds is no part of the cluster any more; stop it, empty \
                           its data folder, and start it again: the others bring it everything";
 
-/// Rows of one key that are told when it is explained.
+/// Maximum number of rows, and of pre-removed dots, that [`Shard::explain`] returns for one key.
 const EXPLAINED_ROWS_MAX: usize = 256;
 
-/// A hint on its way to the other owners, who bring it to the one that is away themselves.
+/// A hint that is being offloaded: sent to the partition's other owners because its intended owner cannot accept it.
+/// Anti-entropy later carries the write from those owners to the intended one.
 struct Collapse {
+    /// Owners that have not acknowledged the hint yet.
     waiting: BTreeSet<NodeId>,
     deadline_us: u64,
 }
 
-/// What a lane tells about itself.
+/// A snapshot of one shard's gauges and counters, for `tidewater status` and the metrics endpoint.
 #[derive(Clone, Debug, Default)]
 pub struct ShardStatus {
     pub hints: u64,
     pub hint_bytes: u64,
-    /// Bytes of hints for which there is room.
+    /// Maximum bytes of hints that this shard may store.
     pub hint_bytes_max: u64,
+    /// Number of stored hints per intended owner.
     pub hints_for: BTreeMap<NodeId, u64>,
     pub log_entries: u64,
+    /// Per peer, the number of dots that this replica has applied and the peer's last report lacks.
     pub peer_lag: BTreeMap<NodeId, u64>,
+    /// Number of dots that peers have reported and this replica lacks, summed over partitions.
     pub behind: u64,
-    /// Partitions of which another owner has not told yet what it has seen.
+    /// Number of partitions for which at least one other owner has not yet reported its causal context.
     pub unheard: u64,
+    /// Number of requests that this shard is coordinating.
     pub under_way: u64,
+    /// Number of log pulls and full syncs in flight.
     pub pulls: u64,
-    /// Rows that wait for the floor: delete rows, ended lives, floors of counters.
+    /// Number of rows awaiting garbage collection: tombstones, expired TTL generations and counter reset baselines.
     pub garbage: u64,
-    /// Partitions in which something waits for the floor: rows, or operation ids to be forgotten.
+    /// Number of partitions that have rows or operation IDs ready for garbage collection.
     pub due: u64,
-    /// Who has held the floor for longest, since when, and where.
+    /// The longest-running garbage-collection round: its partition, its age and the members that it is waiting for.
     pub held: Option<HeldStatus>,
     pub scrub: ScrubStatus,
-    /// Partitions with rows of a full sync that did not come to its end, which are still being entered as seen.
+    /// Number of partitions holding rows from an unfinished full sync whose dots are not in the causal context yet.
     pub unsure: u64,
     pub sync: SyncStatus,
-    /// Others have fenced this node, and why it takes nothing.
+    /// The reason why this node refuses all requests, if its peers have fenced it for being down too long.
     pub fenced_out: Option<&'static str>,
-    /// Members that are away, or fenced.
+    /// Members that are currently down or fenced.
     pub absences: BTreeMap<NodeId, Absence>,
     pub stats: Stats,
 }
 
+/// The deterministic state machine for one subset of a node's partitions.
+///
+/// The caller drives it in batches: [`Shard::begin`], [`Shard::handle`] for each input, [`Shard::handle_timeout`],
+/// [`Shard::finish`], one storage commit, and only then the sends and replies in the [`Outbox`].
 pub struct Shard {
     options: ShardOptions,
     view: Arc<View>,
@@ -102,47 +125,54 @@ pub struct Shard {
     exchange: Exchange,
     floors: Floors,
     fences: Fences,
-    /// Others have fenced this node.
+    /// True once a peer has reported that this node is fenced. The shard then refuses all requests.
     fenced_out: bool,
-    /// A partition in which what the cut allows is being dropped.
+    /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, Cut, Position)>,
     collect_at_us: u64,
     repairs: Repairs,
-    /// How far the rows of a full sync that did not come to its end have been entered as seen.
+    /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
+    /// value is the last row key processed.
     entering: BTreeMap<Partition, Option<bytes::Bytes>>,
     enter_at_us: u64,
     scrub: Scrub,
-    /// What had been seen of the piece's partition when the others were asked for theirs.
+    /// The causal context sent with the current scrub comparison, kept to detect writes that arrive during it.
     scrub_seen: Context,
     alarms: Vec<String>,
     plights: Plights,
+    /// Conditions that started (`true`) or ended (`false`) and that the host has not logged yet.
     turns: Vec<(Plight, bool)>,
-    /// When the next scrub in the background begins.
+    /// Monotonic time at which the next background scrub starts.
     scrub_at_us: u64,
-    /// Before this no further page of a full sync is asked for.
+    /// Earliest monotonic time at which the next full-sync page may be requested. Enforces the sync rate limit.
     page_at_us: u64,
-    /// When somebody last asked for something, in monotonic microseconds.
+    /// Monotonic time of the last client request or replica read or write. Catch-up is throttled while this is recent.
     asked_us: u64,
     scans: BTreeMap<Ticket, Scanning>,
     deliveries: Deliveries,
-    /// By where the hint lies; and which acknowledgement is for which.
+    /// Hints being offloaded to other owners, by the hint's storage key.
     collapses: BTreeMap<Vec<u8>, Collapse>,
+    /// Maps the ticket of each offload message to the hint's storage key.
     collapsing: BTreeMap<Ticket, Vec<u8>>,
-    /// What all owners had seen at an earlier moment: up to there the log goes when it is old enough.
+    /// Per partition, a context that all owners had applied, and the time at which that was known. The log is trimmed
+    /// up to this context once `log_keep_us` has passed.
     cuts: BTreeMap<Partition, (Context, u64)>,
-    /// Partitions whose log goes up to there now, and when the next of them do.
+    /// Partitions whose log is ready to be trimmed.
     trims: BTreeSet<Partition>,
     trim_at_us: u64,
+    /// The next ID for a message that the shard itself (not its coordinator) sends and expects a reply to.
     next: Ticket,
-    /// When the next part of a round begins, which it is, and how many are to be made up for at once.
+    /// Monotonic time at which the next part of the anti-entropy round runs.
     round_at_us: u64,
+    /// Index of the next part of the round, below [`ROUND_PARTS`].
     part: u16,
+    /// Minimum number of parts to run at `round_at_us`. Set to a whole round at start-up and when a peer returns.
     parts_due: u16,
     stats: Stats,
 }
 
 impl Shard {
-    /// A lane over a store that may hold earlier data. Reads what every owned partition has seen.
+    /// Creates a shard over a store that may hold earlier data, and loads the state of every partition that it owns.
     pub fn start(
         options: ShardOptions,
         view: Arc<View>,
@@ -165,7 +195,8 @@ impl Shard {
         for peer in view.peers_of(options.me).map(|member| member.id).filter(|peer| view.is_up(*peer)) {
             exchange.peer_returned(peer);
         }
-        // The lane above, who counts next (a coordinator or its shard), and where this process begins to count.
+        // Ticket layout: the lane from bit 48 up, bit 47 to separate the shard's tickets from the coordinator's, and a
+        // starting value that differs per process, so that a reply to an earlier process matches no current request.
         let begin = if options.planted == Planted::TicketsUsedAgain { 0 } else { u64::MAX };
         let begin = begin & mix64(incarnation.0 ^ now.wall_ms.rotate_left(20) ^ now.mono_us) & ((1 << 40) - 1);
         let tickets = Ticket::from(options.lane) << 48 | begin;
@@ -191,7 +222,7 @@ impl Shard {
             alarms: Vec::new(),
             plights: Plights::default(),
             turns: Vec::new(),
-            // Not all nodes at once, and none just after its start.
+            // Stagger the first scrub, so that nodes neither scrub at the same time nor right after starting.
             scrub_at_us: match options.scrub_interval_us {
                 0 => u64::MAX,
                 interval_us => now.mono_us + interval_us / 2 + mix64(incarnation.0) % (interval_us / 2 + 1),
@@ -215,14 +246,15 @@ impl Shard {
         })
     }
 
-    /// Must be called once before the first input of a turn.
+    /// Starts a batch and detects whether the process was stalled. Call it once before the batch's first input.
     pub fn begin(&mut self, now: Now) {
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
             self.stats.add("stood_still_total", 1);
         }
     }
 
-    /// Takes one input. An error means that the store failed: the turn must be thrown away and the store fenced.
+    /// Processes one input. An error means that the store failed: the caller must discard the batch and stop using the
+    /// store.
     pub fn handle(&mut self, now: Now, input: Input, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.fenced_out {
             self.refuse(input, out);
@@ -263,7 +295,7 @@ impl Shard {
         }
     }
 
-    /// Nothing is taken and nothing asked: what is held here is no part of the cluster any more.
+    /// Answers an input with an error because this node is fenced and its data no longer belongs to the cluster.
     fn refuse(&mut self, input: Input, out: &mut Outbox) {
         let node = self.view.name_of(self.options.me).to_string();
         let cause = FENCED_OUT.to_string();
@@ -284,6 +316,7 @@ impl Shard {
         }
     }
 
+    /// Runs all timer-driven work that is due: request deadlines, anti-entropy, scrubbing and garbage collection.
     pub fn handle_timeout(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.fenced_out {
             return Ok(());
@@ -309,7 +342,7 @@ impl Shard {
         self.hurry_scans(now, turn, out)
     }
 
-    /// When `handle_timeout` wants to be called next, in monotonic microseconds.
+    /// Returns the monotonic time, in microseconds, at which [`Shard::handle_timeout`] should next be called.
     pub fn poll_timeout(&self) -> u64 {
         if self.fenced_out {
             return u64::MAX;
@@ -331,35 +364,40 @@ impl Shard {
         others.into_iter().flatten().fold(self.round_at_us, u64::min)
     }
 
-    /// Must be called once after the last input of a turn, before the commit.
+    /// Ends a batch. Call it once after the batch's last input and before the commit.
     pub fn finish(&mut self, turn: &mut Turn, out: &mut Outbox) {
         self.take_kinds(out);
         self.replica.finish(turn);
     }
 
-    /// Ends everything under way: the store failed or the node stops.
+    /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of
+    /// `error` is true if the request may already have modified data.
     pub fn fail_all(&mut self, now: Now, out: &mut Outbox, error: impl Fn(bool) -> RequestError) {
         self.coordinator.fail_all(&self.view, out, now, &error);
         self.fail_scans(out, error);
     }
 
-    /// What was acknowledged last before the start may be missing here still.
+    /// Returns true if some partition may still lack writes that this node acknowledged just before an unclean
+    /// shutdown.
     pub fn may_lack_its_tail(&self) -> bool {
         self.replica.partitions_loaded().any(|(_, state)| state.tail_lost)
     }
 
-    /// A dot of this incarnation came from outside that was never minted here: the store lost its memory, and the incarnation must
-    /// not be used any more. Tells once.
+    /// Returns and clears the flag that marks local data loss.
+    ///
+    /// The flag is set when a peer sends a dot of this node's incarnation (its writer ID) that the store has no record
+    /// of allocating. The caller must then switch to a new incarnation, or dots would be reused.
     pub fn take_amnesia(&mut self) -> bool {
         std::mem::take(&mut self.replica.amnesia)
     }
 
-    /// Goes on under another incarnation.
+    /// Switches to a new incarnation (writer ID), under which all later dots are allocated.
     pub fn reincarnate(&mut self, incarnation: Incarnation) {
         self.stats.add("incarnations_minted_total", 1);
         self.replica.reincarnate(incarnation);
     }
 
+    /// Returns a snapshot of this shard's gauges and counters.
     pub fn status(&self) -> ShardStatus {
         let mut status = ShardStatus {
             hints: self.hints.count,
@@ -394,7 +432,7 @@ impl Shard {
                         *lag += theirs.lacks(&state.seen);
                         behind = behind.max(state.seen.lacks(theirs));
                     }
-                    // Since this node started, say: it may lack nothing.
+                    // The peer has not reported yet, for example because this node just started. Its lag is unknown.
                     None => unheard = true,
                 }
             }
@@ -404,7 +442,7 @@ impl Shard {
         status
     }
 
-    /// What this node knows of a key.
+    /// Returns this node's local state for one key, for `tidewater explain`: rows, causal context, hints and GC state.
     pub fn explain(&mut self, now: Now, key: &Key, turn: &Turn) -> Result<KeyStatus, StoreError> {
         let partition = self.replica.partition_of(key);
         let mut rows = self.replica.read(turn, key, &Scope::Glance)?;
@@ -436,16 +474,17 @@ impl Shard {
         })
     }
 
-    /// What this lane has seen of a partition, if it has been touched since the start.
+    /// Returns this replica's causal context for a partition, or `None` if the partition's state has not been loaded.
     pub fn seen(&self, partition: Partition) -> Option<&Context> {
         Some(&self.replica.loaded(partition)?.seen)
     }
 
-    /// Is a full sync of a partition under way?
+    /// Returns true if this replica is receiving a full copy of the partition from a peer.
     pub fn is_syncing(&self, partition: Partition) -> bool {
         self.exchange.promised(partition).is_some()
     }
 
+    /// Borrows the coordinator together with the rest of the shard state that it works on.
     fn desk<'a, 'b>(
         &'a mut self,
         now: Now,
@@ -482,7 +521,7 @@ impl Shard {
             return Ok(());
         }
         if let Body::Fenced { store } = body {
-            // Not to be answered: two that fence each other would never end.
+            // Never reply to this message: two nodes that have fenced each other would reply forever.
             if store == self.options.store {
                 self.fence_out(now, from, out);
             }
@@ -616,16 +655,17 @@ impl Shard {
                             background(out, from, partition, Body::ReportDigest { digest, answer: false });
                         }
                     } else {
-                        // It may have lost its disk since it said that it has all of this.
+                        // The peer may have lost its disk since it reported a context that covers the local one.
                         let theirs = self.exchange.seen_by(from, partition);
                         let believed = theirs.is_some_and(|theirs| theirs.covers(&state.seen));
-                        // What it was told before may have gone to one that took nothing from here yet.
+                        // The peer has never reported, so it may have discarded this node's earlier reports.
                         let stranger = theirs.is_none();
                         if believed {
                             self.exchange.withdraw_report(from, partition);
                         }
                         let untold = self.exchange.must_report(from, partition, state.version);
-                        // When both have told each other their digests, one of them begins.
+                        // If both owners sent differing digests, the one with the lower ID sends its full context
+                        // first.
                         if believed || stranger || untold || answer || self.options.me < from {
                             let seen = state.seen.clone();
                             background(out, from, partition, Body::Report { seen, answer: true });
@@ -695,12 +735,13 @@ impl Shard {
                 self.found(finding, turn)?;
             }
             Body::Fences { fences } => {
-                // This node has started anew, on an empty disk: it must not take what all others refuse.
+                // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
+                // its peers.
                 for fence in fences.into_iter().filter(|fence| fence.node != self.options.me) {
                     self.fences.adopt(turn, fence);
                 }
             }
-            // Taken above.
+            // Handled before this match.
             Body::Fenced { .. } => {}
             Body::Scan { ticket, scan } => {
                 let page = self.told_page(now, &scan, turn)?;
@@ -713,6 +754,7 @@ impl Shard {
         Ok(())
     }
 
+    /// Handles a coordinator's write: applies it as an owner, or stores it as a hint for an unreachable owner.
     fn replicate(
         &mut self,
         now: Now,
@@ -747,7 +789,7 @@ impl Shard {
             return Ok(Err(Refusal::Syncing));
         }
         let strays = if role == Role::Owner { self.replica.strays(turn, now, delta)? } else { None };
-        // Nor is it remembered as done, should another try come.
+        // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
         }
@@ -760,17 +802,19 @@ impl Shard {
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 
+    /// Installs a new cluster view and reacts to each peer that went down, returned or replaced its disk.
     fn handle_view(&mut self, now: Now, view: Arc<View>, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         let peers: Vec<NodeId> = self.view.peers_of(self.options.me).map(|member| member.id).collect();
         for peer in peers {
-            // What its data lie in is another than before, and no word of that which came ahead of this news was taken if it was fenced.
+            // A changed store ID means that the peer was wiped. Treat the peer as newly returned: if its old store was
+            // fenced, messages that arrived before this view were refused.
             let emptied =
                 before.store_of(peer) != self.view.store_of(peer) && before.store_of(peer) != StoreId::default();
             if emptied {
                 self.exchange.forget_peer(peer);
-                // They count on what it has reported.
+                // The trim frontiers were computed from the peer's old reports.
                 self.cuts.clear();
                 self.trims.clear();
             }
@@ -786,12 +830,13 @@ impl Shard {
                 _ => {}
             }
         }
-        // Now that what somebody told before it went away does not count any more.
+        // This must run after the loop, which invalidates the reports that returning peers sent before their outage.
         self.learn_absences(turn);
         Ok(())
     }
 
-    /// Writes down who has been emptied, be it this node, and who is back and has nothing more to tell.
+    /// Persists the facts that decide whether a member may be fenced: which members (this node included) were wiped,
+    /// and which peers this replica has caught up with since.
     fn learn_absences(&mut self, turn: &mut Turn) {
         let (view, me) = (self.view.clone(), self.options.me);
         let (replica, exchange) = (&self.replica, &self.exchange);
@@ -800,7 +845,7 @@ impl Shard {
                 replica.partitions_loaded().filter(|(at, _)| view.is_owner(*at, me) && view.is_owner(*at, peer));
             shared.all(|(at, state)| exchange.told_by(peer, at).is_some_and(|theirs| state.seen.covers(theirs)))
         };
-        // Asked of few, and seldom.
+        // Comparing every partition is expensive, so do it only while a record is waiting to be cleared.
         let waits = self.fences.waits();
         let level: Vec<NodeId> =
             view.peers_of(me).map(|peer| peer.id).filter(|peer| waits && view.is_up(*peer) && knows(*peer)).collect();
@@ -814,7 +859,8 @@ impl Shard {
         }
     }
 
-    /// A peer is back, or a link to it is: everything is reported to it, hints for it set off, and its reports acted on at once.
+    /// Handles a peer that came up or whose link was restored: sends it the fence list and its hints, and starts a full
+    /// anti-entropy round whose reports are acted on immediately.
     fn greet(&mut self, now: Now, peer: NodeId, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if !self.view.is_up(peer) {
             return Ok(());
@@ -825,7 +871,7 @@ impl Shard {
         self.replica.may_lack(|partition| view.is_owner(partition, peer));
         self.tell_fences(peer, out);
         self.deliver_all(now, peer, turn, out)?;
-        // At once, not at the next round.
+        // Run a whole round now instead of waiting for the timer.
         self.round_at_us = now.mono_us;
         self.parts_due = ROUND_PARTS;
         Ok(())
@@ -841,15 +887,18 @@ fn held_status(held: Held, view: &View) -> HeldStatus {
     }
 }
 
+/// Queues a latency-sensitive message that a client request is waiting for.
 fn reply(out: &mut Outbox, to: NodeId, partition: Partition, body: Body) {
     out.sends.push((to, Traffic::Foreground, PeerMessage { partition, body }));
 }
 
+/// Queues a low-priority message, such as anti-entropy or hinted handoff traffic.
 fn background(out: &mut Outbox, to: NodeId, partition: Partition, body: Body) {
     out.sends.push((to, Traffic::Background, PeerMessage { partition, body }));
 }
 
-/// Runs a whole turn over a store: inputs, commit, and what is to be said. For tests and simple hosts.
+/// Runs one complete batch: handles the inputs and due timers, commits, and returns the messages and replies to send.
+/// Intended for tests and simple hosts.
 pub fn run_turn(
     shard: &mut Shard,
     now: Now,

@@ -1,4 +1,5 @@
-//! Scans over the keys of a partition: what is held here, and pages put together from a majority of the owners.
+//! Key scans: lists the keys that this replica stores in a partition, and coordinates pages merged from a majority of
+//! the owners. `node::scan` holds the merge rules.
 
 use crate::data::clock::Now;
 use crate::data::consistency::{Consistency, Level};
@@ -18,26 +19,26 @@ use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
 
 use super::{Shard, reply};
 
-/// Rows that a scan looks at before it ends its page, found something or not.
+/// A page ends after this many rows have been examined, even if it contains no live key yet.
 const SCAN_ROWS_MAX: usize = 20_000;
-/// Rows by which a key is told; it is passed over the rest.
+/// Number of rows of one key after which the scan tries to determine the key's type and skip its remaining rows.
 const LARGE_ROWS: usize = 256;
 
-/// A page that somebody waits for.
+/// A client's request for one page of keys, which this shard is coordinating.
 pub(super) struct Scanning {
     ticket: DoorTicket,
     scan: ScanRequest,
     asked_us: u64,
     deadline_us: u64,
-    /// When somebody counts as slow, or the deadline.
+    /// The next time this scan needs attention: when the awaited owners count as slow, or at its deadline.
     due_us: u64,
     stage: Stage,
 }
 
 enum Stage {
-    /// Owners tell what they hold.
+    /// Waiting for the owners' pages.
     Gathering(Gathering),
-    /// Those on which they differ are read: so many are still under way.
+    /// Reading the keys on which the owners' pages differ. `waiting` counts the reads in flight.
     Reading { merged: Merged, owners: u8, waiting: usize },
 }
 
@@ -48,6 +49,7 @@ impl Scanning {
 }
 
 impl Shard {
+    /// Starts coordinating a client's request for one page of a partition's keys.
     pub(super) fn handle_scan(
         &mut self,
         now: Now,
@@ -68,7 +70,7 @@ impl Shard {
             out.pages.push((ticket, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing })));
             return Ok(());
         }
-        // What lies here costs least.
+        // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
         let novice = up.contains(&me) && self.replica.is_novice(turn, partition)?;
         up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != novice));
@@ -90,7 +92,8 @@ impl Shard {
         self.go_on(now, asked, scanning, false, turn, out)
     }
 
-    /// Asks whoever is still to be asked, and ends the gathering when enough have told, or when it `must_end`.
+    /// Advances a scan: asks further owners as needed, and merges their pages once enough have replied or `must_end` is
+    /// set. Keys on which the pages differ are then read individually.
     fn go_on(
         &mut self,
         now: Now,
@@ -162,7 +165,7 @@ impl Shard {
         Ok(())
     }
 
-    /// An owner has told its page, or will not.
+    /// Records an owner's page, or its error, and advances the scan.
     pub(super) fn take_page(
         &mut self,
         now: Now,
@@ -181,7 +184,7 @@ impl Shard {
         self.go_on(now, asked, scanning, false, turn, out)
     }
 
-    /// The link to a node broke.
+    /// Records a disconnection error in every scan that is waiting for a page from this node.
     pub(super) fn no_pages_from(
         &mut self,
         now: Now,
@@ -202,8 +205,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Somebody is slow: another is asked, and if there is none and nothing is heard of him, it goes by those who have told. At the deadline
-    /// it ends.
+    /// Handles scan timers. When an owner is slow, another one is asked. If none is left and the awaited owners are
+    /// unresponsive, or the deadline has passed, the scan proceeds with the pages that it has.
     pub(super) fn hurry_scans(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let due: Vec<Ticket> =
             self.scans.iter().filter(|(_, scanning)| scanning.due_us <= now.mono_us).map(|(asked, _)| *asked).collect();
@@ -215,7 +218,7 @@ impl Shard {
                     for node in gathering.awaited() {
                         self.coordinator.missed(*node, scanning.asked_us, now.mono_us);
                     }
-                    // Who is only slow may hold what nobody else has told of.
+                    // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.
                     let is_silent = |node: &NodeId| self.coordinator.is_silent(*node, now.mono_us);
                     let must_end = gathering.hurry() && gathering.awaited().iter().all(is_silent) || late;
                     scanning.due_us = scanning.deadline_us.min(now.mono_us + self.options.stand_in_after_us);
@@ -231,7 +234,7 @@ impl Shard {
         Ok(())
     }
 
-    /// What was read for scans is put where it belongs.
+    /// Applies the results of the per-key type lookups to their scans, and replies to each scan that is now complete.
     pub(super) fn take_kinds(&mut self, out: &mut Outbox) {
         for (asked, place, result) in std::mem::take(&mut out.kinds) {
             let Some(mut scanning) = self.scans.remove(&asked) else { continue };
@@ -252,13 +255,14 @@ impl Shard {
         }
     }
 
-    /// Nothing is told any more: the store failed or the node stops.
+    /// Fails every in-flight scan, because the store failed or the node is stopping.
     pub(super) fn fail_scans(&mut self, out: &mut Outbox, error: impl Fn(bool) -> RequestError) {
         let failed = std::mem::take(&mut self.scans).into_values();
         out.pages.extend(failed.map(|scanning| (scanning.ticket, Err(error(false)))));
     }
 
-    /// The page that this owner tells. What a full sync is still bringing would be missing in it: then another must be asked.
+    /// Returns this replica's page for a scan. Returns an `Unavailable` error while a full sync is filling the
+    /// partition, because the page would be incomplete.
     pub(super) fn told_page(
         &mut self,
         now: Now,
@@ -276,7 +280,7 @@ impl Shard {
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))
     }
 
-    /// The page of what is held here.
+    /// Lists one page of the live keys stored locally, in key-hash order.
     fn scan_here(&mut self, now: Now, scan: &ScanRequest, turn: &Turn) -> Result<ScanPage, StoreError> {
         let start = scan.partition.0.to_be_bytes();
         let from = match scan.after {
@@ -339,26 +343,29 @@ impl Shard {
     }
 }
 
-/// A key whose rows are being looked at.
+/// The key that a local scan is currently examining, with the rows needed to determine its type.
 struct Found {
     hash: u64,
     key: Key,
     rows: Vec<(Path, Row)>,
     looked: usize,
-    /// What it is by the rows that have been put aside.
+    /// The key's type according to the rows already examined and discarded.
     kind: Option<Kind>,
 }
 
-/// Where a look at a key's rows goes on.
+/// Where a local scan continues after a row.
 enum Goes {
+    /// At the next row.
     On,
-    /// What is left out says nothing more, but a set counts for more than what has been found.
+    /// At the key's set members. The rows in between cannot change the key's type, but a live member would make it a
+    /// set.
     ToMembers,
-    /// Behind the key.
+    /// At the next key.
     Over,
 }
 
 impl Found {
+    /// Adds one row of the key and decides which rows can be skipped.
     fn add(&mut self, path: Path, row: Row, wall_ms: u64) -> Goes {
         let component = path.component;
         self.looked += 1;
@@ -375,24 +382,25 @@ impl Found {
         if self.looked > SCAN_ROWS_MAX {
             let goes_on =
                 component <= Component::Deadline || object.will_end(wall_ms) || object.endless_life().is_some();
-            // Rather a key that has ended than one too few, or a look that keeps everybody waiting.
+            // At the row limit, assume that the key is live. Listing an expired key is better than omitting a live one
+            // or blocking the shard.
             self.kind = kind.or_else(|| goes_on.then(|| kind_of(component)));
             return Goes::Over;
         }
-        // How lives end is needed further on.
+        // Keep the rows that carry expiry times: they decide whether later rows are live.
         let tells = [Component::Register, Component::Deadline];
         self.rows = object.rows.into_iter().filter(|(path, _)| tells.contains(&path.component)).collect();
         if kind.is_some() && !was_known && component < Component::Member { Goes::ToMembers } else { Goes::On }
     }
 
-    /// `None`: nothing of it is visible.
+    /// Returns the key and its type, or `None` if the key has no live value.
     fn end(self, wall_ms: u64) -> Option<(Key, Kind)> {
         let kind = plan::kind(&Object::new(self.rows), wall_ms).or(self.kind)?;
         Some((self.key, kind))
     }
 }
 
-/// What a key would be of which this is visible.
+/// Returns the type of a key that has a live row of this component.
 fn kind_of(component: Component) -> Kind {
     match component {
         Component::Member => Kind::Set,
@@ -403,6 +411,7 @@ fn kind_of(component: Component) -> Kind {
     }
 }
 
+/// Replies to the client with the merged page, leaving out keys that turned out not to exist.
 fn end(scanning: Scanning, out: &mut Outbox) {
     if let Stage::Reading { merged, .. } = scanning.stage {
         let keys = merged.keys.into_iter().filter_map(|(key, kind)| Some((key, kind?))).collect();

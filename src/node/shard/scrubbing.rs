@@ -1,4 +1,4 @@
-//! Scrubs: pieces compared with the other owners, and what is done about a finding.
+//! The shard's side of a scrub: reads row ranges, sends their digests to the other owners and acts on mismatches.
 
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
@@ -12,6 +12,7 @@ use crate::wire::message::Body;
 use super::{Shard, background};
 
 impl Shard {
+    /// Starts a scrub of all partitions that this shard owns, with `pause_us` between row ranges.
     pub(super) fn begin_scrub(&mut self, now: Now, pause_us: u64) {
         let me = self.options.me;
         let (lane, lanes) = (self.options.lane, self.options.lanes);
@@ -20,12 +21,13 @@ impl Shard {
         self.scrub.begin(mine, now.mono_us, pause_us);
     }
 
-    /// The next piece of a scrub: read here, and asked for of the other owners.
+    /// Computes the digest of the scrub's next row range, if one is due, and asks the other owners for theirs.
     pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let Some(Piece { partition, from }) = self.scrub.next(now.mono_us) else { return Ok(()) };
         let me = self.options.me;
         let others: Vec<NodeId> = self.view.owners(partition).filter(|owner| *owner != me).collect();
-        // What ended by clocks that were ahead is dropped by some, and kept by others until it ends again.
+        // Rows legitimately differ during a pull or an unfinished full sync. They also differ after clocks were set
+        // back: some owners have collected values that expired early, and others keep them until they expire again.
         let busy = self.exchange.is_pulling(partition)
             || self.replica.state(turn, partition)?.unsure
             || self.replica.as_of(turn, now, partition)?.is_behind();
@@ -37,7 +39,8 @@ impl Shard {
         let digest = self.replica.digest(turn, partition, &from, wall_ms)?;
         self.stats.add("scrub_rows_total", digest.rows);
         if digest.unseen > 0 {
-            // They reach the others when they are entered.
+            // Some rows have dots outside the causal context. Mark them as leftover sync rows, so that their dots are
+            // added to the context and anti-entropy spreads them.
             self.stats.add("scrub_findings_total", 1);
             self.stats.add("scrub_rows_unseen_total", digest.unseen);
             self.replica.begin_sync(turn, partition)?;
@@ -55,12 +58,13 @@ impl Shard {
         self.found(finding, turn)
     }
 
-    /// What a scrub found is told by the host, which sees the count; here it is repaired if it is this node that is wrong.
+    /// Raises an alarm for a scrub mismatch. If all other owners agree against this node, also drops the local copy of
+    /// the partition, so that a full sync replaces it.
     pub(super) fn found(&mut self, finding: Option<Finding>, turn: &mut Turn) -> Result<(), StoreError> {
         let Some(finding) = finding else { return Ok(()) };
         self.stats.add("scrub_findings_total", 1);
         let text = match finding {
-            // What has been taken since may be nowhere else: it must not be forgotten with the rest.
+            // A write accepted since the comparison may exist only here, so the partition must not be dropped.
             Finding::OddOneOut(partition) if self.replica.state(turn, partition)?.seen != self.scrub_seen => {
                 format!("{partition:?} here is not what all other owners held, and has changed since: scrub again")
             }
@@ -78,12 +82,13 @@ impl Shard {
         Ok(())
     }
 
-    /// What has begun (`true`) or is over since this was asked last.
+    /// Drains the degraded conditions that started (`true`) or ended (`false`) since the last call, for the host to
+    /// log.
     pub fn take_turns(&mut self) -> Vec<(Plight, bool)> {
         std::mem::take(&mut self.turns)
     }
 
-    /// What a person must be told, once.
+    /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.
     pub fn take_alarms(&mut self) -> Vec<String> {
         std::mem::take(&mut self.alarms)
     }
