@@ -55,11 +55,11 @@ pub struct Fences {
     absent_since_us: BTreeMap<NodeId, u64>,
     /// Members that this process has seen up. This node may share writes with such a member that no other node has, so
     /// it requires the full maximum downtime by its own clock, even if the proposer lost contact much earlier.
-    met: BTreeSet<NodeId>,
+    seen_up: BTreeSet<NodeId>,
     /// For each member, the other members that were fenced or wiped since this node last caught up with it. The member
     /// may now hold the only copy of writes that it acknowledged together with them. Each entry names the lane that
     /// recorded it, because a lane catches up only on its own partitions.
-    fenced_since: BTreeMap<NodeId, BTreeSet<(NodeId, u16)>>,
+    lost_since_sync: BTreeMap<NodeId, BTreeSet<(NodeId, u16)>>,
     lane: u16,
     lanes: u16,
     /// Maximum downtime in microseconds before a member is fenced. 0 disables fencing.
@@ -85,7 +85,7 @@ impl Fences {
         turn.scan(Space::Meta, &[AWAY_TAG], &upper_bound(&[AWAY_TAG]), &mut |key, _| {
             // Load the records of all lanes, because the number of lanes may have changed since they were written.
             if let (Some(away), Some(other), Some(lane)) = (number_at(key, 1), number_at(key, 9), key.last_chunk()) {
-                let since = fences.fenced_since.entry(NodeId(away)).or_default();
+                let since = fences.lost_since_sync.entry(NodeId(away)).or_default();
                 since.insert((NodeId(other), u16::from_be_bytes(*lane)));
             }
             true
@@ -96,7 +96,7 @@ impl Fences {
     /// Returns true if some member was fenced or wiped and this node has not caught up with all remaining members
     /// since.
     pub fn waits(&self) -> bool {
-        !self.fenced_since.is_empty()
+        !self.lost_since_sync.is_empty()
     }
 
     /// Persists changed store IDs, and clears the records of members that this node has caught up with. `is_level`
@@ -105,21 +105,21 @@ impl Fences {
     /// Returns true if a member was newly found to be wiped. The caller must then get fresh reports from all peers,
     /// because older ones may omit writes that a peer shared only with the wiped member.
     pub fn learn(&mut self, turn: &mut Turn, view: &View, me: NodeId, is_level: impl Fn(NodeId) -> bool) -> bool {
-        let is_other = |node: NodeId| {
-            let told = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
-            told.is_some_and(|store| self.stores.get(&node).is_some_and(|held| *held != store))
+        let was_wiped = |node: NodeId| {
+            let announced = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
+            announced.is_some_and(|store| self.stores.get(&node).is_some_and(|held| *held != store))
         };
         // Also clear the records of a member that has itself been wiped, even if this node missed its return.
-        let back = |node: &NodeId| view.is_up(*node) && is_level(*node) || is_other(*node);
+        let back = |node: &NodeId| view.is_up(*node) && is_level(*node) || was_wiped(*node);
         let back: Vec<NodeId> = view.peers_of(me).map(|member| member.id).filter(back).collect();
         for node in back {
-            for (other, lane) in self.fenced_since.remove(&node).into_iter().flatten() {
+            for (other, lane) in self.lost_since_sync.remove(&node).into_iter().flatten() {
                 if lane % self.lanes == self.lane {
                     turn.delete(Space::Meta, away_key(node, other, lane));
                 }
             }
         }
-        let mut is_any_gone = false;
+        let mut any_wiped = false;
         for member in view.peers_of(me) {
             let store = view.store_of(member.id);
             if store == StoreId::default() {
@@ -134,17 +134,17 @@ impl Fences {
             if held.is_some_and(|held| held != store && !self.has_fenced(member.id, held)) {
                 // Include live members: they may go down before this node has copied their writes.
                 self.gone_since(turn, view.peers_of(me).map(|other| other.id), member.id);
-                is_any_gone = true;
+                any_wiped = true;
             }
         }
-        is_any_gone
+        any_wiped
     }
 
     /// Records that member `gone` was fenced or wiped, so each of `others` may hold the only copy of writes that it
     /// acknowledged together with `gone`.
     pub fn gone_since(&mut self, turn: &mut Turn, others: impl Iterator<Item = NodeId>, gone: NodeId) {
         for other in others.filter(|other| *other != gone) {
-            if self.fenced_since.entry(other).or_default().insert((gone, self.lane)) {
+            if self.lost_since_sync.entry(other).or_default().insert((gone, self.lane)) {
                 turn.put(Space::Meta, away_key(other, gone, self.lane), Vec::new());
             }
         }
@@ -152,8 +152,8 @@ impl Fences {
 
     /// Returns a member's store ID from the view or else the last persisted one, or the default ID if it is unknown.
     fn store_of(&self, view: &View, node: NodeId) -> StoreId {
-        let told = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
-        told.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
+        let announced = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
+        announced.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
     }
 
     /// Updates each peer's downtime from a new cluster view.
@@ -163,7 +163,7 @@ impl Fences {
             let was_here =
                 store != StoreId::default() && self.stores.get(&member.id).is_some_and(|held| *held != store);
             if view.is_up(member.id) {
-                self.met.insert(member.id);
+                self.seen_up.insert(member.id);
                 self.absent_since_us.remove(&member.id);
             } else if was_here {
                 // The member rejoined with an empty disk and went down again without this node seeing it up.
@@ -196,7 +196,7 @@ impl Fences {
 
     /// Returns the down members that a GC round may exclude: those already fenced and those now due to be fenced.
     pub fn without(&self, turn: &Turn, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
-        let most = view.up_members().count() * 2 > view.layout.members.len();
+        let sees_majority = view.up_members().count() * 2 > view.layout.members.len();
         let mut without = Vec::new();
         for member in view.peers_of(me).filter(|member| !view.is_up(member.id)) {
             let node = member.id;
@@ -205,11 +205,11 @@ impl Fences {
             if self.is_fenced(view, node) {
                 let store = if known == StoreId::default() { before.unwrap_or_default() } else { known };
                 without.push(Fence { node, store });
-            } else if most
+            } else if sees_majority
                 && self.horizon_us > 0
                 && known != StoreId::default()
-                && self.away_us(node, now_us) >= self.horizon_us
-                && self.is_dispensable(turn, view, node)?
+                && self.downtime_us(node, now_us) >= self.horizon_us
+                && self.is_safe_to_fence(turn, view, node)?
             {
                 without.push(Fence { node, store: known });
             }
@@ -221,7 +221,7 @@ impl Fences {
     ///
     /// Members that are already fenced or wiped, and down members earlier in the layout, count first against the limit
     /// on fenced members. A fence applies to the whole node, so the records of all lanes are considered.
-    fn is_dispensable(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
+    fn is_safe_to_fence(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
         if self.is_fenced(view, node) {
             return Ok(true);
         }
@@ -233,15 +233,15 @@ impl Fences {
                 gone.insert(member);
             }
         }
-        gone.extend(self.fenced_since.get(&node).into_iter().flatten().map(|(other, _)| *other));
+        gone.extend(self.lost_since_sync.get(&node).into_iter().flatten().map(|(other, _)| *other));
         let of_any_lane = [&[AWAY_TAG][..], &node.0.to_be_bytes()].concat();
         turn.scan(Space::Meta, &of_any_lane, &upper_bound(&of_any_lane), &mut |key, _| {
             gone.extend(number_at(key, 9).map(NodeId));
             true
         })?;
-        let most = Self::most(view);
+        let limit = Self::fenced_max(view);
         for next in members().filter(|member| !view.is_up(*member)) {
-            if gone.len() < most {
+            if gone.len() < limit {
                 gone.insert(next);
             }
         }
@@ -249,10 +249,10 @@ impl Fences {
     }
 
     /// Returns the maximum number of members that may be fenced at the same time.
-    fn most(view: &View) -> usize {
+    fn fenced_max(view: &View) -> usize {
         // With several zones, a quorum within one zone can be as small as two nodes.
-        let most = if view.zone_names().len() > 1 { 1 } else { usize::MAX };
-        (view.owner_count().saturating_sub(1) / 2).min(most)
+        let limit = if view.zone_names().len() > 1 { 1 } else { usize::MAX };
+        (view.owner_count().saturating_sub(1) / 2).min(limit)
     }
 
     /// Returns true if the member is already fenced or has been down long enough, from this node's view, to be fenced:
@@ -260,15 +260,15 @@ impl Fences {
     ///
     /// A fence on an earlier store does not count. The proposer may have missed that the member rejoined empty and
     /// accepted new writes.
-    fn is_away(&self, view: &View, fence: Fence, now_us: u64, settle_us: u64) -> bool {
+    fn is_down_long_enough(&self, view: &View, fence: Fence, now_us: u64, settle_us: u64) -> bool {
         let is_up = view.is_up(fence.node);
-        let away_us = self.away_us(fence.node, now_us);
+        let downtime_us = self.downtime_us(fence.node, now_us);
         match self.other_store(view, fence) {
-            Some(_) => !is_up && self.horizon_us > 0 && away_us >= self.horizon_us,
+            Some(_) => !is_up && self.horizon_us > 0 && downtime_us >= self.horizon_us,
             None => {
-                let met = self.met.contains(&fence.node);
-                let least_us = if met { settle_us.max(self.horizon_us) } else { settle_us };
-                self.has_fenced(fence.node, fence.store) || !is_up && away_us >= least_us
+                let seen_up = self.seen_up.contains(&fence.node);
+                let least_us = if seen_up { settle_us.max(self.horizon_us) } else { settle_us };
+                self.has_fenced(fence.node, fence.store) || !is_up && downtime_us >= least_us
             }
         }
     }
@@ -289,7 +289,7 @@ impl Fences {
         now_us: u64,
         settle_us: u64,
     ) -> Result<bool, StoreError> {
-        Ok(self.is_away(view, fence, now_us, settle_us) && self.is_dispensable(turn, view, fence.node)?)
+        Ok(self.is_down_long_enough(view, fence, now_us, settle_us) && self.is_safe_to_fence(turn, view, fence.node)?)
     }
 
     /// Applies a fence that a GC round proposed, if this node agrees. The member must have been down from this node's
@@ -350,15 +350,15 @@ impl Fences {
         view.peers_of(me).map(|member| member.id).filter_map(move |node| {
             let fenced = self.is_fenced(view, node);
             let away = self.absent_since_us.contains_key(&node);
-            let for_us = self.away_us(node, now_us);
-            let may_be = self.horizon_us > 0 && !fenced && Self::most(view) > 0;
+            let for_us = self.downtime_us(node, now_us);
+            let may_be = self.horizon_us > 0 && !fenced && Self::fenced_max(view) > 0;
             // A member that is still unfenced after the maximum downtime is held back by the limit on fenced members.
             let left_us = self.horizon_us.checked_sub(for_us).filter(|left_us| may_be && *left_us > 0);
             (fenced || away).then_some((node, Absence { for_us, left_us, fenced }))
         })
     }
 
-    fn away_us(&self, node: NodeId, now_us: u64) -> u64 {
+    fn downtime_us(&self, node: NodeId, now_us: u64) -> u64 {
         self.absent_since_us.get(&node).map_or(0, |since_us| now_us.saturating_sub(*since_us))
     }
 }
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_away_beyond_the_horizon_is_fenced_until_it_is_empty() {
+    fn a_member_down_beyond_the_maximum_downtime_is_fenced_until_it_is_wiped() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -440,7 +440,7 @@ mod tests {
         assert_eq!(
             fences.agree(&mut turn, &away, fence, 5 + SETTLE_US - 1, SETTLE_US).unwrap(),
             None,
-            "it was here just now"
+            "the member went down too recently"
         );
         assert!(!fences.is_fenced(&away, node(2)));
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
@@ -449,14 +449,14 @@ mod tests {
         let turn = Turn::new(&store as &dyn Storage);
         let fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
         let back = view([true, true, true]);
-        assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "it is remembered");
-        assert!(fences.is_fenced(&back.with_store(node(2), StoreId(0)), node(2)), "nobody knows what it brings");
-        assert!(!fences.is_fenced(&back.with_store(node(2), StoreId(99)), node(2)), "it has been emptied");
+        assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "the fence is persisted");
+        assert!(fences.is_fenced(&back.with_store(node(2), StoreId(0)), node(2)), "its store is unknown");
+        assert!(!fences.is_fenced(&back.with_store(node(2), StoreId(99)), node(2)), "the member was wiped");
     }
 
     /// An old fence must not exclude a rejoined member at its next outage: it may hold the only copy of new writes.
     #[test]
-    fn who_was_fenced_once_and_came_back_empty_is_waited_for_as_long_as_anybody() {
+    fn a_rejoined_member_gets_the_full_maximum_downtime_again() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -471,21 +471,27 @@ mod tests {
         fences.observe(&unheard, node(0), 0);
         assert!(fences.refuses(&unheard, node(2)) && !fences.is_fenced(&unheard, node(2)));
         assert!(fences.without(&turn, &unheard, node(0), HORIZON_US - 1).unwrap().is_empty());
-        assert!(!fences.is_away(&unheard, before, HORIZON_US - 1, SETTLE_US), "another member has missed its return");
+        assert!(
+            !fences.is_down_long_enough(&unheard, before, HORIZON_US - 1, SETTLE_US),
+            "the proposer missed the rejoin"
+        );
         assert_eq!(fences.agree(&mut turn, &unheard, before, HORIZON_US - 1, SETTLE_US).unwrap(), None);
 
         let now = Fence { node: node(2), store: StoreId(12) };
         assert_eq!(fences.without(&turn, &unheard, node(0), HORIZON_US).unwrap(), [now]);
-        assert!(fences.is_away(&unheard, before, HORIZON_US, SETTLE_US), "for long enough, whatever it was");
+        assert!(
+            fences.is_down_long_enough(&unheard, before, HORIZON_US, SETTLE_US),
+            "down long enough with either store"
+        );
         let older = Fence { node: node(2), store: StoreId(5) };
         assert_eq!(fences.agree(&mut turn, &unheard, older, HORIZON_US, SETTLE_US).unwrap(), Some(true));
-        assert!(fences.is_fenced(&unheard, node(2)), "whoever is left out is so with all that it brings");
+        assert!(fences.is_fenced(&unheard, node(2)), "the current store is fenced too");
         assert_eq!(fences.all(), [older, before, now]);
     }
 
     /// Two of three owners that are cut off together may have acknowledged writes that no other node has.
     #[test]
-    fn as_many_as_make_a_quorum_are_never_fenced() {
+    fn a_quorum_of_members_is_never_fenced() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -494,7 +500,11 @@ mod tests {
         let first = Fence { node: node(3), store: StoreId(13) };
         let second = Fence { node: node(4), store: StoreId(14) };
         assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap(), [first]);
-        assert_eq!(fences.agree(&mut turn, &away, second, HORIZON_US, SETTLE_US).unwrap(), None, "whoever asks first");
+        assert_eq!(
+            fences.agree(&mut turn, &away, second, HORIZON_US, SETTLE_US).unwrap(),
+            None,
+            "layout order decides"
+        );
         assert_eq!(fences.agree(&mut turn, &away, first, HORIZON_US, SETTLE_US).unwrap(), Some(true));
         assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
         assert_eq!(fences.agree(&mut turn, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
@@ -509,7 +519,7 @@ mod tests {
         fences.observe(&replaced, node(0), 0);
         assert!(
             fences.without(&turn, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty(),
-            "a restart does not forget it"
+            "the record survives a restart"
         );
         let back = view_of([true; 5]).with_store(node(3), StoreId(99));
         fences.observe(&back, node(0), 10 * HORIZON_US);
@@ -518,13 +528,13 @@ mod tests {
         assert_eq!(
             fences.without(&turn, &replaced, node(0), 11 * HORIZON_US).unwrap(),
             [second],
-            "it has been back since"
+            "this node has since caught up with the member"
         );
     }
 
     /// The down member may hold the only copy of writes that it acknowledged together with the wiped one.
     #[test]
-    fn who_went_away_before_another_was_emptied_is_never_fenced() {
+    fn a_member_that_was_down_when_another_was_wiped_is_not_fenced() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -545,13 +555,13 @@ mod tests {
 
     /// The member is up during the wipe, but goes down before this node has copied the writes that only those two held.
     #[test]
-    fn who_went_away_after_another_was_emptied_is_fenced_once_all_was_had_from_it() {
+    fn after_a_wipe_a_member_is_fenced_only_once_its_writes_are_copied() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
         assert!(!fences.learn(&mut turn, &view([true; 3]), node(0), |_| true));
         let emptied = view([true; 3]).with_store(node(1), StoreId(99));
-        assert!(fences.learn(&mut turn, &emptied, node(0), |_| true), "what was told before does not count");
+        assert!(fences.learn(&mut turn, &emptied, node(0), |_| true), "earlier reports are stale");
         let away = emptied.with_up(node(2), false);
         fences.observe(&away, node(0), 0);
         fences.learn(&mut turn, &away, node(0), |_| true);
@@ -559,12 +569,12 @@ mod tests {
         assert!(!fences.learn(&mut turn, &emptied, node(0), |_| true));
         let fence = Fence { node: node(2), store: StoreId(12) };
         assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap(), [fence]);
-        assert!(!fences.waits(), "nothing is remembered of a cluster that is well");
+        assert!(!fences.waits(), "a healthy cluster keeps no records");
     }
 
     /// One lane catching up must not clear the record for the other lanes.
     #[test]
-    fn each_lane_answers_for_its_own_partitions() {
+    fn every_lane_must_catch_up_before_a_member_is_fenced() {
         let store = MemoryStore::default();
         let emptied = view([true, true, false]).with_store(node(1), StoreId(99));
         let back = view([true; 3]).with_store(node(1), StoreId(99));
@@ -598,7 +608,7 @@ mod tests {
 
     /// Two nodes of one zone never own the same partition, but one can be the fallback node in a quorum with the other.
     #[test]
-    fn nodes_that_own_nothing_together_may_have_made_a_quorum_all_the_same() {
+    fn the_limit_also_covers_members_that_share_no_partition() {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -621,7 +631,7 @@ mod tests {
 
     /// Two of five owners that are cut off together can satisfy the local quorum of their zone.
     #[test]
-    fn as_many_as_make_a_quorum_of_a_zone_are_never_fenced() {
+    fn a_zone_quorum_is_never_fenced() {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         for (zones, fenced) in [(1, 2), (2, 1)] {
@@ -642,7 +652,7 @@ mod tests {
     /// The proposer may have lost contact long before this node did, while this node and the member kept accepting
     /// writes.
     #[test]
-    fn who_has_met_a_member_must_have_missed_it_for_as_long_as_the_asker() {
+    fn a_node_that_saw_the_member_up_waits_the_full_maximum_downtime() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
@@ -656,7 +666,7 @@ mod tests {
 
     /// With two replicas, fencing one owner would leave acknowledged writes on the other owner's disk alone.
     #[test]
-    fn the_owners_that_are_left_make_a_quorum() {
+    fn the_remaining_owners_form_a_quorum() {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         for (replicas, fenced) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
@@ -672,7 +682,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_fences_nobody() {
+    fn a_minority_fences_no_member() {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();

@@ -20,7 +20,7 @@ use crate::wire::codec;
 /// Stores and retrieves one shard's hints, and tracks their number and size.
 #[derive(Default)]
 pub struct Hints {
-    kept: BTreeMap<(NodeId, Partition), Count>,
+    counts: BTreeMap<(NodeId, Partition), Count>,
     pub count: u64,
     pub bytes: u64,
     /// Set when a hint is refused because the size limit is reached. The shard clears it once per anti-entropy round.
@@ -86,7 +86,7 @@ impl Hints {
     /// Returns the distinct deltas stored for a key, across all intended owners.
     pub fn of_key(&self, turn: &Turn, partition: Partition, key: &Key) -> Result<Vec<Delta>, StoreError> {
         let mut deltas: Vec<Delta> = Vec::new();
-        for (owner, _) in self.kept.keys().filter(|(_, held)| *held == partition) {
+        for (owner, _) in self.counts.keys().filter(|(_, held)| *held == partition) {
             for (_, delta) in scan(turn, &key_prefix(partition, *owner, key), usize::MAX)? {
                 if !deltas.contains(&delta) {
                     deltas.push(delta);
@@ -123,11 +123,11 @@ impl Hints {
         let size = (at.len() + value.len()) as u64;
         self.count -= 1;
         self.bytes -= size;
-        if let Some(count) = self.kept.get_mut(&(owner, partition)) {
+        if let Some(count) = self.counts.get_mut(&(owner, partition)) {
             count.hints -= 1;
             count.bytes -= size;
             if count.hints == 0 {
-                self.kept.remove(&(owner, partition));
+                self.counts.remove(&(owner, partition));
             }
         }
         Ok(())
@@ -135,25 +135,25 @@ impl Hints {
 
     /// Returns every (intended owner, partition) pair that has at least one stored hint.
     pub fn owed(&self) -> impl Iterator<Item = (NodeId, Partition)> + '_ {
-        self.kept.keys().copied()
+        self.counts.keys().copied()
     }
 
     /// Returns true if any hint is stored for this partition.
     pub fn has_any(&self, partition: Partition) -> bool {
-        self.kept.keys().any(|(_, held)| *held == partition)
+        self.counts.keys().any(|(_, held)| *held == partition)
     }
 
     /// Returns the number of stored hints per intended owner.
     pub fn by_owner(&self) -> BTreeMap<NodeId, u64> {
         let mut owners = BTreeMap::new();
-        for ((owner, _), count) in &self.kept {
+        for ((owner, _), count) in &self.counts {
             *owners.entry(*owner).or_insert(0) += count.hints;
         }
         owners
     }
 
     fn add(&mut self, owner: NodeId, partition: Partition, size: u64) {
-        let count = self.kept.entry((owner, partition)).or_default();
+        let count = self.counts.entry((owner, partition)).or_default();
         count.hints += 1;
         count.bytes += size;
         self.count += 1;
@@ -213,7 +213,7 @@ mod tests {
     /// A write that is re-sent with extra mutations lists its original mutations first, so hints are keyed by the last
     /// dot.
     #[test]
-    fn a_second_round_is_kept_beside_the_first_and_each_of_them_once() {
+    fn an_extended_delta_is_stored_beside_the_original_and_duplicates_are_skipped() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut hints = Hints::default();

@@ -1,37 +1,70 @@
-//! WHAT a node decides. Pure: time, seeds and views are handed in; nothing here reads a clock, a socket or a disk of its own.
+//! The decision logic of a node, as deterministic state machines. The caller supplies time, seeds, the cluster view and
+//! a storage handle; this layer opens no clock, socket or file, so the simulator runs the same code as a real node.
 //!
 //! ```text
-//!            Input ──> shard (one match) ──┬── coordinator   the life of a request: route, gather, decide, replicate
-//!                                          ├── replica       rows, seen, log; applying, reading, minting
-//!                                          ├── hints         what is kept for owners that are away
-//!                                          ├── exchange      who lacks what, and asking for it
-//!                                          ├── repair        what a read found lacking, looked at again
-//!                                          ├── scan          pages of keys, put together from several owners
-//!                                          ├── floor         what nobody needs any more
-//!                                          ├── fence         who was away for so long that it must come back empty
-//!                                          ├── plight        what an outage brings, told when it begins and is over
-//!                                          └── scrub         whether owners really hold the same
-//!            datagrams ──┬── membership ──> who is up
-//!                        └── timekeeping ─> what time it is
+//! Input ──> shard ──┬── coordinator    runs a request: route, read, decide, replicate, reply
+//!                   ├── replica        rows, causal contexts and the replication log
+//!                   ├── hints          writes stored for unreachable owners
+//!                   ├── anti_entropy   finds and pulls writes that this replica missed
+//!                   ├── read_repair    delayed repairs of rows that a read found missing
+//!                   ├── scan           merges pages of keys from several owners
+//!                   ├── gc_watermark   decides when tombstones and other garbage may be dropped
+//!                   ├── fence          excludes members that were down too long
+//!                   ├── conditions     degraded states, logged when they start and end
+//!                   └── scrub          compares stored rows between owners
+//! datagrams ──┬── membership           detects which members are up (SWIM)
+//!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
-//! A lane's turn: inputs are handled one by one over one overlay of the store; the overlay is committed once; only then is the outbox
-//! sent and answered. Whatever is said is therefore on disk before it is said.
 //!
-//! It trusts the store to be atomic and honest about errors, and the layout about ownership. It does not trust clocks, liveness or
-//! the order, number and freshness of messages.
+//! A shard works in batches ([`io`]). It handles inputs one by one over an overlay of the store, the host commits the
+//! overlay once, and only then does the host send the shard's messages and replies.
+//!
+//! This layer assumes that commits are atomic, that the store reports its errors and that the layout is right about
+//! ownership. It tolerates wrong clocks, wrong liveness information, and messages that are lost, reordered, duplicated
+//! or late.
 
+pub mod anti_entropy;
+pub mod clock_sync;
+pub mod conditions;
 pub mod coordinator;
-pub mod exchange;
 pub mod fence;
-pub mod floor;
+pub mod gc_watermark;
 pub mod hints;
+pub mod injected_bugs;
+pub mod io;
 pub mod membership;
-pub mod planted;
-pub mod plight;
-pub mod repair;
+pub mod read_repair;
 pub mod replica;
 pub mod scan;
 pub mod scrub;
 pub mod shard;
-pub mod timekeeping;
-pub mod turn;
+
+// Former module names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub mod exchange {
+    pub use super::anti_entropy::*;
+}
+#[doc(hidden)]
+pub mod floor {
+    pub use super::gc_watermark::*;
+}
+#[doc(hidden)]
+pub mod planted {
+    pub use super::injected_bugs::*;
+}
+#[doc(hidden)]
+pub mod plight {
+    pub use super::conditions::*;
+}
+#[doc(hidden)]
+pub mod repair {
+    pub use super::read_repair::*;
+}
+#[doc(hidden)]
+pub mod timekeeping {
+    pub use super::clock_sync::*;
+}
+#[doc(hidden)]
+pub mod turn {
+    pub use super::io::*;
+}

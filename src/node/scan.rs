@@ -13,16 +13,16 @@ use crate::data::path::key_hash;
 use crate::wire::message::ToldPage;
 
 /// Maximum number of keys per page that need an individual read because the owners' pages disagree about them.
-const DOUBTED_MAX: usize = 256;
+const DISPUTED_MAX: usize = 256;
 
 /// Collects one scan page from a majority of a partition's owners: tracks which owners were asked and their replies.
 #[derive(Debug)]
-pub struct Gathering {
+pub struct PageCollector {
     needed: usize,
     /// Number of extra owners to ask because the awaited ones are slow.
     spare: usize,
     /// Owners not asked yet, with the most preferred last.
-    left: Vec<NodeId>,
+    unasked: Vec<NodeId>,
     awaited: Vec<NodeId>,
     pages: Vec<ToldPage>,
     refused: Option<RequestError>,
@@ -36,15 +36,15 @@ pub struct Merged {
     pub next: Option<u64>,
 }
 
-impl Gathering {
+impl PageCollector {
     /// Starts collecting for a partition with `owners` owners. `up` lists the live ones, most preferred first.
     pub fn new(owners: usize, mut up: Vec<NodeId>) -> Self {
         up.reverse();
-        Self { needed: owners / 2 + 1, spare: 0, left: up, awaited: Vec::new(), pages: Vec::new(), refused: None }
+        Self { needed: owners / 2 + 1, spare: 0, unasked: up, awaited: Vec::new(), pages: Vec::new(), refused: None }
     }
 
     fn votes(&self) -> usize {
-        self.pages.iter().filter(|told| !told.novice).count()
+        self.pages.iter().filter(|reply| !reply.novice).count()
     }
 
     /// Returns the next owner to ask and marks it as awaited. Call repeatedly until it returns `None`.
@@ -52,7 +52,7 @@ impl Gathering {
         if self.votes() + self.awaited.len() >= self.needed + self.spare {
             return None;
         }
-        let node = self.left.pop()?;
+        let node = self.unasked.pop()?;
         self.awaited.push(node);
         Some(node)
     }
@@ -61,7 +61,7 @@ impl Gathering {
     /// is left to ask and at least one page has arrived.
     pub fn hurry(&mut self) -> bool {
         self.spare = self.awaited.len();
-        self.left.is_empty() && !self.pages.is_empty()
+        self.unasked.is_empty() && !self.pages.is_empty()
     }
 
     pub fn awaits(&self, node: NodeId) -> bool {
@@ -83,7 +83,7 @@ impl Gathering {
 
     /// Returns true if a majority has sent pages, or every reachable owner has replied.
     pub fn is_done(&self) -> bool {
-        self.votes() >= self.needed || self.left.is_empty() && self.awaited.is_empty()
+        self.votes() >= self.needed || self.unasked.is_empty() && self.awaited.is_empty()
     }
 
     /// Returns (pages needed, pages received) if fewer than a majority of the owners sent a page.
@@ -95,12 +95,12 @@ impl Gathering {
     /// page, returns the last error received, if any.
     pub fn end(mut self) -> Result<Vec<ScanPage>, Option<RequestError>> {
         if self.votes() >= self.needed {
-            self.pages.retain(|told| !told.novice);
+            self.pages.retain(|reply| !reply.novice);
         }
         if self.pages.is_empty() {
             return Err(self.refused);
         }
-        Ok(self.pages.into_iter().map(|told| told.page).collect())
+        Ok(self.pages.into_iter().map(|reply| reply.page).collect())
     }
 }
 
@@ -114,32 +114,36 @@ pub fn merge(mut pages: Vec<ScanPage>) -> Merged {
         return Merged { keys: keys.into_iter().map(|(key, kind)| (key, Some(kind))).collect(), next };
     }
     let all = pages.len();
-    let mut told: BTreeMap<(u64, Key), (Option<Kind>, usize)> = BTreeMap::new();
+    let mut listed: BTreeMap<(u64, Key), (Option<Kind>, usize)> = BTreeMap::new();
     for (key, kind) in pages.into_iter().flat_map(|page| page.keys) {
         let hash = key_hash(&key);
         if next.is_some_and(|next| hash > next) {
             continue;
         }
-        let (held, times) = told.entry((hash, key)).or_insert((Some(kind), 0));
+        let (held, times) = listed.entry((hash, key)).or_insert((Some(kind), 0));
         *times += 1;
         *held = held.filter(|held| *held == kind);
     }
-    let mut merged = Merged { keys: Vec::with_capacity(told.len()), next };
-    let mut doubted = 0;
+    let mut merged = Merged { keys: Vec::with_capacity(listed.len()), next };
+    let mut disputed = 0;
     let mut last = None;
-    for ((hash, key), (kind, times)) in told {
+    for ((hash, key), (kind, times)) in listed {
         // Keys with equal hashes are never split over two pages.
-        if let Some(last) = last.filter(|last| doubted >= DOUBTED_MAX && *last != hash) {
+        if let Some(last) = last.filter(|last| disputed >= DISPUTED_MAX && *last != hash) {
             merged.next = Some(last);
             break;
         }
         let kind = kind.filter(|_| times == all);
-        doubted += usize::from(kind.is_none());
+        disputed += usize::from(kind.is_none());
         merged.keys.push((key, kind));
         last = Some(hash);
     }
     merged
 }
+
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use PageCollector as Gathering;
 
 #[cfg(test)]
 mod tests {
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_walk_goes_on_where_the_shortest_page_ends() {
+    fn the_scan_continues_where_the_shortest_page_ends() {
         let all = keys(0..10);
         let short = ScanPage { keys: all[..4].to_vec(), next: Some(hash(&all, 3)) };
         let whole = ScanPage { keys: all.clone(), next: None };
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_not_all_tell_alike_is_doubted() {
+    fn keys_on_which_owners_disagree_need_a_read() {
         let all = keys(0..3);
         let mut other = all.clone();
         other[0].1 = Kind::Set;
@@ -178,51 +182,51 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_doubts_is_short_and_nothing_is_left_out() {
+    fn a_page_of_disputed_keys_ends_early_without_skipping_keys() {
         let all = keys(0..1_000);
         let pages = || vec![ScanPage { keys: all.clone(), next: None }, ScanPage { keys: Vec::new(), next: None }];
         let merged = merge(pages());
-        assert_eq!(merged.keys.len(), DOUBTED_MAX);
-        assert_eq!(merged.next, Some(hash(&all, DOUBTED_MAX - 1)));
+        assert_eq!(merged.keys.len(), DISPUTED_MAX);
+        assert_eq!(merged.next, Some(hash(&all, DISPUTED_MAX - 1)));
     }
 
     #[test]
-    fn another_is_asked_for_who_is_slow_or_refuses() {
+    fn a_slow_or_bootstrapping_owner_is_replaced_by_another() {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-        let told = |novice| Ok(ToldPage { page: ScanPage { keys: Vec::new(), next: None }, novice });
-        let page = || told(false);
-        let mut gathering = Gathering::new(3, nodes.to_vec());
-        assert_eq!(gathering.ask_next(), Some(nodes[0]));
-        assert_eq!(gathering.ask_next(), Some(nodes[1]));
-        assert_eq!(gathering.ask_next(), None);
-        gathering.take(nodes[0], page());
-        assert!(!gathering.hurry(), "another can be asked");
-        assert_eq!(gathering.ask_next(), Some(nodes[2]));
-        assert_eq!(gathering.ask_next(), None);
-        assert!(!gathering.is_done());
-        assert!(gathering.hurry(), "one that told is better than none");
-        gathering.take(nodes[2], page());
-        assert!(gathering.is_done());
-        assert_eq!(gathering.end().map(|pages| pages.len()), Ok(2));
+        let reply = |novice| Ok(ToldPage { page: ScanPage { keys: Vec::new(), next: None }, novice });
+        let page = || reply(false);
+        let mut collector = PageCollector::new(3, nodes.to_vec());
+        assert_eq!(collector.ask_next(), Some(nodes[0]));
+        assert_eq!(collector.ask_next(), Some(nodes[1]));
+        assert_eq!(collector.ask_next(), None);
+        collector.take(nodes[0], page());
+        assert!(!collector.hurry(), "another can be asked");
+        assert_eq!(collector.ask_next(), Some(nodes[2]));
+        assert_eq!(collector.ask_next(), None);
+        assert!(!collector.is_done());
+        assert!(collector.hurry(), "no owner is left to ask and one page has arrived");
+        collector.take(nodes[2], page());
+        assert!(collector.is_done());
+        assert_eq!(collector.end().map(|pages| pages.len()), Ok(2));
 
-        let mut gathering = Gathering::new(3, nodes[..1].to_vec());
-        assert_eq!(gathering.ask_next(), Some(nodes[0]));
-        assert_eq!(gathering.ask_next(), None);
-        gathering.take(nodes[0], page());
-        assert!(gathering.is_done(), "there is nobody else");
+        let mut collector = PageCollector::new(3, nodes[..1].to_vec());
+        assert_eq!(collector.ask_next(), Some(nodes[0]));
+        assert_eq!(collector.ask_next(), None);
+        collector.take(nodes[0], page());
+        assert!(collector.is_done(), "no other owner can be asked");
 
-        let mut gathering = Gathering::new(3, nodes.to_vec());
-        while let Some(node) = gathering.ask_next() {
-            gathering.take(node, told(node != nodes[2]));
+        let mut collector = PageCollector::new(3, nodes.to_vec());
+        while let Some(node) = collector.ask_next() {
+            collector.take(node, reply(node != nodes[2]));
         }
-        assert!(gathering.is_done());
-        assert_eq!(gathering.falls_short(), None, "there is nobody else");
-        assert_eq!(gathering.end().map(|pages| pages.len()), Ok(3));
+        assert!(collector.is_done());
+        assert_eq!(collector.falls_short(), None, "no other owner can be asked");
+        assert_eq!(collector.end().map(|pages| pages.len()), Ok(3));
 
-        let mut gathering = Gathering::new(3, nodes.to_vec());
-        while let Some(node) = gathering.ask_next() {
-            gathering.take(node, told(node == nodes[0]));
+        let mut collector = PageCollector::new(3, nodes.to_vec());
+        while let Some(node) = collector.ask_next() {
+            collector.take(node, reply(node == nodes[0]));
         }
-        assert_eq!(gathering.end().map(|pages| pages.len()), Ok(2), "two others have told");
+        assert_eq!(collector.end().map(|pages| pages.len()), Ok(2), "two owners in sync have replied");
     }
 }

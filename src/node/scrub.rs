@@ -21,25 +21,25 @@ use crate::wire::status::ScrubStatus;
 /// A comparison that is not answered by all owners within this time is retried.
 const ANSWER_US: u64 = 2_000_000;
 /// Delay before retrying a range that could not be compared, for example because the owners' causal contexts differed.
-const AGAIN_US: u64 = 200_000;
+const RETRY_US: u64 = 200_000;
 /// Delay before comparing a range again after its digests differed.
-const DOUBT_US: u64 = 2_000_000;
+const RECHECK_US: u64 = 2_000_000;
 /// Number of retries after which a partition is skipped, because its owners are unreachable or never have equal
 /// contexts.
 const TRIES_MAX: u32 = 20;
 /// Number of consecutive digest mismatches needed to report a finding.
-const DOUBTS_MAX: u32 = 3;
+const MISMATCHES_MAX: u32 = 3;
 
 /// The start of the next row range that a scrub compares.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct RowRange {
     pub partition: Partition,
     /// The first row key of the range. Empty for the start of the partition.
     pub from: Bytes,
 }
 
 /// A row range whose local digest has been computed and whose comparison with the other owners is in flight.
-struct Asked {
+struct Comparison {
     number: Ticket,
     digest: u128,
     /// The row key at which the next range starts, or `None` if this is the partition's last range.
@@ -66,10 +66,10 @@ pub enum Finding {
 #[derive(Default)]
 pub struct Scrub {
     queue: VecDeque<Partition>,
-    piece: Option<Piece>,
-    asked: Option<Asked>,
+    range: Option<RowRange>,
+    comparison: Option<Comparison>,
     tries: u32,
-    doubts: u32,
+    mismatches: u32,
     next_us: u64,
     pause_us: u64,
     report: ScrubStatus,
@@ -88,15 +88,15 @@ impl Scrub {
         self.report = ScrubStatus { running: true, partitions: self.queue.len() as u64, ..ScrubStatus::default() };
         self.pause_us = pause_us;
         self.next_us = now_us;
-        self.piece = None;
-        self.asked = None;
-        self.turn_page();
+        self.range = None;
+        self.comparison = None;
+        self.next_partition();
     }
 
-    fn turn_page(&mut self) {
-        self.piece = self.queue.pop_front().map(|partition| Piece { partition, from: Bytes::new() });
-        (self.tries, self.doubts) = (0, 0);
-        if self.piece.is_none() {
+    fn next_partition(&mut self) {
+        self.range = self.queue.pop_front().map(|partition| RowRange { partition, from: Bytes::new() });
+        (self.tries, self.mismatches) = (0, 0);
+        if self.range.is_none() {
             self.report.running = false;
         }
     }
@@ -108,23 +108,23 @@ impl Scrub {
 
     /// Returns the monotonic time at which [`Scrub::next`] should be called.
     pub fn poll_timeout(&self) -> u64 {
-        match (&self.asked, &self.piece) {
-            (Some(asked), _) => asked.until_us,
+        match (&self.comparison, &self.range) {
+            (Some(comparison), _) => comparison.until_us,
             (None, Some(_)) => self.next_us,
             (None, None) => u64::MAX,
         }
     }
 
     /// Returns the row range to read and compare now, if one is due.
-    pub fn next(&mut self, now_us: u64) -> Option<Piece> {
-        if let Some(asked) = self.asked.take_if(|asked| asked.until_us <= now_us) {
-            drop(asked);
-            self.try_again(now_us, AGAIN_US);
+    pub fn next(&mut self, now_us: u64) -> Option<RowRange> {
+        if let Some(comparison) = self.comparison.take_if(|comparison| comparison.until_us <= now_us) {
+            drop(comparison);
+            self.try_again(now_us, RETRY_US);
         }
-        if self.asked.is_some() || self.next_us > now_us {
+        if self.comparison.is_some() || self.next_us > now_us {
             return None;
         }
-        self.piece.clone()
+        self.range.clone()
     }
 
     /// Schedules a retry of the current row range after `wait_us`, or skips the partition after too many retries.
@@ -134,13 +134,13 @@ impl Scrub {
         if self.tries > TRIES_MAX {
             self.report.skipped += 1;
             self.report.partitions_done += 1;
-            self.turn_page();
+            self.next_partition();
         }
     }
 
     /// Postpones the current row range because an owner is down or the partition is still catching up.
     pub fn cannot_ask(&mut self, now_us: u64) {
-        self.try_again(now_us, AGAIN_US);
+        self.try_again(now_us, RETRY_US);
     }
 
     /// Records the local digest of the current row range and starts waiting for the digests of `others`. `next` is the
@@ -157,58 +157,66 @@ impl Scrub {
         let waiting: BTreeSet<NodeId> = others.collect();
         let alone = waiting.is_empty();
         let until_us = now_us + ANSWER_US;
-        self.asked = Some(Asked { number, digest, next, rows, waiting, answers: BTreeMap::new(), until_us });
+        self.comparison = Some(Comparison { number, digest, next, rows, waiting, answers: BTreeMap::new(), until_us });
         if alone { self.compare(now_us) } else { None }
     }
 
     /// Records an owner's digest of the current row range (`None` if the owner cannot compare now). Returns a finding
     /// if this reply confirms a mismatch.
     pub fn take(&mut self, from: NodeId, number: Ticket, digest: Option<u128>, now_us: u64) -> Option<Finding> {
-        let asked = self.asked.as_mut().filter(|asked| asked.number == number)?;
-        if !asked.waiting.remove(&from) {
+        let comparison = self.comparison.as_mut().filter(|comparison| comparison.number == number)?;
+        if !comparison.waiting.remove(&from) {
             return None;
         }
-        asked.answers.insert(from, digest);
-        if asked.waiting.is_empty() { self.compare(now_us) } else { None }
+        comparison.answers.insert(from, digest);
+        if comparison.waiting.is_empty() { self.compare(now_us) } else { None }
     }
 
     fn compare(&mut self, now_us: u64) -> Option<Finding> {
-        let (asked, piece) = (self.asked.take()?, self.piece.clone()?);
-        if asked.answers.values().any(Option::is_none) {
-            self.try_again(now_us, AGAIN_US);
+        let (comparison, range) = (self.comparison.take()?, self.range.clone()?);
+        if comparison.answers.values().any(Option::is_none) {
+            self.try_again(now_us, RETRY_US);
             return None;
         }
-        let others: Vec<u128> = asked.answers.values().flatten().copied().collect();
-        let differing: Vec<NodeId> =
-            asked.answers.iter().filter(|(_, theirs)| **theirs != Some(asked.digest)).map(|(node, _)| *node).collect();
-        if !differing.is_empty() && self.doubts + 1 < DOUBTS_MAX {
-            self.doubts += 1;
-            self.next_us = now_us + DOUBT_US;
+        let others: Vec<u128> = comparison.answers.values().flatten().copied().collect();
+        let differing: Vec<NodeId> = comparison
+            .answers
+            .iter()
+            .filter(|(_, theirs)| **theirs != Some(comparison.digest))
+            .map(|(node, _)| *node)
+            .collect();
+        if !differing.is_empty() && self.mismatches + 1 < MISMATCHES_MAX {
+            self.mismatches += 1;
+            self.next_us = now_us + RECHECK_US;
             return None;
         }
-        self.report.rows += asked.rows;
-        (self.tries, self.doubts) = (0, 0);
+        self.report.rows += comparison.rows;
+        (self.tries, self.mismatches) = (0, 0);
         self.next_us = now_us + self.pause_us;
         if differing.is_empty() {
-            match asked.next {
-                Some(from) => self.piece = Some(Piece { from, ..piece }),
+            match comparison.next {
+                Some(from) => self.range = Some(RowRange { from, ..range }),
                 None => {
                     self.report.partitions_done += 1;
-                    self.turn_page();
+                    self.next_partition();
                 }
             }
             return None;
         }
         self.report.findings += 1;
         self.report.partitions_done += 1;
-        self.turn_page();
+        self.next_partition();
         let agreed = others.len() > 1 && others.windows(2).all(|pair| pair[0] == pair[1]);
         Some(match agreed {
-            true => Finding::OddOneOut(piece.partition),
-            false => Finding::Differs(piece.partition, differing),
+            true => Finding::OddOneOut(range.partition),
+            false => Finding::Differs(range.partition, differing),
         })
     }
 }
+
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use RowRange as Piece;
 
 #[cfg(test)]
 mod tests {
@@ -224,43 +232,43 @@ mod tests {
 
     /// Runs one comparison against two other owners.
     fn compare(scrub: &mut Scrub, now_us: u64, mine: u128, theirs: [Option<u128>; 2]) -> Option<Finding> {
-        scrub.next(now_us).expect("a piece is due");
+        scrub.next(now_us).expect("a range is due");
         assert_eq!(scrub.ask(now_us, mine, None, 10, [NodeId(2), NodeId(3)].into_iter(), now_us), None);
         assert_eq!(scrub.take(NodeId(2), now_us, theirs[0], now_us), None);
         scrub.take(NodeId(3), now_us, theirs[1], now_us)
     }
 
     #[test]
-    fn the_odd_one_out_is_found_when_it_stays_so() {
+    fn a_persistent_mismatch_with_all_other_owners_blames_this_node() {
         let mut scrub = begun();
         assert_eq!(compare(&mut scrub, 0, 7, [Some(8), Some(8)]), None);
-        assert_eq!(scrub.next(1), None, "it is looked at again later");
-        assert_eq!(compare(&mut scrub, DOUBT_US, 7, [Some(8), Some(8)]), None);
-        let found = compare(&mut scrub, 2 * DOUBT_US, 7, [Some(8), Some(8)]);
+        assert_eq!(scrub.next(1), None, "the recheck is delayed");
+        assert_eq!(compare(&mut scrub, RECHECK_US, 7, [Some(8), Some(8)]), None);
+        let found = compare(&mut scrub, 2 * RECHECK_US, 7, [Some(8), Some(8)]);
         assert_eq!(found, Some(Finding::OddOneOut(P)));
         assert_eq!((scrub.report().findings, scrub.report().partitions_done), (1, 1));
     }
 
     #[test]
-    fn who_is_wrong_may_not_be_known() {
+    fn a_mismatch_with_one_owner_does_not_blame_this_node() {
         let mut scrub = begun();
         for round in 0..2 {
-            assert_eq!(compare(&mut scrub, round * DOUBT_US, 7, [Some(7), Some(8)]), None);
+            assert_eq!(compare(&mut scrub, round * RECHECK_US, 7, [Some(7), Some(8)]), None);
         }
-        let found = compare(&mut scrub, 2 * DOUBT_US, 7, [Some(7), Some(8)]);
+        let found = compare(&mut scrub, 2 * RECHECK_US, 7, [Some(7), Some(8)]);
         assert_eq!(found, Some(Finding::Differs(P, vec![NodeId(3)])));
     }
 
     #[test]
-    fn owners_that_have_not_seen_the_same_are_not_compared() {
+    fn owners_with_different_contexts_are_not_compared() {
         let mut scrub = begun();
         let mut now_us = 0;
         for _ in 0..=TRIES_MAX {
             assert_eq!(compare(&mut scrub, now_us, 7, [Some(8), None]), None);
-            now_us += AGAIN_US;
+            now_us += RETRY_US;
         }
         assert_eq!((scrub.report().skipped, scrub.report().findings), (1, 0));
-        assert_eq!(scrub.next(now_us), Some(Piece { partition: Partition(5), from: Bytes::new() }));
+        assert_eq!(scrub.next(now_us), Some(RowRange { partition: Partition(5), from: Bytes::new() }));
         assert_eq!(compare(&mut scrub, now_us, 7, [Some(7), Some(7)]), None);
         let report = scrub.report();
         assert_eq!((report.running, report.partitions_done, report.rows), (false, 2, 10));

@@ -10,10 +10,10 @@ use crate::data::op::{Key, Kind, Op, Reply, Request, RequestError, ScanPage, Sca
 use crate::data::path::{Component, Path, parse_row_key, row_prefix};
 use crate::data::row::Row;
 use crate::node::coordinator::{Origin, plan};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::{Outbox, RequestTicket};
 use crate::node::replica::{Turn, corrupt, decode, upper_bound};
-use crate::node::scan::{Gathering, Merged, merge};
-use crate::node::turn::{DoorTicket, Outbox};
+use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
 
@@ -25,8 +25,8 @@ const SCAN_ROWS_MAX: usize = 20_000;
 const LARGE_ROWS: usize = 256;
 
 /// A client's request for one page of keys, which this shard is coordinating.
-pub(super) struct Scanning {
-    ticket: DoorTicket,
+pub(super) struct PendingScan {
+    ticket: RequestTicket,
     scan: ScanRequest,
     asked_us: u64,
     deadline_us: u64,
@@ -37,12 +37,12 @@ pub(super) struct Scanning {
 
 enum Stage {
     /// Waiting for the owners' pages.
-    Gathering(Gathering),
+    Collecting(PageCollector),
     /// Reading the keys on which the owners' pages differ. `waiting` counts the reads in flight.
     Reading { merged: Merged, owners: u8, waiting: usize },
 }
 
-impl Scanning {
+impl PendingScan {
     pub(super) fn due_us(&self) -> u64 {
         self.due_us
     }
@@ -53,7 +53,7 @@ impl Shard {
     pub(super) fn handle_scan(
         &mut self,
         now: Now,
-        ticket: DoorTicket,
+        ticket: RequestTicket,
         scan: ScanRequest,
         turn: &mut Turn,
         out: &mut Outbox,
@@ -75,62 +75,62 @@ impl Shard {
         let novice = up.contains(&me) && self.replica.is_novice(turn, partition)?;
         up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != novice));
         let owners = match self.options.planted {
-            Planted::PagesOfOne => 1,
+            InjectedBug::PagesOfOne => 1,
             _ => self.view.owners(partition).count(),
         };
         let deadline_us = now.mono_us.saturating_add(scan.timeout_us.min(self.options.settle_us));
-        let scanning = Scanning {
+        let scanning = PendingScan {
             ticket,
             scan,
             asked_us: now.mono_us,
             deadline_us,
             due_us: deadline_us.min(now.mono_us + self.options.stand_in_after_us),
-            stage: Stage::Gathering(Gathering::new(owners, up)),
+            stage: Stage::Collecting(PageCollector::new(owners, up)),
         };
-        let asked = self.next;
-        self.next += 1;
-        self.go_on(now, asked, scanning, false, turn, out)
+        let asked = self.next_ticket;
+        self.next_ticket += 1;
+        self.advance_scan(now, asked, scanning, false, turn, out)
     }
 
     /// Advances a scan: asks further owners as needed, and merges their pages once enough have replied or `must_end` is
     /// set. Keys on which the pages differ are then read individually.
-    fn go_on(
+    fn advance_scan(
         &mut self,
         now: Now,
         asked: Ticket,
-        mut scanning: Scanning,
+        mut scanning: PendingScan,
         must_end: bool,
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let Stage::Gathering(mut gathering) = scanning.stage else {
+        let Stage::Collecting(mut collector) = scanning.stage else {
             self.scans.insert(asked, scanning);
             return Ok(());
         };
-        while let Some(node) = gathering.ask_next() {
+        while let Some(node) = collector.ask_next() {
             if node == self.options.me {
-                gathering.take(node, self.told_page(now, &scanning.scan, turn)?);
+                collector.take(node, self.serve_scan_page(now, &scanning.scan, turn)?);
             } else {
                 let scan = scanning.scan.clone();
                 reply(out, node, scan.partition, Body::Scan { ticket: asked, scan });
             }
         }
-        if !gathering.is_done() && !must_end {
-            scanning.stage = Stage::Gathering(gathering);
+        if !collector.is_done() && !must_end {
+            scanning.stage = Stage::Collecting(collector);
             self.scans.insert(asked, scanning);
             return Ok(());
         }
         if scanning.scan.majority
-            && let Some((needed, reachable)) = gathering.falls_short()
+            && let Some((needed, reachable)) = collector.falls_short()
         {
             let owners = self.view.owners(scanning.scan.partition);
-            let missing = owners.filter(|node| !self.view.is_up(*node) || gathering.awaits(*node));
+            let missing = owners.filter(|node| !self.view.is_up(*node) || collector.awaits(*node));
             let missing = missing.map(|node| self.view.name_of(node).to_string()).collect();
             out.pages.push((scanning.ticket, Err(RequestError::Unavailable { needed, reachable, missing })));
             return Ok(());
         }
-        let missing = gathering.awaited().iter().map(|node| self.view.name_of(*node).to_string()).collect();
-        let pages = match gathering.end() {
+        let missing = collector.awaited().iter().map(|node| self.view.name_of(*node).to_string()).collect();
+        let pages = match collector.end() {
             Ok(pages) => pages,
             Err(refused) => {
                 let timeout = RequestError::Timeout { needed: 1, got: 0, missing, mutation: false };
@@ -140,23 +140,23 @@ impl Shard {
         };
         let owners = pages.len() as u8;
         let merged = merge(pages);
-        let doubted: Vec<(usize, Key)> = merged
+        let disputed: Vec<(usize, Key)> = merged
             .keys
             .iter()
             .enumerate()
             .filter(|(_, (_, kind))| kind.is_none())
             .map(|(place, (key, _))| (place, key.clone()))
             .collect();
-        self.stats.add("scan_keys_read_total", doubted.len() as u64);
+        self.stats.add("scan_keys_read_total", disputed.len() as u64);
         scanning.due_us = scanning.deadline_us;
-        scanning.stage = Stage::Reading { merged, owners, waiting: doubted.len() };
-        if doubted.is_empty() {
+        scanning.stage = Stage::Reading { merged, owners, waiting: disputed.len() };
+        if disputed.is_empty() {
             end(scanning, out);
             return Ok(());
         }
         let timeout_us = scanning.deadline_us.saturating_sub(now.mono_us);
         self.scans.insert(asked, scanning);
-        for (place, key) in doubted {
+        for (place, key) in disputed {
             let consistency = Consistency { read: Level::Count(owners), ..Consistency::default() };
             let request = Request { consistency, timeout_us, ..Request::new(key, Op::Kind) };
             let (coordinator, mut desk) = self.desk(now, turn, out);
@@ -166,7 +166,7 @@ impl Shard {
     }
 
     /// Records an owner's page, or its error, and advances the scan.
-    pub(super) fn take_page(
+    pub(super) fn handle_scan_page(
         &mut self,
         now: Now,
         from: NodeId,
@@ -176,53 +176,58 @@ impl Shard {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let Some(mut scanning) = self.scans.remove(&asked) else { return Ok(()) };
-        if let Stage::Gathering(gathering) = &mut scanning.stage
-            && gathering.awaits(from)
+        if let Stage::Collecting(collector) = &mut scanning.stage
+            && collector.awaits(from)
         {
-            gathering.take(from, page);
+            collector.take(from, page);
         }
-        self.go_on(now, asked, scanning, false, turn, out)
+        self.advance_scan(now, asked, scanning, false, turn, out)
     }
 
     /// Records a disconnection error in every scan that is waiting for a page from this node.
-    pub(super) fn no_pages_from(
+    pub(super) fn disconnect_scans(
         &mut self,
         now: Now,
         node: NodeId,
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let awaits = |scanning: &Scanning| match &scanning.stage {
-            Stage::Gathering(gathering) => gathering.awaits(node),
+        let awaits = |scanning: &PendingScan| match &scanning.stage {
+            Stage::Collecting(collector) => collector.awaits(node),
             Stage::Reading { .. } => false,
         };
         let concerned: Vec<Ticket> =
             self.scans.iter().filter(|(_, scanning)| awaits(scanning)).map(|(asked, _)| *asked).collect();
         for asked in concerned {
             let error = RequestError::Disconnected { node: self.view.name_of(node).to_string(), mutation: false };
-            self.take_page(now, node, asked, Err(error), turn, out)?;
+            self.handle_scan_page(now, node, asked, Err(error), turn, out)?;
         }
         Ok(())
     }
 
     /// Handles scan timers. When an owner is slow, another one is asked. If none is left and the awaited owners are
     /// unresponsive, or the deadline has passed, the scan proceeds with the pages that it has.
-    pub(super) fn hurry_scans(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn handle_scan_timeouts(
+        &mut self,
+        now: Now,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
         let due: Vec<Ticket> =
             self.scans.iter().filter(|(_, scanning)| scanning.due_us <= now.mono_us).map(|(asked, _)| *asked).collect();
         for asked in due {
             let Some(mut scanning) = self.scans.remove(&asked) else { continue };
             let late = scanning.deadline_us <= now.mono_us;
             match &mut scanning.stage {
-                Stage::Gathering(gathering) => {
-                    for node in gathering.awaited() {
+                Stage::Collecting(collector) => {
+                    for node in collector.awaited() {
                         self.coordinator.missed(*node, scanning.asked_us, now.mono_us);
                     }
                     // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.
                     let is_silent = |node: &NodeId| self.coordinator.is_silent(*node, now.mono_us);
-                    let must_end = gathering.hurry() && gathering.awaited().iter().all(is_silent) || late;
+                    let must_end = collector.hurry() && collector.awaited().iter().all(is_silent) || late;
                     scanning.due_us = scanning.deadline_us.min(now.mono_us + self.options.stand_in_after_us);
-                    self.go_on(now, asked, scanning, must_end, turn, out)?;
+                    self.advance_scan(now, asked, scanning, must_end, turn, out)?;
                 }
                 Stage::Reading { owners, .. } => {
                     let needed = *owners;
@@ -235,7 +240,7 @@ impl Shard {
     }
 
     /// Applies the results of the per-key type lookups to their scans, and replies to each scan that is now complete.
-    pub(super) fn take_kinds(&mut self, out: &mut Outbox) {
+    pub(super) fn apply_scan_lookups(&mut self, out: &mut Outbox) {
         for (asked, place, result) in std::mem::take(&mut out.kinds) {
             let Some(mut scanning) = self.scans.remove(&asked) else { continue };
             let Stage::Reading { merged, waiting, .. } = &mut scanning.stage else { continue };
@@ -263,16 +268,16 @@ impl Shard {
 
     /// Returns this replica's page for a scan. Returns an `Unavailable` error while a full sync is filling the
     /// partition, because the page would be incomplete.
-    pub(super) fn told_page(
+    pub(super) fn serve_scan_page(
         &mut self,
         now: Now,
         scan: &ScanRequest,
         turn: &Turn,
     ) -> Result<Result<ToldPage, RequestError>, StoreError> {
         let is_empty = self.replica.state(turn, scan.partition)?.seen == Context::default();
-        let brings =
-            self.exchange.promised(scan.partition).is_some() || is_empty && self.exchange.is_pulling(scan.partition);
-        if !brings {
+        let is_filling = self.anti_entropy.promised(scan.partition).is_some()
+            || is_empty && self.anti_entropy.is_pulling(scan.partition);
+        if !is_filling {
             let novice = self.replica.is_novice(turn, scan.partition)?;
             return Ok(Ok(ToldPage { page: self.scan_here(now, scan, turn)?, novice }));
         }
@@ -292,7 +297,7 @@ impl Shard {
         let wall_ms = now.wall_ms;
         let as_of = self.replica.as_of(turn, now, scan.partition)?;
         let mut page = ScanPage { keys: Vec::new(), next: None };
-        let mut found: Option<Found> = None;
+        let mut found: Option<ScannedKey> = None;
         let (mut looked, mut bytes) = (0, 0);
         let mut damaged = None;
         let end = upper_bound(&start);
@@ -325,11 +330,11 @@ impl Shard {
                 }
                 let found = found.get_or_insert_with(|| {
                     bytes += key.bytes.len();
-                    Found { hash, key, rows: Vec::new(), looked: 0, kind: None }
+                    ScannedKey { hash, key, rows: Vec::new(), looked: 0, kind: None }
                 });
                 next = match (found.add(path, row, wall_ms), row_prefix(at)) {
-                    (Goes::Over, Some(prefix)) => Some(upper_bound(prefix)),
-                    (Goes::ToMembers, Some(prefix)) => Some([prefix, &[Component::Member as u8]].concat()),
+                    (Resume::NextKey, Some(prefix)) => Some(upper_bound(prefix)),
+                    (Resume::Members, Some(prefix)) => Some([prefix, &[Component::Member as u8]].concat()),
                     _ => None,
                 };
                 next.is_none()
@@ -344,7 +349,7 @@ impl Shard {
 }
 
 /// The key that a local scan is currently examining, with the rows needed to determine its type.
-struct Found {
+struct ScannedKey {
     hash: u64,
     key: Key,
     rows: Vec<(Path, Row)>,
@@ -354,43 +359,43 @@ struct Found {
 }
 
 /// Where a local scan continues after a row.
-enum Goes {
+enum Resume {
     /// At the next row.
-    On,
+    NextRow,
     /// At the key's set members. The rows in between cannot change the key's type, but a live member would make it a
     /// set.
-    ToMembers,
+    Members,
     /// At the next key.
-    Over,
+    NextKey,
 }
 
-impl Found {
+impl ScannedKey {
     /// Adds one row of the key and decides which rows can be skipped.
-    fn add(&mut self, path: Path, row: Row, wall_ms: u64) -> Goes {
+    fn add(&mut self, path: Path, row: Row, wall_ms: u64) -> Resume {
         let component = path.component;
         self.looked += 1;
         self.rows.push((path, row));
         if self.rows.len() < LARGE_ROWS || !self.rows.len().is_power_of_two() {
-            return Goes::On;
+            return Resume::NextRow;
         }
         let object = Object::new(std::mem::take(&mut self.rows));
         let kind = plan::kind(&object, wall_ms).or(self.kind);
         let was_known = std::mem::replace(&mut self.kind, kind).is_some();
         if matches!(kind, Some(Kind::String | Kind::Set)) {
-            return Goes::Over;
+            return Resume::NextKey;
         }
         if self.looked > SCAN_ROWS_MAX {
-            let goes_on =
+            let may_be_live =
                 component <= Component::Deadline || object.will_end(wall_ms) || object.endless_life().is_some();
             // At the row limit, assume that the key is live. Listing an expired key is better than omitting a live one
             // or blocking the shard.
-            self.kind = kind.or_else(|| goes_on.then(|| kind_of(component)));
-            return Goes::Over;
+            self.kind = kind.or_else(|| may_be_live.then(|| kind_of(component)));
+            return Resume::NextKey;
         }
         // Keep the rows that carry expiry times: they decide whether later rows are live.
-        let tells = [Component::Register, Component::Deadline];
-        self.rows = object.rows.into_iter().filter(|(path, _)| tells.contains(&path.component)).collect();
-        if kind.is_some() && !was_known && component < Component::Member { Goes::ToMembers } else { Goes::On }
+        let carry_expiry = [Component::Register, Component::Deadline];
+        self.rows = object.rows.into_iter().filter(|(path, _)| carry_expiry.contains(&path.component)).collect();
+        if kind.is_some() && !was_known && component < Component::Member { Resume::Members } else { Resume::NextRow }
     }
 
     /// Returns the key and its type, or `None` if the key has no live value.
@@ -412,7 +417,7 @@ fn kind_of(component: Component) -> Kind {
 }
 
 /// Replies to the client with the merged page, leaving out keys that turned out not to exist.
-fn end(scanning: Scanning, out: &mut Outbox) {
+fn end(scanning: PendingScan, out: &mut Outbox) {
     if let Stage::Reading { merged, .. } = scanning.stage {
         let keys = merged.keys.into_iter().filter_map(|(key, kind)| Some((key, kind?))).collect();
         out.pages.push((scanning.ticket, Ok(ScanPage { keys, next: merged.next })));

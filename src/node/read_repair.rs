@@ -17,13 +17,13 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// A pending read repair: the rows of one key, with their dots, that an owner lacked when it answered a read.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Lack {
+pub struct MissingRows {
     pub node: NodeId,
     pub key: Key,
     pub rows: Vec<(Path, Vec<Dot>)>,
 }
 
-impl Lack {
+impl MissingRows {
     fn bytes(&self) -> usize {
         let row = |(path, dots): &(Path, Vec<Dot>)| 64 + path.member.len() + size_of_val(dots.as_slice());
         64 + self.key.bytes.len() + self.rows.iter().map(row).sum::<usize>()
@@ -39,30 +39,30 @@ impl Lack {
 
 /// A size-limited FIFO queue of delayed read repairs.
 #[derive(Default)]
-pub struct Repairs {
+pub struct RepairQueue {
     /// Pending repairs with their due times, earliest first.
-    waiting: VecDeque<(u64, Lack)>,
+    waiting: VecDeque<(u64, MissingRows)>,
     bytes: usize,
 }
 
-impl Repairs {
+impl RepairQueue {
     /// Queues a repair to be checked at `due_us`. Returns false if the queue is full.
-    pub fn remember(&mut self, due_us: u64, lack: Lack) -> bool {
-        let bytes = lack.bytes();
+    pub fn remember(&mut self, due_us: u64, missing: MissingRows) -> bool {
+        let bytes = missing.bytes();
         if self.bytes + bytes > BYTES_MAX {
             return false;
         }
         self.bytes += bytes;
-        self.waiting.push_back((due_us, lack));
+        self.waiting.push_back((due_us, missing));
         true
     }
 
     /// Removes and returns the next repair that is due.
-    pub fn next(&mut self, now_us: u64) -> Option<Lack> {
+    pub fn next(&mut self, now_us: u64) -> Option<MissingRows> {
         self.due_us().filter(|due_us| *due_us <= now_us)?;
-        let (_, lack) = self.waiting.pop_front()?;
-        self.bytes -= lack.bytes();
-        Some(lack)
+        let (_, missing) = self.waiting.pop_front()?;
+        self.bytes -= missing.bytes();
+        Some(missing)
     }
 
     /// Returns the monotonic time at which the next repair is due.
@@ -70,6 +70,12 @@ impl Repairs {
         self.waiting.front().map(|(due_us, _)| *due_us)
     }
 }
+
+// Former names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use MissingRows as Lack;
+#[doc(hidden)]
+pub use RepairQueue as Repairs;
 
 #[cfg(test)]
 mod tests {
@@ -81,34 +87,34 @@ mod tests {
         Dot { incarnation: Incarnation(1), counter }
     }
 
-    fn lack(rows: u64) -> Lack {
+    fn missing(rows: u64) -> MissingRows {
         let path = |number: u64| Path::new(Component::Member, number.to_be_bytes().to_vec());
         let rows = (1..=rows).map(|number| (path(number), vec![dot(number)])).collect();
-        Lack { node: NodeId(2), key: Key::new("k"), rows }
+        MissingRows { node: NodeId(2), key: Key::new("k"), rows }
     }
 
     #[test]
-    fn what_came_by_itself_is_not_sent() {
-        let lack = lack(3);
-        assert_eq!(lack.still(None).len(), 3, "who has reported nothing may lack everything");
+    fn rows_that_arrived_meanwhile_are_not_repaired() {
+        let missing = missing(3);
+        assert_eq!(missing.still(None).len(), 3, "without a report every row is repaired");
         let seen: Context = [dot(1), dot(3)].into_iter().collect();
-        assert_eq!(lack.still(Some(&seen)), [&lack.rows[1].0]);
+        assert_eq!(missing.still(Some(&seen)), [&missing.rows[1].0]);
         let seen: Context = (1..=3).map(dot).collect();
-        assert!(lack.still(Some(&seen)).is_empty());
+        assert!(missing.still(Some(&seen)).is_empty());
     }
 
     #[test]
-    fn it_waits_for_its_time_and_has_a_bound() {
-        let mut repairs = Repairs::default();
+    fn the_queue_delays_repairs_and_limits_its_size() {
+        let mut repairs = RepairQueue::default();
         let most = (BYTES_MAX - 64 - "k".len()) / (64 + 8 + size_of::<Dot>());
         let most = most as u64;
-        assert!(!repairs.remember(20, lack(most + 1)));
-        assert!(repairs.remember(20, lack(most - 100)));
-        assert!(!repairs.remember(21, lack(101)));
-        assert!(repairs.remember(22, lack(96)));
+        assert!(!repairs.remember(20, missing(most + 1)));
+        assert!(repairs.remember(20, missing(most - 100)));
+        assert!(!repairs.remember(21, missing(101)));
+        assert!(repairs.remember(22, missing(96)));
         assert_eq!((repairs.next(19), repairs.due_us()), (None, Some(20)));
-        assert_eq!(repairs.next(20), Some(lack(most - 100)));
-        assert!(repairs.remember(22, lack(most - 100)));
-        assert_eq!(repairs.next(22), Some(lack(96)));
+        assert_eq!(repairs.next(20), Some(missing(most - 100)));
+        assert!(repairs.remember(22, missing(most - 100)));
+        assert_eq!(repairs.next(22), Some(missing(96)));
     }
 }

@@ -1,18 +1,18 @@
 //! Hinted handoff: delivers stored hints to their intended owners, or offloads them to the other owners when the
 //! intended owner is fenced or hint storage is nearly full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Outbox;
 use crate::node::replica::{Turn, upper_bound};
-use crate::node::turn::Outbox;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
-use super::{Collapse, Shard, background};
+use super::{Shard, background};
 
 /// A hint that is not acknowledged within this time is sent again.
 const HINT_RETRY_US: u64 = 3_000_000;
@@ -21,7 +21,7 @@ const HINT_RETRY_US: u64 = 3_000_000;
 const HINT_PAGES_MAX: usize = 2;
 /// Approximate limit on the bytes of hints being offloaded to other owners at once. It bounds the work of one batch, so
 /// that requests are not delayed.
-const COLLAPSING_BYTES_MAX: usize = 512 << 10;
+const OFFLOAD_BYTES_MAX: usize = 512 << 10;
 
 /// A hint that was sent to its intended owner and is not acknowledged yet.
 pub(super) struct Delivery {
@@ -32,31 +32,39 @@ pub(super) struct Delivery {
     deadline_us: u64,
 }
 
+/// A hint that is being offloaded: sent to the partition's other owners because its intended owner cannot accept it.
+/// Anti-entropy later carries the write from those owners to the intended one.
+pub(super) struct Offload {
+    /// Owners that have not acknowledged the hint yet.
+    waiting: BTreeSet<NodeId>,
+    pub deadline_us: u64,
+}
+
 /// Tracks in-flight hints, which are sent in pages of one owner and one partition.
 #[derive(Default)]
 pub(super) struct Deliveries {
-    under_way: BTreeMap<Ticket, Delivery>,
+    in_flight: BTreeMap<Ticket, Delivery>,
     /// Number of unacknowledged hints in each in-flight page.
     pages: BTreeMap<(NodeId, Partition), usize>,
     /// Size in bytes of each page that is being offloaded to the other owners.
-    collapsing: BTreeMap<(NodeId, Partition), usize>,
+    offloading: BTreeMap<(NodeId, Partition), usize>,
     /// The page offloaded most recently. Round-robin selection resumes after it.
-    collapsed: Option<(NodeId, Partition)>,
+    last_offloaded: Option<(NodeId, Partition)>,
 }
 
 impl Deliveries {
-    fn has_room(&self, owner: NodeId, partition: Partition) -> bool {
+    fn may_send(&self, owner: NodeId, partition: Partition) -> bool {
         let of_owner = self.pages.range((owner, Partition(0))..=(owner, Partition(u16::MAX)));
         !self.pages.contains_key(&(owner, partition)) && of_owner.count() < HINT_PAGES_MAX
     }
 
     fn insert(&mut self, ticket: Ticket, delivery: Delivery) {
         *self.pages.entry((delivery.owner, delivery.partition)).or_default() += 1;
-        self.under_way.insert(ticket, delivery);
+        self.in_flight.insert(ticket, delivery);
     }
 
     pub fn remove(&mut self, ticket: Ticket) -> Option<Delivery> {
-        let delivery = self.under_way.remove(&ticket)?;
+        let delivery = self.in_flight.remove(&ticket)?;
         let page = (delivery.owner, delivery.partition);
         if let Some(left) = self.pages.get_mut(&page) {
             *left -= 1;
@@ -69,51 +77,51 @@ impl Deliveries {
 
     /// Stops tracking the deliveries that match the predicate, after a link failure or a timeout. Their hints stay on
     /// disk and are sent again later.
-    pub fn give_up(&mut self, gone: impl Fn(&Delivery) -> bool) {
-        let gone: Vec<Ticket> = self.under_way.iter().filter(|(_, one)| gone(one)).map(|(ticket, _)| *ticket).collect();
+    pub fn abandon(&mut self, gone: impl Fn(&Delivery) -> bool) {
+        let gone: Vec<Ticket> = self.in_flight.iter().filter(|(_, one)| gone(one)).map(|(ticket, _)| *ticket).collect();
         for ticket in gone {
             self.remove(ticket);
         }
     }
 
-    pub fn give_up_late(&mut self, now_us: u64) {
-        self.give_up(|delivery| delivery.deadline_us <= now_us);
+    pub fn abandon_overdue(&mut self, now_us: u64) {
+        self.abandon(|delivery| delivery.deadline_us <= now_us);
     }
 }
 
 impl Shard {
     /// Returns true if hints use more than three quarters of their size limit, the point at which offloading starts.
-    pub(super) fn is_short_of_room(&self) -> bool {
+    pub(super) fn hints_nearly_full(&self) -> bool {
         self.hints.bytes > self.options.hint_bytes_max / 4 * 3
     }
 
     /// Starts offloading hints to other owners, up to the in-flight limit. Hints for fenced owners are always eligible.
     /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
     /// full disk).
-    pub(super) fn collapse_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        let collapses = &self.collapses;
-        self.deliveries.collapsing.retain(|(owner, partition), _| {
+    pub(super) fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        let offloads = &self.offloads;
+        self.deliveries.offloading.retain(|(owner, partition), _| {
             let from = page_start(*owner, *partition);
             let to = upper_bound(&from);
-            collapses.range(from..to).next().is_some()
+            offloads.range(from..to).next().is_some()
         });
-        let mut bytes: usize = self.deliveries.collapsing.values().sum();
-        if bytes >= COLLAPSING_BYTES_MAX {
+        let mut bytes: usize = self.deliveries.offloading.values().sum();
+        if bytes >= OFFLOAD_BYTES_MAX {
             return Ok(());
         }
-        let (view, is_short) = (self.view.clone(), self.is_short_of_room());
+        let (view, is_short) = (self.view.clone(), self.hints_nearly_full());
         let is_due = |page: &(NodeId, Partition)| {
-            (is_short || self.fences.is_fenced(&view, page.0)) && !self.deliveries.collapsing.contains_key(page)
+            (is_short || self.fences.is_fenced(&view, page.0)) && !self.deliveries.offloading.contains_key(page)
         };
         let mut due: Vec<(NodeId, Partition)> = self.hints.owed().filter(is_due).collect();
         // Go round-robin, so that a page that keeps being refused does not starve the others.
-        let next = due.partition_point(|page| Some(*page) <= self.deliveries.collapsed);
+        let next = due.partition_point(|page| Some(*page) <= self.deliveries.last_offloaded);
         due.rotate_left(next);
         for (owner, partition) in due {
-            if bytes >= COLLAPSING_BYTES_MAX {
+            if bytes >= OFFLOAD_BYTES_MAX {
                 break;
             }
-            bytes += self.collapse_hints(now, owner, partition, turn, out)?;
+            bytes += self.offload_hints(now, owner, partition, turn, out)?;
         }
         Ok(())
     }
@@ -121,7 +129,7 @@ impl Shard {
     /// Sends one page of the hints for `owner` to the partition's other owners, and returns the number of bytes sent.
     ///
     /// Each hint is deleted once all recipients have fsynced it. Anti-entropy later carries the writes to `owner`.
-    fn collapse_hints(
+    fn offload_hints(
         &mut self,
         now: Now,
         owner: NodeId,
@@ -146,28 +154,28 @@ impl Shard {
         }
         let page = self.hints.page(turn, owner, partition, self.options.page_bytes)?;
         let bytes: usize = page.iter().map(|(at, delta)| at.len() + delta.bytes()).sum();
-        self.deliveries.collapsing.insert((owner, partition), bytes);
-        self.deliveries.collapsed = Some((owner, partition));
+        self.deliveries.offloading.insert((owner, partition), bytes);
+        self.deliveries.last_offloaded = Some((owner, partition));
         for (at, delta) in page {
             let waiting = others.iter().copied().filter(|node| *node != self.options.me).collect();
-            let collapse = Collapse { waiting, deadline_us: now.mono_us + HINT_RETRY_US };
+            let offload = Offload { waiting, deadline_us: now.mono_us + HINT_RETRY_US };
             if others.contains(&self.options.me) {
                 self.replica.take(turn, now, &delta, false)?;
                 out.sync = true;
             }
             let delta = Arc::new(delta);
-            for to in &collapse.waiting {
-                let ticket = self.next;
-                self.next += 1;
-                self.collapsing.insert(ticket, at.clone());
+            for to in &offload.waiting {
+                let ticket = self.next_ticket;
+                self.next_ticket += 1;
+                self.offload_tickets.insert(ticket, at.clone());
                 let delta = delta.clone();
                 background(out, *to, partition, Body::Replicate { ticket, delta, role: Role::OwnerOfHint, sync: true });
             }
-            if collapse.waiting.is_empty() {
+            if offload.waiting.is_empty() {
                 self.hints.drop_one(turn, &at)?;
                 self.stats.add("hints_collapsed_total", 1);
             } else {
-                self.collapses.insert(at, collapse);
+                self.offloads.insert(at, offload);
             }
         }
         Ok(bytes)
@@ -175,21 +183,21 @@ impl Shard {
 
     /// Records one owner's reply to an offloaded hint. Deletes the hint once every recipient has accepted it, and
     /// abandons the offload if one refuses.
-    pub(super) fn take_collapsed(
+    pub(super) fn handle_offload_ack(
         &mut self,
         from: NodeId,
         at: Vec<u8>,
         taken: bool,
         turn: &mut Turn,
     ) -> Result<(), StoreError> {
-        let Some(collapse) = self.collapses.get_mut(&at) else { return Ok(()) };
+        let Some(offload) = self.offloads.get_mut(&at) else { return Ok(()) };
         if taken {
-            collapse.waiting.remove(&from);
+            offload.waiting.remove(&from);
         }
-        if !taken || collapse.waiting.is_empty() {
-            self.collapses.remove(&at);
+        if !taken || offload.waiting.is_empty() {
+            self.offloads.remove(&at);
         }
-        if taken && !self.collapses.contains_key(&at) {
+        if taken && !self.offloads.contains_key(&at) {
             self.hints.drop_one(turn, &at)?;
             self.stats.add("hints_collapsed_total", 1);
         }
@@ -198,14 +206,14 @@ impl Shard {
 
     /// Continues the handoff after an owner acknowledged a hint. If that completed a page, sends the owner's next
     /// pages.
-    pub(super) fn deliver_on(
+    pub(super) fn continue_handoff(
         &mut self,
         now: Now,
         Delivery { owner, partition, .. }: Delivery,
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if !self.deliveries.has_room(owner, partition) {
+        if !self.deliveries.may_send(owner, partition) {
             return Ok(());
         }
         self.deliver_hints(now, owner, partition, turn, out)?;
@@ -221,7 +229,7 @@ impl Shard {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let owed =
-            self.hints.owed().filter(|(to, partition)| *to == owner && self.deliveries.has_room(owner, *partition));
+            self.hints.owed().filter(|(to, partition)| *to == owner && self.deliveries.may_send(owner, *partition));
         let owed: Vec<Partition> = owed.map(|(_, partition)| partition).take(HINT_PAGES_MAX).collect();
         for partition in owed {
             self.deliver_hints(now, owner, partition, turn, out)?;
@@ -239,7 +247,7 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if !self.deliveries.has_room(owner, partition)
+        if !self.deliveries.may_send(owner, partition)
             || !self.view.is_up(owner)
             || self.fences.is_fenced(&self.view, owner)
         {
@@ -253,10 +261,10 @@ impl Shard {
             return Ok(());
         }
         for (at, delta) in self.hints.page(turn, owner, partition, self.options.page_bytes)? {
-            let ticket = self.next;
-            self.next += 1;
+            let ticket = self.next_ticket;
+            self.next_ticket += 1;
             let deadline_us = now.mono_us + HINT_RETRY_US;
-            if self.options.planted == Planted::HintsDroppedEarly {
+            if self.options.planted == InjectedBug::HintsDroppedEarly {
                 self.hints.drop_one(turn, &at)?;
             }
             self.deliveries.insert(ticket, Delivery { owner, partition, at, deadline_us });

@@ -13,19 +13,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, StoreId};
 use crate::data::op::{Reply, Request, RequestError, Response, ScanPage, ScanRequest};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::wire::message::{PeerMessage, Ticket};
 
 /// The ID that the host assigns to a client request in order to match the shard's reply to it.
-pub type DoorTicket = u64;
+pub type RequestTicket = u64;
 
 /// An event for a shard to process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client request for one key.
     Request {
-        ticket: DoorTicket,
+        ticket: RequestTicket,
         request: Request,
         /// True if the caller never resends this operation ID to another node. The request then counts as the only
         /// attempt however long it was queued, unless the request itself is marked as a retry.
@@ -33,17 +33,11 @@ pub enum Input {
     },
     /// The clients of these requests have disconnected. They may retry on another node with a new operation ID and then
     /// issue later writes.
-    Left(BTreeSet<DoorTicket>),
+    Left(BTreeSet<RequestTicket>),
     /// A client request for one page of a partition's keys.
-    Scan {
-        ticket: DoorTicket,
-        scan: ScanRequest,
-    },
+    Scan { ticket: RequestTicket, scan: ScanRequest },
     /// A message from a peer.
-    Message {
-        from: NodeId,
-        message: PeerMessage,
-    },
+    Message { from: NodeId, message: PeerMessage },
     /// A member went up or down, or the cluster layout changed.
     View(Arc<View>),
     /// An operator asked for a scrub: a comparison of all stored rows with the other owners.
@@ -60,8 +54,8 @@ pub struct Outbox {
     /// If true, the commit must be fsynced before any message or reply in this outbox is sent.
     pub sync: bool,
     pub sends: Vec<(NodeId, Traffic, PeerMessage)>,
-    pub replies: Vec<(DoorTicket, Response)>,
-    pub pages: Vec<(DoorTicket, Result<ScanPage, RequestError>)>,
+    pub replies: Vec<(RequestTicket, Response)>,
+    pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
     /// Results of the type lookups that a scan started, as (scan ticket, index in the page, result). The shard consumes
     /// these itself at the end of the batch.
     pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,
@@ -136,7 +130,7 @@ pub struct ShardOptions {
     /// Hash seed of the object cache. It is secret, so that clients cannot choose keys that collide.
     pub seed: u64,
     /// The bug that the simulator injects to test its checkers. Always `None` in production.
-    pub planted: Planted,
+    pub planted: InjectedBug,
 }
 
 impl ShardOptions {
@@ -170,7 +164,7 @@ impl ShardOptions {
             message_bytes_max: 15 << 20,
             objects_bytes: 1 << 20,
             seed: 0,
-            planted: Planted::None,
+            planted: InjectedBug::None,
         }
     }
 }
@@ -216,3 +210,7 @@ impl Hasher for NameHasher {
         self.0
     }
 }
+
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use RequestTicket as DoorTicket;

@@ -29,15 +29,15 @@ use crate::data::id::NodeId;
 const TAG: u8 = b'T';
 /// Length of a sampling window. A peer's clock is estimated from the least-delayed datagram of the current and the
 /// previous window, because many datagrams arrive late after this process was stalled.
-const SPAN_US: u64 = 10_000_000;
+const WINDOW_US: u64 = 10_000_000;
 /// How long the last reading of a silent peer stays valid. Readings do not expire while this node hears from a
 /// majority, counting itself.
-const HEARD_US: u64 = 600_000_000;
+const READING_VALID_US: u64 = 600_000_000;
 /// The largest wall-clock time, in milliseconds, that fits in a hybrid logical clock timestamp.
 const WALL_MS_MAX: u64 = (1 << 48) - 1;
 
 /// Encodes this machine's wall clock as a datagram for its peers.
-pub fn tell(wall_ms: u64) -> Bytes {
+pub fn encode(wall_ms: u64) -> Bytes {
     let mut datagram = BytesMut::with_capacity(9);
     datagram.put_u8(TAG);
     datagram.put_u64(wall_ms);
@@ -45,9 +45,9 @@ pub fn tell(wall_ms: u64) -> Bytes {
 }
 
 /// Decodes the wall-clock time from a clock datagram. Returns `None` for any other datagram or an out-of-range time.
-pub fn told(mut datagram: &[u8]) -> Option<u64> {
-    let tells = datagram.len() == 9 && datagram.get_u8() == TAG;
-    tells.then(|| datagram.get_u64()).filter(|wall_ms| *wall_ms <= WALL_MS_MAX)
+pub fn decode(mut datagram: &[u8]) -> Option<u64> {
+    let is_clock = datagram.len() == 9 && datagram.get_u8() == TAG;
+    is_clock.then(|| datagram.get_u64()).filter(|wall_ms| *wall_ms <= WALL_MS_MAX)
 }
 
 /// An estimate of a peer's wall clock, as its offset from this machine's steady clock. Network delay makes it slightly
@@ -82,7 +82,7 @@ impl Clocks {
         let ahead_us = (wall_ms.min(WALL_MS_MAX) * 1_000).cast_signed().saturating_sub_unsigned(now_us);
         let first = Reading { heard_us: now_us, began_us: now_us, best_us: ahead_us, best_before_us: ahead_us };
         let reading = self.readings.entry(from).or_insert(first);
-        if reading.began_us.saturating_add(SPAN_US) <= now_us {
+        if reading.began_us.saturating_add(WINDOW_US) <= now_us {
             (reading.began_us, reading.best_before_us, reading.best_us) = (now_us, reading.best_us, ahead_us);
         }
         reading.best_us = reading.best_us.max(ahead_us);
@@ -99,11 +99,11 @@ impl Clocks {
         all.resize(self.members.max(all.len() + 1), own_us);
         all.sort_unstable();
         // An even number of members has two medians, and any value between them is acceptable.
-        let middle_us = own_us.clamp(all[(all.len() - 1) / 2], all[all.len() / 2]);
-        let apart_us = own_us.saturating_sub(middle_us);
+        let median_us = own_us.clamp(all[(all.len() - 1) / 2], all[all.len() / 2]);
+        let apart_us = own_us.saturating_sub(median_us);
         let far_us = self.near_us.saturating_mul(2);
         let kept_us = apart_us.saturating_abs().min(far_us.saturating_sub(apart_us.saturating_abs()).max(0));
-        middle_us + kept_us * apart_us.signum()
+        median_us + kept_us * apart_us.signum()
     }
 
     /// Returns true if enough members agree on the time that readings from the remaining members could not change it
@@ -116,12 +116,18 @@ impl Clocks {
     }
 
     fn others(&self, now_us: u64) -> impl Iterator<Item = i64> {
-        let is_new = move |reading: &&Reading| reading.heard_us.saturating_add(HEARD_US) > now_us;
-        let hears_most = (self.readings.values().filter(is_new).count() + 1) * 2 > self.members;
-        let believed = self.readings.values().filter(move |reading| hears_most || is_new(reading));
-        believed.map(|reading| reading.best_us.max(reading.best_before_us))
+        let is_new = move |reading: &&Reading| reading.heard_us.saturating_add(READING_VALID_US) > now_us;
+        let hears_majority = (self.readings.values().filter(is_new).count() + 1) * 2 > self.members;
+        let valid = self.readings.values().filter(move |reading| hears_majority || is_new(reading));
+        valid.map(|reading| reading.best_us.max(reading.best_before_us))
     }
 }
+
+// Former names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use decode as told;
+#[doc(hidden)]
+pub use encode as tell;
 
 #[cfg(test)]
 mod tests {
@@ -135,7 +141,7 @@ mod tests {
     /// The offset of the true time from the steady clock.
     const TRUE_US: i64 = 1_700_000_000_000_000;
 
-    fn say(clocks: &mut Clocks, node: u64, off_us: i64, sent_us: u64, late_us: u64) {
+    fn receive(clocks: &mut Clocks, node: u64, off_us: i64, sent_us: u64, late_us: u64) {
         let wall_ms = (TRUE_US + off_us).cast_unsigned().saturating_add(sent_us) / 1_000;
         clocks.heard(NodeId(node), wall_ms, sent_us + late_us);
     }
@@ -144,7 +150,7 @@ mod tests {
     fn clocks(members: usize, others_us: &[i64]) -> Clocks {
         let mut clocks = Clocks::new(members, AHEAD_MAX_MS);
         for (node, off_us) in others_us.iter().enumerate() {
-            (0..8_000).step_by(1_000).for_each(|late_us| say(&mut clocks, node as u64, *off_us, 0, late_us));
+            (0..8_000).step_by(1_000).for_each(|late_us| receive(&mut clocks, node as u64, *off_us, 0, late_us));
         }
         clocks
     }
@@ -154,74 +160,74 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_is_not_gone_by_and_one_that_is_a_little_off_is() {
+    fn a_far_off_clock_is_corrected_and_a_slightly_off_clock_is_not() {
         assert_eq!(off_us(3, &[0, 2_000], HOUR_US), 2_000);
         assert_eq!(off_us(3, &[0, 2_000], -HOUR_US), 0);
         assert_eq!(off_us(3, &[0, 2_000], 100_000), 100_000);
-        assert_eq!(off_us(3, &[HOUR_US, 2_000], 0), 0, "the wrong one is another's");
+        assert_eq!(off_us(3, &[HOUR_US, 2_000], 0), 0, "the wrong clock is a peer's");
         assert_eq!(off_us(3, &[HOUR_US, -HOUR_US], 0), 0);
         assert_eq!(off_us(4, &[0, 0, 0], HOUR_US), 0);
         for (members, others) in [(1, &[][..]), (2, &[0]), (3, &[0]), (4, &[0, 0]), (5, &[0, 0])] {
-            assert_eq!(off_us(members, others, HOUR_US), HOUR_US, "{others:?} are not most of {members}");
+            assert_eq!(off_us(members, others, HOUR_US), HOUR_US, "{others:?} are not a majority of {members}");
         }
     }
 
     #[test]
-    fn a_clock_set_right_is_believed_soon() {
+    fn a_corrected_peer_clock_takes_effect_within_two_windows() {
         let mut clocks = clocks(3, &[HOUR_US, HOUR_US]);
-        assert_eq!(clocks.offset_us(TRUE_US, SPAN_US), TRUE_US + HOUR_US, "most say so");
-        (1..=2).for_each(|span| say(&mut clocks, 0, 0, span * SPAN_US, 0));
-        assert_eq!(clocks.offset_us(TRUE_US, 2 * SPAN_US), TRUE_US);
+        assert_eq!(clocks.offset_us(TRUE_US, WINDOW_US), TRUE_US + HOUR_US, "the majority is an hour ahead");
+        (1..=2).for_each(|span| receive(&mut clocks, 0, 0, span * WINDOW_US, 0));
+        assert_eq!(clocks.offset_us(TRUE_US, 2 * WINDOW_US), TRUE_US);
     }
 
     #[test]
-    fn who_is_cut_off_has_the_time_of_the_others_for_a_while() {
+    fn a_partitioned_node_keeps_the_cluster_time_until_readings_expire() {
         let clocks = clocks(3, &[0, 0]);
-        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, HEARD_US), TRUE_US);
-        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, HEARD_US + 8_000), TRUE_US + HOUR_US);
+        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, READING_VALID_US), TRUE_US);
+        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, READING_VALID_US + 8_000), TRUE_US + HOUR_US);
     }
 
     #[test]
-    fn who_hears_most_others_goes_on_believing_one_that_is_down() {
+    fn readings_do_not_expire_while_a_majority_is_heard() {
         let mut clocks = clocks(3, &[0, 0]);
-        (0..=2 * HEARD_US).step_by(1_000_000).for_each(|sent_us| say(&mut clocks, 0, 0, sent_us, 0));
-        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, 2 * HEARD_US), TRUE_US);
+        (0..=2 * READING_VALID_US).step_by(1_000_000).for_each(|sent_us| receive(&mut clocks, 0, 0, sent_us, 0));
+        assert_eq!(clocks.offset_us(TRUE_US + HOUR_US, 2 * READING_VALID_US), TRUE_US);
     }
 
     #[test]
-    fn words_that_come_late_after_a_pause_say_nothing_of_the_time() {
+    fn datagrams_delayed_by_a_stall_do_not_shift_the_time() {
         for paused_us in [5_000_000, 100_000_000] {
             let mut clocks = clocks(3, &[0, 0]);
             for sent_us in (1_000_000..paused_us).step_by(500_000) {
-                (0..2).for_each(|node| say(&mut clocks, node, 0, sent_us, paused_us - sent_us));
+                (0..2).for_each(|node| receive(&mut clocks, node, 0, sent_us, paused_us - sent_us));
                 assert_eq!(clocks.offset_us(TRUE_US, paused_us), TRUE_US);
             }
         }
     }
 
     #[test]
-    fn it_is_settled_once_most_agree() {
+    fn the_time_is_settled_once_a_majority_agrees() {
         let settled =
             |members, others_us: &[i64], own_us| clocks(members, others_us).is_settled(TRUE_US + own_us, 8_000);
-        assert!(settled(1, &[], 0) && settled(2, &[], 0), "nobody could change it");
+        assert!(settled(1, &[], 0) && settled(2, &[], 0), "no majority could outvote this node");
         assert!(!settled(3, &[], 0) && settled(3, &[0], 0));
-        assert!(!settled(3, &[0], HOUR_US), "one of the two is wrong, and the third knows who");
+        assert!(!settled(3, &[0], HOUR_US), "the third member must break the tie");
         assert!(settled(3, &[0, 0], HOUR_US));
         assert!(!settled(9, &[0, 0, 0, 0], HOUR_US) && settled(9, &[0, 0, 0, 0, 0], HOUR_US));
     }
 
     #[test]
-    fn what_is_told_is_understood_and_nothing_else() {
-        assert_eq!(told(&tell(1_700_000_000_000)), Some(1_700_000_000_000));
-        assert_eq!(told(&tell(u64::MAX)), None, "no stamp holds it");
-        assert_eq!(told(&tell(7)[..8]), None);
-        assert_eq!(told(&[2; 9]), None);
-        assert_eq!(told(b""), None);
+    fn clock_datagrams_round_trip_and_other_datagrams_are_rejected() {
+        assert_eq!(decode(&encode(1_700_000_000_000)), Some(1_700_000_000_000));
+        assert_eq!(decode(&encode(u64::MAX)), None, "too large for a timestamp");
+        assert_eq!(decode(&encode(7)[..8]), None);
+        assert_eq!(decode(&[2; 9]), None);
+        assert_eq!(decode(b""), None);
     }
 
     proptest! {
         #[test]
-        fn most_clocks_decide_whatever_the_others_say(
+        fn a_minority_of_wrong_clocks_cannot_move_the_time(
             right in prop::collection::vec(-100_000_i64..100_000, 3..6),
             wrong in prop::collection::vec(any::<i32>(), 0..3),
             own in any::<prop::sample::Index>(),
@@ -234,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn time_does_not_leap_when_a_clock_is_moved_a_little(
+        fn the_correction_is_continuous(
             others in prop::collection::vec(-1_000_000_i64..1_000_000, 0..6),
             unheard in 1_usize..4,
             own_us in -2_000_000_i64..2_000_000,

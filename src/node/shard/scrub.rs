@@ -2,10 +2,9 @@
 
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
-use crate::node::plight::Plight;
+use crate::node::io::Outbox;
 use crate::node::replica::Turn;
-use crate::node::scrub::{Finding, Piece};
-use crate::node::turn::Outbox;
+use crate::node::scrub::{Finding, RowRange};
 use crate::storage::StoreError;
 use crate::wire::message::Body;
 
@@ -23,12 +22,12 @@ impl Shard {
 
     /// Computes the digest of the scrub's next row range, if one is due, and asks the other owners for theirs.
     pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        let Some(Piece { partition, from }) = self.scrub.next(now.mono_us) else { return Ok(()) };
+        let Some(RowRange { partition, from }) = self.scrub.next(now.mono_us) else { return Ok(()) };
         let me = self.options.me;
         let others: Vec<NodeId> = self.view.owners(partition).filter(|owner| *owner != me).collect();
         // Rows legitimately differ during a pull or an unfinished full sync. They also differ after clocks were set
         // back: some owners have collected values that expired early, and others keep them until they expire again.
-        let busy = self.exchange.is_pulling(partition)
+        let busy = self.anti_entropy.is_pulling(partition)
             || self.replica.state(turn, partition)?.unsure
             || self.replica.as_of(turn, now, partition)?.is_behind();
         if busy || !others.iter().all(|owner| self.view.is_up(*owner)) {
@@ -45,8 +44,8 @@ impl Shard {
             self.stats.add("scrub_rows_unseen_total", digest.unseen);
             self.replica.begin_sync(turn, partition)?;
         }
-        let number = self.next;
-        self.next += 1;
+        let number = self.next_ticket;
+        self.next_ticket += 1;
         let seen = self.replica.state(turn, partition)?.seen.clone();
         self.scrub_seen = seen.clone();
         for owner in &others {
@@ -55,41 +54,33 @@ impl Shard {
             background(out, *owner, partition, body);
         }
         let finding = self.scrub.ask(number, digest.sum, digest.next, digest.rows, others.into_iter(), now.mono_us);
-        self.found(finding, turn)
+        self.handle_finding(finding, turn)
     }
 
     /// Raises an alarm for a scrub mismatch. If all other owners agree against this node, also drops the local copy of
     /// the partition, so that a full sync replaces it.
-    pub(super) fn found(&mut self, finding: Option<Finding>, turn: &mut Turn) -> Result<(), StoreError> {
+    pub(super) fn handle_finding(&mut self, finding: Option<Finding>, turn: &mut Turn) -> Result<(), StoreError> {
         let Some(finding) = finding else { return Ok(()) };
         self.stats.add("scrub_findings_total", 1);
         let text = match finding {
             // A write accepted since the comparison may exist only here, so the partition must not be dropped.
             Finding::OddOneOut(partition) if self.replica.state(turn, partition)?.seen != self.scrub_seen => {
-                format!("{partition:?} here is not what all other owners held, and has changed since: scrub again")
+                format!("{partition:?} differed from all other owners but has changed since; run the scrub again")
             }
             Finding::OddOneOut(partition) => {
                 self.stats.add("scrub_partitions_forgotten_total", 1);
                 self.replica.forget_partition(turn, partition)?;
-                format!("{partition:?} here is not what all other owners hold: it is dropped and taken from them anew")
+                format!("{partition:?} differs from all other owners; dropping the local copy and syncing it from them")
             }
             Finding::Differs(partition, others) => {
                 let names: Vec<&str> = others.iter().map(|node| self.view.name_of(*node)).collect();
-                format!("{partition:?} here is not what {} holds, and it cannot be told who is wrong", names.join(", "))
+                format!(
+                    "{partition:?} differs from the copy on {}; this node cannot determine which is wrong",
+                    names.join(", ")
+                )
             }
         };
         self.alarms.push(text);
         Ok(())
-    }
-
-    /// Drains the degraded conditions that started (`true`) or ended (`false`) since the last call, for the host to
-    /// log.
-    pub fn take_turns(&mut self) -> Vec<(Plight, bool)> {
-        std::mem::take(&mut self.turns)
-    }
-
-    /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.
-    pub fn take_alarms(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.alarms)
     }
 }

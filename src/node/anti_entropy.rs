@@ -22,7 +22,7 @@ const PULLS_MAX: usize = 32;
 const LOG_PULLS_MAX: usize = 2;
 /// One extra concurrent log pull is allowed for each multiple of this in the peer's round-trip time, since a page in
 /// transit uses no CPU.
-const FAR_US: u64 = 20_000;
+const RTT_PER_EXTRA_PULL_US: u64 = 20_000;
 /// A pull that gets no reply within this time is abandoned and may be retried with another peer.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
 /// After this many rounds every partition is reported again, even if it has not changed.
@@ -30,7 +30,7 @@ const REFRESH_ROUNDS: u64 = 60;
 
 /// One shard's anti-entropy state: the causal contexts that peers reported, and the queued and in-flight pulls.
 #[derive(Default)]
-pub struct Exchange {
+pub struct AntiEntropy {
     /// The causal context that each peer last reported for each partition.
     seen: BTreeMap<NodeId, BTreeMap<Partition, Context>>,
     /// Reported contexts that may be out of date because the peer may have lost its disk. Used only for status output.
@@ -41,24 +41,24 @@ pub struct Exchange {
     /// are pulled.
     lacking: BTreeMap<(Partition, NodeId), Context>,
     /// The local context at the previous round, kept for peers that appeared to lack part of it.
-    doubted: BTreeMap<(Partition, NodeId), Context>,
+    lag_checks: BTreeMap<(Partition, NodeId), Context>,
     pulls: BTreeMap<Partition, Pull>,
     /// Pulls waiting for a free slot, as (partition, peer to pull from).
     ready: BTreeSet<(Partition, NodeId)>,
     /// The partition pulled most recently. Selection continues after it, so that partitions that keep falling behind do
     /// not starve the others.
-    pulled: Option<Partition>,
+    last_pulled: Option<Partition>,
     /// Monotonic time before which no new pull starts, in microseconds. 0 means that pulls are not paused.
-    rests_until_us: u64,
+    paused_until_us: u64,
     /// Each peer's shortest recent response time for a log page, in microseconds. It estimates the network round trip.
-    quickest_us: BTreeMap<NodeId, u64>,
+    best_response_us: BTreeMap<NodeId, u64>,
     /// Peers that went down or let a pull time out. Other peers are tried first.
-    silent: BTreeSet<NodeId>,
+    unresponsive: BTreeSet<NodeId>,
     /// Peers that just came up, whose reports trigger pulls immediately, with the number of rounds for which that still
     /// holds.
     returned: BTreeMap<NodeId, u8>,
     /// For each peer, the partitions that it has reported since it last came up.
-    told: BTreeMap<NodeId, BTreeSet<Partition>>,
+    fresh_reports: BTreeMap<NodeId, BTreeSet<Partition>>,
     rounds: u64,
 }
 
@@ -68,9 +68,9 @@ struct Pull {
     asked_us: u64,
     deadline_us: u64,
     /// True if this is a full sync instead of a log pull.
-    whole: bool,
+    is_full_sync: bool,
     /// The state of the full sync, set when its first page arrives.
-    full: Option<Promise>,
+    full: Option<FullSync>,
     /// The next full-sync page to request: its monotonic due time and the row key to continue after. `None` if no
     /// request is pending.
     due: Option<(u64, Option<Bytes>)>,
@@ -79,7 +79,7 @@ struct Pull {
 /// The state of a running full sync: the sender's causal context at the first page, which the receiver adopts after the
 /// last page, and the current position.
 #[derive(Clone, Default)]
-pub struct Promise {
+pub struct FullSync {
     /// The sender's causal context when it served the first page.
     pub seen: Context,
     /// The sender's pre-removed dots: writes whose removal reached the sender before the writes themselves did.
@@ -91,26 +91,26 @@ pub struct Promise {
     pub after: Option<Bytes>,
 }
 
-impl Exchange {
+impl AntiEntropy {
     /// Records that a peer came up. Every partition is reported to it again, and its reports trigger pulls immediately
     /// for two rounds: the round started for it now, and the next one, during which its replies arrive.
     pub fn peer_returned(&mut self, peer: NodeId) {
         self.reported.remove(&peer);
         self.returned.insert(peer, 2);
         self.hear_anew(peer);
-        self.silent.remove(&peer);
+        self.unresponsive.remove(&peer);
         // The network path to the peer may have changed.
-        self.quickest_us.remove(&peer);
+        self.best_response_us.remove(&peer);
     }
 
     /// Marks all of a peer's reports as stale, so that [`Self::told_by`] ignores them until the peer reports again.
     pub fn hear_anew(&mut self, peer: NodeId) {
-        self.told.insert(peer, BTreeSet::new());
+        self.fresh_reports.insert(peer, BTreeSet::new());
     }
 
     /// Returns a peer's causal context for a partition, but only if the peer has reported it since it last came up.
     pub fn told_by(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
-        let is_old = self.told.get(&peer).is_some_and(|told| !told.contains(&partition));
+        let is_old = self.fresh_reports.get(&peer).is_some_and(|fresh| !fresh.contains(&partition));
         self.seen_by(peer, partition).filter(|_| !is_old)
     }
 
@@ -120,7 +120,7 @@ impl Exchange {
         self.withdrawn.retain(|(_, from), _| *from != peer);
         self.reported.remove(&peer);
         self.lacking.retain(|(_, from), _| *from != peer);
-        self.doubted.retain(|(_, of), _| *of != peer);
+        self.lag_checks.retain(|(_, of), _| *of != peer);
         self.pulls.retain(|_, pull| pull.from != peer);
         self.ready.retain(|(_, from)| *from != peer);
     }
@@ -130,7 +130,7 @@ impl Exchange {
         self.pulls.retain(|_, pull| pull.from != peer);
         self.ready.retain(|(_, from)| *from != peer);
         self.returned.remove(&peer);
-        self.silent.insert(peer);
+        self.unresponsive.insert(peer);
     }
 
     /// Starts a round: abandons pulls that timed out and, every `REFRESH_ROUNDS` rounds, schedules all partitions to be
@@ -141,15 +141,15 @@ impl Exchange {
             self.reported.clear();
             // Let the round-trip estimate grow, but slowly, so that an overloaded peer is not mistaken for a distant
             // one.
-            self.quickest_us
+            self.best_response_us
                 .values_mut()
-                .for_each(|quickest_us| *quickest_us = (*quickest_us * 2).min(PULL_TIMEOUT_US));
+                .for_each(|best_response_us| *best_response_us = (*best_response_us * 2).min(PULL_TIMEOUT_US));
         }
-        let silent = &mut self.silent;
+        let unresponsive = &mut self.unresponsive;
         self.pulls.retain(|_, pull| {
             let waits = pull.deadline_us > now_us;
             if !waits {
-                silent.insert(pull.from);
+                unresponsive.insert(pull.from);
             }
             waits
         });
@@ -171,12 +171,12 @@ impl Exchange {
         let theirs = self.seen.get(&peer).and_then(|seen| seen.get(&partition));
         let has = |mine: &Context| theirs.is_some_and(|theirs| theirs.covers(mine));
         let at = (partition, peer);
-        match self.doubted.get_mut(&at) {
+        match self.lag_checks.get_mut(&at) {
             Some(before) => {
                 let still = !has(before);
                 // Drop the entry once the peer has caught up and the local context was unchanged for a round.
                 if *before == *mine && !still {
-                    self.doubted.remove(&at);
+                    self.lag_checks.remove(&at);
                 } else {
                     before.clone_from(mine);
                 }
@@ -184,7 +184,7 @@ impl Exchange {
             }
             None => {
                 if !has(mine) {
-                    self.doubted.insert(at, mine.clone());
+                    self.lag_checks.insert(at, mine.clone());
                 }
                 false
             }
@@ -202,8 +202,8 @@ impl Exchange {
             }
         }
         self.withdrawn.remove(&(partition, from));
-        if let Some(told) = self.told.get_mut(&from) {
-            told.insert(partition);
+        if let Some(fresh_reports) = self.fresh_reports.get_mut(&from) {
+            fresh_reports.insert(partition);
         }
         self.seen.entry(from).or_default().insert(partition, theirs);
     }
@@ -211,8 +211,8 @@ impl Exchange {
     /// Stops relying on a peer's last report for a partition until the peer reports again, because it may have lost
     /// data.
     pub fn withdraw_report(&mut self, from: NodeId, partition: Partition) {
-        if let Some(said) = self.seen.get_mut(&from).and_then(|seen| seen.remove(&partition)) {
-            self.withdrawn.insert((partition, from), said);
+        if let Some(report) = self.seen.get_mut(&from).and_then(|seen| seen.remove(&partition)) {
+            self.withdrawn.insert((partition, from), report);
         }
     }
 
@@ -244,24 +244,26 @@ impl Exchange {
     /// Returns the next pull to send and records it as in flight. Returns `None` if none is queued, pulls are paused or
     /// a concurrency limit is reached.
     pub fn next_pull(&mut self, now_us: u64) -> Option<(Partition, NodeId)> {
-        if now_us < self.rests_until_us {
+        if now_us < self.paused_until_us {
             return None;
         }
-        self.rests_until_us = 0;
-        let first = (Partition(self.pulled.map_or(0, |pulled| pulled.0.wrapping_add(1))), NodeId(0));
-        let in_turn = || self.ready.range(first..).chain(self.ready.range(..first));
+        self.paused_until_us = 0;
+        let first = (Partition(self.last_pulled.map_or(0, |last_pulled| last_pulled.0.wrapping_add(1))), NodeId(0));
+        let round_robin = || self.ready.range(first..).chain(self.ready.range(..first));
         // Prefer responsive peers: one with a broken link must not block pulls from others that hold the same data.
-        let free = || in_turn().filter(|(partition, _)| !self.pulls.contains_key(partition));
-        let next = *free().find(|(_, peer)| !self.silent.contains(peer)).or_else(|| free().next())?;
-        let from_log = self.pulls.values().filter(|pull| !pull.whole).count();
-        let travelling = self.quickest_us.get(&next.1).map_or(0, |quickest_us| quickest_us / FAR_US) as usize;
-        if from_log >= LOG_PULLS_MAX + travelling || self.pulls.len() >= PULLS_MAX {
+        let free = || round_robin().filter(|(partition, _)| !self.pulls.contains_key(partition));
+        let next = *free().find(|(_, peer)| !self.unresponsive.contains(peer)).or_else(|| free().next())?;
+        let from_log = self.pulls.values().filter(|pull| !pull.is_full_sync).count();
+        let extra =
+            self.best_response_us.get(&next.1).map_or(0, |best_response_us| best_response_us / RTT_PER_EXTRA_PULL_US)
+                as usize;
+        if from_log >= LOG_PULLS_MAX + extra || self.pulls.len() >= PULLS_MAX {
             return None;
         }
         self.ready.remove(&next);
-        self.pulled = Some(next.0);
+        self.last_pulled = Some(next.0);
         let deadline_us = now_us + PULL_TIMEOUT_US;
-        let pull = Pull { from: next.1, asked_us: now_us, deadline_us, whole: false, full: None, due: None };
+        let pull = Pull { from: next.1, asked_us: now_us, deadline_us, is_full_sync: false, full: None, due: None };
         self.pulls.insert(next.0, pull);
         Some(next)
     }
@@ -271,21 +273,21 @@ impl Exchange {
     pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
         let Some(pull) = self.pulls.get(&partition) else { return 0 };
         let took_us = now_us.saturating_sub(pull.asked_us);
-        let quickest_us = self.quickest_us.entry(pull.from).or_insert(took_us);
-        *quickest_us = took_us.min(*quickest_us);
-        took_us.saturating_sub(*quickest_us + work_us)
+        let best_response_us = self.best_response_us.entry(pull.from).or_insert(took_us);
+        *best_response_us = took_us.min(*best_response_us);
+        took_us.saturating_sub(*best_response_us + work_us)
     }
 
     /// Extends the pause before the next pull by `pause_us`.
     pub fn rest(&mut self, now_us: u64, pause_us: u64) {
         if pause_us > 0 {
-            self.rests_until_us = self.rests_until_us.max(now_us) + pause_us;
+            self.paused_until_us = self.paused_until_us.max(now_us) + pause_us;
         }
     }
 
     /// Returns the time at which the pause ends, if pulls are paused and at least one is queued.
     pub fn pulls_due_us(&self) -> Option<u64> {
-        (self.rests_until_us > 0 && !self.ready.is_empty()).then_some(self.rests_until_us)
+        (self.paused_until_us > 0 && !self.ready.is_empty()).then_some(self.paused_until_us)
     }
 
     /// Re-queues a partition's pull because the peer's log has more pages.
@@ -300,7 +302,7 @@ impl Exchange {
         match self.pulls.get_mut(&partition) {
             Some(pull) if pull.from == from => {
                 pull.deadline_us = now_us + PULL_TIMEOUT_US;
-                self.silent.remove(&from);
+                self.unresponsive.remove(&from);
                 true
             }
             _ => false,
@@ -308,17 +310,17 @@ impl Exchange {
     }
 
     /// Records the sender's causal context from the first page of a full sync.
-    pub fn begin_full_sync(&mut self, partition: Partition, promise: Promise) {
+    pub fn begin_full_sync(&mut self, partition: Partition, sync: FullSync) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
-            pull.full = Some(promise);
+            pull.full = Some(sync);
         }
     }
 
     /// Records that a full-sync page contained dots newer than the first page's context. They must be added to the
     /// local context after the sync, because no peer may be able to supply them later.
     pub fn bring_more(&mut self, partition: Partition) {
-        if let Some(promise) = self.pulls.get_mut(&partition).and_then(|pull| pull.full.as_mut()) {
-            promise.left = true;
+        if let Some(sync) = self.pulls.get_mut(&partition).and_then(|pull| pull.full.as_mut()) {
+            sync.left = true;
         }
     }
 
@@ -327,7 +329,7 @@ impl Exchange {
     pub fn expects_page(&self, partition: Partition, after: Option<&Bytes>) -> bool {
         match (self.promised(partition), after) {
             (None, after) => after.is_none(),
-            (Some(promise), after) => promise.after.as_ref() == after,
+            (Some(sync), after) => sync.after.as_ref() == after,
         }
     }
 
@@ -335,9 +337,9 @@ impl Exchange {
     pub fn ask_page(&mut self, partition: Partition, after: Option<Bytes>, due_us: u64) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
             pull.deadline_us = due_us + PULL_TIMEOUT_US;
-            pull.whole = true;
-            if let Some(promise) = &mut pull.full {
-                promise.after.clone_from(&after);
+            pull.is_full_sync = true;
+            if let Some(sync) = &mut pull.full {
+                sync.after.clone_from(&after);
             }
             pull.due = Some((due_us, after));
         }
@@ -359,21 +361,21 @@ impl Exchange {
 
     /// Returns true if any full sync is running.
     pub fn takes_whole(&self) -> bool {
-        self.pulls.values().any(|pull| pull.whole)
+        self.pulls.values().any(|pull| pull.is_full_sync)
     }
 
     /// Returns the progress of the running full syncs, combined with the caller's totals of completed syncs and
     /// received rows.
     pub fn syncs(&self, done: u64, rows: u64) -> SyncStatus {
-        let whole = self.pulls.values().filter(|pull| pull.whole);
+        let syncs = self.pulls.values().filter(|pull| pull.is_full_sync);
         // Row keys are ordered by a 64-bit hash after the partition number, so the current position gives the fraction
         // done.
         let share = |pull: &Pull| {
-            let after = pull.full.as_ref().and_then(|promise| promise.after.as_ref());
+            let after = pull.full.as_ref().and_then(|sync| sync.after.as_ref());
             let hash = after.and_then(|at| at.get(2..10)?.try_into().ok()).map_or(0, u64::from_be_bytes);
             ((u128::from(hash) * 1_000) >> 64) as u64
         };
-        let shares: Vec<u64> = whole.map(share).collect();
+        let shares: Vec<u64> = syncs.map(share).collect();
         let ready: BTreeSet<Partition> = self.ready.iter().map(|(partition, _)| *partition).collect();
         SyncStatus {
             under_way: shares.len() as u64,
@@ -385,7 +387,7 @@ impl Exchange {
     }
 
     /// Returns the state of the partition's running full sync, or `None` if no first page has arrived.
-    pub fn promised(&self, partition: Partition) -> Option<&Promise> {
+    pub fn promised(&self, partition: Partition) -> Option<&FullSync> {
         self.pulls.get(&partition)?.full.as_ref()
     }
 
@@ -395,8 +397,8 @@ impl Exchange {
     /// A write with such a dot must be refused. If it were applied after the page for its row had passed, the row would
     /// stay live although the sender had already removed it.
     pub fn is_to_bring(&self, partition: Partition, seen: &Context, mut dots: impl Iterator<Item = Dot>) -> bool {
-        self.promised(partition).is_some_and(|promise| {
-            dots.any(|dot| (promise.seen.contains(dot) || promise.dead.contains(&dot)) && !seen.contains(dot))
+        self.promised(partition).is_some_and(|sync| {
+            dots.any(|dot| (sync.seen.contains(dot) || sync.dead.contains(&dot)) && !seen.contains(dot))
         })
     }
 
@@ -439,6 +441,12 @@ impl Exchange {
     }
 }
 
+// Former names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use AntiEntropy as Exchange;
+#[doc(hidden)]
+pub use FullSync as Promise;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -449,223 +457,223 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_answer_is_asked_after_those_who_may() {
-        let mut exchange = Exchange::default();
-        let (silent, other) = (NodeId(1), NodeId(2));
+    fn unresponsive_peers_are_pulled_from_last() {
+        let mut state = AntiEntropy::default();
+        let (unresponsive, other) = (NodeId(1), NodeId(2));
         for partition in (0..4).map(Partition) {
-            exchange.take_report(silent, partition, upto(5), &upto(3));
-            exchange.take_report(other, partition, upto(5), &upto(3));
+            state.take_report(unresponsive, partition, upto(5), &upto(3));
+            state.take_report(other, partition, upto(5), &upto(3));
         }
         let mut asked = Vec::new();
         for round in 0..3 {
             let now_us = round * 2 * PULL_TIMEOUT_US;
-            exchange.begin_round(now_us);
-            exchange.end_round(|_| true, |_| Some(upto(3)));
-            while let Some((partition, peer)) = exchange.next_pull(now_us) {
+            state.begin_round(now_us);
+            state.end_round(|_| true, |_| Some(upto(3)));
+            while let Some((partition, peer)) = state.next_pull(now_us) {
                 asked.push(peer);
                 if peer == other {
-                    exchange.end_pull(partition);
+                    state.end_pull(partition);
                 }
             }
         }
-        assert_eq!(asked[..LOG_PULLS_MAX], [silent; LOG_PULLS_MAX]);
+        assert_eq!(asked[..LOG_PULLS_MAX], [unresponsive; LOG_PULLS_MAX]);
         assert!(asked.iter().filter(|peer| **peer == other).count() >= 4, "{asked:?}");
     }
 
     #[test]
-    fn what_is_under_way_is_not_asked_for() {
-        let mut exchange = Exchange::default();
+    fn in_flight_dots_are_not_pulled() {
+        let mut state = AntiEntropy::default();
         let (peer, partition) = (NodeId(2), Partition(0));
-        exchange.take_report(peer, partition, upto(5), &upto(3));
-        exchange.end_round(|_| true, |_| Some(upto(5)));
-        assert_eq!(exchange.next_pull(0), None, "it came by itself");
-        exchange.take_report(peer, partition, upto(9), &upto(7));
-        assert_eq!(exchange.next_pull(0), None, "missing for the first time");
-        exchange.end_round(|_| true, |_| Some(upto(7)));
-        assert_eq!(exchange.next_pull(0), Some((partition, peer)), "missing over two rounds");
+        state.take_report(peer, partition, upto(5), &upto(3));
+        state.end_round(|_| true, |_| Some(upto(5)));
+        assert_eq!(state.next_pull(0), None, "the dots arrived without a pull");
+        state.take_report(peer, partition, upto(9), &upto(7));
+        assert_eq!(state.next_pull(0), None, "missing for the first time");
+        state.end_round(|_| true, |_| Some(upto(7)));
+        assert_eq!(state.next_pull(0), Some((partition, peer)), "missing over two rounds");
     }
 
     #[test]
-    fn a_returned_peer_is_asked_at_once_and_one_pull_a_partition() {
-        let mut exchange = Exchange::default();
-        exchange.peer_returned(NodeId(2));
-        exchange.peer_returned(NodeId(3));
-        exchange.take_report(NodeId(2), Partition(0), upto(5), &upto(3));
-        exchange.take_report(NodeId(3), Partition(0), upto(6), &upto(3));
-        assert_eq!(exchange.next_pull(0), Some((Partition(0), NodeId(2))));
-        assert_eq!(exchange.next_pull(0), None);
-        exchange.end_pull(Partition(0));
-        assert_eq!(exchange.next_pull(0), Some((Partition(0), NodeId(3))));
+    fn a_returned_peer_is_pulled_from_immediately_with_one_pull_per_partition() {
+        let mut state = AntiEntropy::default();
+        state.peer_returned(NodeId(2));
+        state.peer_returned(NodeId(3));
+        state.take_report(NodeId(2), Partition(0), upto(5), &upto(3));
+        state.take_report(NodeId(3), Partition(0), upto(6), &upto(3));
+        assert_eq!(state.next_pull(0), Some((Partition(0), NodeId(2))));
+        assert_eq!(state.next_pull(0), None);
+        state.end_pull(Partition(0));
+        assert_eq!(state.next_pull(0), Some((Partition(0), NodeId(3))));
     }
 
     #[test]
-    fn a_returned_peer_is_listened_to_until_it_can_have_answered() {
-        let mut exchange = Exchange::default();
+    fn immediate_pulls_from_a_returned_peer_end_after_two_rounds() {
+        let mut state = AntiEntropy::default();
         let peer = NodeId(2);
-        exchange.peer_returned(peer);
-        exchange.end_all();
-        exchange.take_report(peer, Partition(0), upto(5), &upto(3));
-        assert_eq!(exchange.next_pull(0), Some((Partition(0), peer)), "it answers the round that was made for it");
-        exchange.end_all();
-        exchange.take_report(peer, Partition(1), upto(5), &upto(3));
-        assert_eq!(exchange.next_pull(0), None, "what it lacks may be under way, as with everybody");
+        state.peer_returned(peer);
+        state.end_all();
+        state.take_report(peer, Partition(0), upto(5), &upto(3));
+        assert_eq!(state.next_pull(0), Some((Partition(0), peer)), "the peer has only just returned");
+        state.end_all();
+        state.take_report(peer, Partition(1), upto(5), &upto(3));
+        assert_eq!(state.next_pull(0), None, "the missing dots may be in flight");
     }
 
     #[test]
-    fn pages_of_the_log_leave_room_for_requests_and_full_syncs_do_not_hold_them_up() {
-        let mut exchange = Exchange::default();
+    fn log_pulls_and_full_syncs_have_separate_limits() {
+        let mut state = AntiEntropy::default();
         let peer = NodeId(2);
-        exchange.peer_returned(peer);
-        (0..100).for_each(|partition| exchange.take_report(peer, Partition(partition), upto(5), &upto(3)));
-        let pulls = |exchange: &mut Exchange| -> Vec<Partition> {
-            std::iter::from_fn(|| exchange.next_pull(0)).map(|(at, _)| at).collect()
+        state.peer_returned(peer);
+        (0..100).for_each(|partition| state.take_report(peer, Partition(partition), upto(5), &upto(3)));
+        let pulls = |state: &mut AntiEntropy| -> Vec<Partition> {
+            std::iter::from_fn(|| state.next_pull(0)).map(|(at, _)| at).collect()
         };
-        let first = pulls(&mut exchange);
+        let first = pulls(&mut state);
         assert_eq!(first.len(), LOG_PULLS_MAX);
-        exchange.end_pull(first[0]);
-        assert_eq!(pulls(&mut exchange).len(), 1, "as one ends the next begins");
+        state.end_pull(first[0]);
+        assert_eq!(pulls(&mut state).len(), 1, "as one ends the next begins");
         for partition in 0..100 {
-            exchange.ask_page(Partition(partition), None, 0);
-            pulls(&mut exchange);
+            state.ask_page(Partition(partition), None, 0);
+            pulls(&mut state);
         }
-        assert_eq!(exchange.pulls(), PULLS_MAX);
+        assert_eq!(state.pulls(), PULLS_MAX);
     }
 
     #[test]
-    fn a_page_is_asked_for_when_it_is_due_the_first_one_too() {
-        let mut exchange = Exchange::default();
+    fn every_full_sync_page_waits_for_its_due_time() {
+        let mut state = AntiEntropy::default();
         let (peer, partition) = (NodeId(2), Partition(0));
-        exchange.peer_returned(peer);
-        exchange.take_report(peer, partition, upto(5), &upto(3));
-        assert_eq!(exchange.next_pull(0), Some((partition, peer)));
-        exchange.ask_page(partition, None, 100);
-        assert_eq!((exchange.next_page(99), exchange.pages_due_us()), (None, Some(100)));
-        assert_eq!((exchange.syncs(0, 0).waiting, exchange.syncs(0, 0).under_way), (0, 1));
-        assert_eq!(exchange.next_page(100), Some((peer, partition, None)));
-        assert_eq!((exchange.next_page(100), exchange.pages_due_us()), (None, None), "once");
+        state.peer_returned(peer);
+        state.take_report(peer, partition, upto(5), &upto(3));
+        assert_eq!(state.next_pull(0), Some((partition, peer)));
+        state.ask_page(partition, None, 100);
+        assert_eq!((state.next_page(99), state.pages_due_us()), (None, Some(100)));
+        assert_eq!((state.syncs(0, 0).waiting, state.syncs(0, 0).under_way), (0, 1));
+        assert_eq!(state.next_page(100), Some((peer, partition, None)));
+        assert_eq!((state.next_page(100), state.pages_due_us()), (None, None), "once");
 
-        exchange.begin_full_sync(partition, Promise { seen: upto(5), ..Promise::default() });
+        state.begin_full_sync(partition, FullSync { seen: upto(5), ..FullSync::default() });
         let after = Bytes::from_static(b"row");
-        exchange.ask_page(partition, Some(after.clone()), 200);
-        assert_eq!((exchange.syncs(0, 0).waiting, exchange.syncs(0, 0).under_way), (0, 1));
-        assert!(exchange.expects_page(partition, Some(&after)) && !exchange.expects_page(partition, None));
-        assert_eq!(exchange.next_page(200), Some((peer, partition, Some(after))));
+        state.ask_page(partition, Some(after.clone()), 200);
+        assert_eq!((state.syncs(0, 0).waiting, state.syncs(0, 0).under_way), (0, 1));
+        assert!(state.expects_page(partition, Some(&after)) && !state.expects_page(partition, None));
+        assert_eq!(state.next_page(200), Some((peer, partition, Some(after))));
     }
 
     #[test]
-    fn a_peer_that_seems_to_lag_is_asked() {
-        let mut exchange = Exchange::default();
+    fn a_lagging_peer_is_asked_for_a_report() {
+        let mut state = AntiEntropy::default();
         let (peer, partition) = (NodeId(2), Partition(0));
-        exchange.take_report(peer, partition, upto(0), &upto(0));
-        assert!(!exchange.doubts(peer, partition, &upto(0)), "nothing lacks nothing");
-        assert!(!exchange.doubts(peer, partition, &upto(5)), "its report may be under way");
-        assert!(exchange.doubts(peer, partition, &upto(6)));
-        exchange.take_report(peer, partition, upto(6), &upto(8));
-        assert!(!exchange.doubts(peer, partition, &upto(8)), "it has what was there a round ago");
-        exchange.take_report(peer, partition, upto(8), &upto(8));
-        assert!(!exchange.doubts(peer, partition, &upto(8)));
+        state.take_report(peer, partition, upto(0), &upto(0));
+        assert!(!state.doubts(peer, partition, &upto(0)), "both contexts are empty");
+        assert!(!state.doubts(peer, partition, &upto(5)), "the report may be in flight");
+        assert!(state.doubts(peer, partition, &upto(6)));
+        state.take_report(peer, partition, upto(6), &upto(8));
+        assert!(!state.doubts(peer, partition, &upto(8)), "the peer covers the previous round");
+        state.take_report(peer, partition, upto(8), &upto(8));
+        assert!(!state.doubts(peer, partition, &upto(8)));
     }
 
     #[test]
-    fn a_peer_that_has_said_nothing_is_asked_even_by_one_that_has_nothing() {
-        let mut exchange = Exchange::default();
+    fn an_empty_replica_asks_a_peer_that_never_reported() {
+        let mut state = AntiEntropy::default();
         let (peer, partition) = (NodeId(2), Partition(0));
-        assert!(!exchange.doubts(peer, partition, &upto(0)), "its report may be under way");
-        assert!(exchange.doubts(peer, partition, &upto(0)), "it is lost");
-        exchange.take_report(peer, partition, upto(3), &upto(0));
-        assert!(!exchange.doubts(peer, partition, &upto(0)));
+        assert!(!state.doubts(peer, partition, &upto(0)), "the report may be in flight");
+        assert!(state.doubts(peer, partition, &upto(0)), "the report was lost");
+        state.take_report(peer, partition, upto(3), &upto(0));
+        assert!(!state.doubts(peer, partition, &upto(0)));
     }
 
     #[test]
-    fn stable_is_what_all_have_said() {
-        let mut exchange = Exchange::default();
-        exchange.take_report(NodeId(2), Partition(0), upto(5), &upto(9));
+    fn the_stable_context_is_the_meet_of_all_reports() {
+        let mut state = AntiEntropy::default();
+        state.take_report(NodeId(2), Partition(0), upto(5), &upto(9));
         let others = [NodeId(2), NodeId(3)];
-        assert!(exchange.stable(Partition(0), &upto(9), others.into_iter()).is_empty(), "one has said nothing yet");
-        exchange.take_report(NodeId(3), Partition(0), upto(4), &upto(9));
-        assert_eq!(exchange.stable(Partition(0), &upto(9), others.into_iter()), upto(4));
+        assert!(state.stable(Partition(0), &upto(9), others.into_iter()).is_empty(), "one peer has not reported");
+        state.take_report(NodeId(3), Partition(0), upto(4), &upto(9));
+        assert_eq!(state.stable(Partition(0), &upto(9), others.into_iter()), upto(4));
     }
 
     #[test]
-    fn a_page_is_held_up_by_what_its_peer_and_its_own_work_do_not_explain() {
+    fn queueing_delay_excludes_round_trip_and_processing_time() {
         let (near, far) = (NodeId(2), NodeId(3));
-        let mut exchange = Exchange::default();
-        [near, far].iter().for_each(|peer| exchange.peer_returned(*peer));
+        let mut state = AntiEntropy::default();
+        [near, far].iter().for_each(|peer| state.peer_returned(*peer));
         let mut pull = |peer, asked_us: u64, took_us: u64, work_us| {
-            exchange.take_report(peer, Partition(1), upto(1), &upto(0));
-            assert_eq!(exchange.next_pull(asked_us), Some((Partition(1), peer)));
-            let held_up_us = exchange.held_up_us(Partition(1), asked_us + took_us, work_us);
-            exchange.end_pull(Partition(1));
+            state.take_report(peer, Partition(1), upto(1), &upto(0));
+            assert_eq!(state.next_pull(asked_us), Some((Partition(1), peer)));
+            let held_up_us = state.held_up_us(Partition(1), asked_us + took_us, work_us);
+            state.end_pull(Partition(1));
             held_up_us
         };
-        assert_eq!(pull(near, 0, 1_000, 0), 0, "nobody knows better yet");
+        assert_eq!(pull(near, 0, 1_000, 0), 0, "the first page sets the baseline");
         assert_eq!(pull(far, 10_000, 100_000, 50), 0);
         assert_eq!(pull(near, 200_000, 9_000, 3_000), 5_000);
-        assert_eq!(pull(far, 300_000, 101_000, 3_000), 0, "it is only far away");
+        assert_eq!(pull(far, 300_000, 101_000, 3_000), 0, "the delay is network latency");
         assert_eq!(pull(near, 500_000, 500, 0), 0);
         assert_eq!(pull(near, 600_000, 1_000, 0), 500);
     }
 
     #[test]
-    fn a_partition_that_lags_again_and_again_keeps_no_other_waiting() {
+    fn a_partition_that_keeps_lagging_does_not_starve_the_others() {
         let peer = NodeId(2);
-        let mut exchange = Exchange::default();
-        exchange.peer_returned(peer);
+        let mut state = AntiEntropy::default();
+        state.peer_returned(peer);
         let pulled = [(); 4].map(|()| {
-            (0..3).for_each(|at| exchange.take_report(peer, Partition(at), upto(1), &upto(0)));
-            let (partition, _) = exchange.next_pull(0).expect("all three lag");
-            exchange.end_pull(partition);
+            (0..3).for_each(|at| state.take_report(peer, Partition(at), upto(1), &upto(0)));
+            let (partition, _) = state.next_pull(0).expect("all three lag");
+            state.end_pull(partition);
             partition.0
         });
         assert_eq!(pulled, [0, 1, 2, 0]);
     }
 
     #[test]
-    fn more_is_asked_at_once_of_who_is_far_away_and_a_longer_way_is_learnt() {
+    fn distant_peers_get_more_concurrent_pulls_once_their_latency_is_learned() {
         let peer = NodeId(2);
-        let mut exchange = Exchange::default();
-        exchange.peer_returned(peer);
-        (0..100).for_each(|at| exchange.take_report(peer, Partition(at), upto(1), &upto(0)));
-        // How many pages were asked for, and for how long the last of them counts as held up.
-        let pull_all = |exchange: &mut Exchange, took_us| {
-            let asked: Vec<_> = std::iter::from_fn(|| exchange.next_pull(0)).collect();
+        let mut state = AntiEntropy::default();
+        state.peer_returned(peer);
+        (0..100).for_each(|at| state.take_report(peer, Partition(at), upto(1), &upto(0)));
+        // Returns the number of concurrent pulls and the queueing delay of the last one.
+        let pull_all = |state: &mut AntiEntropy, took_us| {
+            let asked: Vec<_> = std::iter::from_fn(|| state.next_pull(0)).collect();
             let mut held_up_us = 0;
             for (partition, _) in &asked {
-                held_up_us = exchange.held_up_us(*partition, took_us, 0);
-                exchange.end_pull(*partition);
+                held_up_us = state.held_up_us(*partition, took_us, 0);
+                state.end_pull(*partition);
             }
             (asked.len(), held_up_us)
         };
-        assert_eq!(pull_all(&mut exchange, 1_000), (LOG_PULLS_MAX, 0));
-        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX, 5 * FAR_US - 1_000));
-        (0..REFRESH_ROUNDS).for_each(|_| exchange.begin_round(0));
-        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX, 5 * FAR_US - 2_000), "it may only be busy");
-        (0..6 * REFRESH_ROUNDS).for_each(|_| exchange.begin_round(0));
-        assert_eq!(pull_all(&mut exchange, 5 * FAR_US).1, 0);
-        assert_eq!(pull_all(&mut exchange, 5 * FAR_US), (LOG_PULLS_MAX + 5, 0));
+        assert_eq!(pull_all(&mut state, 1_000), (LOG_PULLS_MAX, 0));
+        assert_eq!(pull_all(&mut state, 5 * RTT_PER_EXTRA_PULL_US), (LOG_PULLS_MAX, 5 * RTT_PER_EXTRA_PULL_US - 1_000));
+        (0..REFRESH_ROUNDS).for_each(|_| state.begin_round(0));
+        assert_eq!(
+            pull_all(&mut state, 5 * RTT_PER_EXTRA_PULL_US),
+            (LOG_PULLS_MAX, 5 * RTT_PER_EXTRA_PULL_US - 2_000),
+            "the peer may be busy"
+        );
+        (0..6 * REFRESH_ROUNDS).for_each(|_| state.begin_round(0));
+        assert_eq!(pull_all(&mut state, 5 * RTT_PER_EXTRA_PULL_US).1, 0);
+        assert_eq!(pull_all(&mut state, 5 * RTT_PER_EXTRA_PULL_US), (LOG_PULLS_MAX + 5, 0));
     }
 
     #[test]
-    fn pulls_from_logs_wait_while_they_rest() {
+    fn log_pulls_wait_for_the_pause_to_end() {
         let (peer, partitions) = (NodeId(2), [Partition(1), Partition(2)]);
-        let mut exchange = Exchange::default();
-        exchange.peer_returned(peer);
+        let mut state = AntiEntropy::default();
+        state.peer_returned(peer);
         for partition in partitions {
-            exchange.take_report(peer, partition, upto(1), &upto(0));
+            state.take_report(peer, partition, upto(1), &upto(0));
         }
-        assert_eq!(exchange.next_pull(0), Some((partitions[0], peer)));
-        assert_eq!(exchange.pulls_due_us(), None);
-        exchange.pull_more(partitions[0]);
-        exchange.rest(10, 100);
-        exchange.rest(20, 100);
-        assert_eq!(
-            (exchange.pulls_due_us(), exchange.next_pull(209)),
-            (Some(210), None),
-            "both have to be made up for"
-        );
-        assert_eq!(exchange.next_pull(210), Some((partitions[1], peer)), "each in turn");
-        assert_eq!((exchange.pulls_due_us(), exchange.next_pull(210)), (None, Some((partitions[0], peer))));
-        exchange.rest(300, 100);
-        assert_eq!(exchange.pulls_due_us(), None, "nothing waits");
+        assert_eq!(state.next_pull(0), Some((partitions[0], peer)));
+        assert_eq!(state.pulls_due_us(), None);
+        state.pull_more(partitions[0]);
+        state.rest(10, 100);
+        state.rest(20, 100);
+        assert_eq!((state.pulls_due_us(), state.next_pull(209)), (Some(210), None), "pauses add up");
+        assert_eq!(state.next_pull(210), Some((partitions[1], peer)), "round-robin order");
+        assert_eq!((state.pulls_due_us(), state.next_pull(210)), (None, Some((partitions[0], peer))));
+        state.rest(300, 100);
+        assert_eq!(state.pulls_due_us(), None, "no pull is queued");
     }
 }

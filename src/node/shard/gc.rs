@@ -5,31 +5,31 @@ use crate::data::clock::{Hlc, Now};
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::RequestError;
 use crate::node::fence::Fences;
-use crate::node::floor::Cut;
-use crate::node::planted::Planted;
+use crate::node::gc_watermark::GcBounds;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Outbox;
 use crate::node::replica::Turn;
 use crate::node::replica::collect::Position;
-use crate::node::turn::Outbox;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question};
 
 use super::{FENCED_OUT, Shard, background};
 
 /// Maximum number of partitions that start a GC round during one anti-entropy round.
-const ASKS_MAX: usize = 64;
+const GC_ROUND_STARTS_MAX: usize = 64;
 /// Pause between two steps of the garbage collector, to let requests through.
 const COLLECT_PAUSE_US: u64 = 5_000;
 
 impl Shard {
     /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
-    pub(super) fn seek_floors(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn start_gc_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let view = self.view.clone();
         let me = self.options.me;
         // Persist the store IDs of the initial view too, which arrived without a view change.
-        self.learn_absences(turn);
+        self.update_fence_records(turn);
         let without = self.fences.without(turn, &view, me, now.mono_us)?;
         let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
-        self.floors.leave_out(&without, &all);
+        self.gc_rounds.leave_out(&without, &all);
         let wall_ms = self.replica.clock.last().wall_ms().max(now.wall_ms);
         let begin: Vec<Partition> = self
             .replica
@@ -37,28 +37,28 @@ impl Shard {
             .map(|(partition, _)| partition)
             .filter(|partition| view.is_owner(*partition, self.options.me))
             .filter(|partition| self.replica.has_due(*partition, wall_ms))
-            .filter(|partition| self.floors.may_begin(*partition, now.mono_us))
+            .filter(|partition| self.gc_rounds.may_begin(*partition, now.mono_us))
             .filter(|partition| self.collecting.as_ref().is_none_or(|(at, ..)| at != partition))
-            .take(ASKS_MAX)
+            .take(GC_ROUND_STARTS_MAX)
             .collect();
         for partition in begin {
             let began = self.replica.clock.tick(now, Hlc(0));
-            if self.options.planted == Planted::FloorNotAsked {
+            if self.options.planted == InjectedBug::FloorNotAsked {
                 let target = self.replica.state(turn, partition)?.seen.clone();
-                self.collecting = Some((partition, Cut { floor: began, began, target }, Position::default()));
+                self.collecting = Some((partition, GcBounds { floor: began, began, target }, Position::default()));
                 self.collect_at_us = now.mono_us;
                 break;
             }
-            let number = self.next;
-            self.next += 1;
-            self.floors.begin(partition, number, began, now.mono_us, all.iter().copied(), without.clone());
+            let number = self.next_ticket;
+            self.next_ticket += 1;
+            self.gc_rounds.begin(partition, number, began, now.mono_us, all.iter().copied(), without.clone());
         }
-        self.ask(now, None, turn, out)
+        self.send_gc_questions(now, None, turn, out)
     }
 
     /// Sends the due questions of the GC round for partition `only`, or of all rounds if `None`. Questions to this node
     /// are answered directly.
-    pub(super) fn ask(
+    pub(super) fn send_gc_questions(
         &mut self,
         now: Now,
         only: Option<Partition>,
@@ -71,11 +71,11 @@ impl Shard {
             let me = self.options.me;
             let owners = |partition| view.owners(partition).collect();
             let (wall, is_up) = (Hlc::from_wall_ms(now.wall_ms), |node| node == me || view.is_up(node));
-            let questions = self.floors.poll(only, now.mono_us, wall, &members, owners, is_up);
+            let questions = self.gc_rounds.poll(only, now.mono_us, wall, &members, owners, is_up);
             let mut own = Vec::new();
             for (partition, node, number, question) in questions {
                 if node == me {
-                    own.push((partition, number, self.answer(now, partition, question, turn, out)?));
+                    own.push((partition, number, self.answer_gc_question(now, partition, question, turn, out)?));
                 } else {
                     background(out, node, partition, Body::Ask { number, question });
                 }
@@ -84,7 +84,7 @@ impl Shard {
                 break;
             }
             for (partition, number, answer) in own {
-                self.floors.take(now.mono_us, me, partition, number, answer);
+                self.gc_rounds.take(now.mono_us, me, partition, number, answer);
             }
         }
         self.begin_collecting(now);
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Answers one question of a GC round, whether the round belongs to a peer or to this node.
-    pub(super) fn answer(
+    pub(super) fn answer_gc_question(
         &mut self,
         now: Now,
         partition: Partition,
@@ -100,7 +100,7 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<Answer, StoreError> {
-        let keeps = self.hints.has_any(partition) && self.options.planted != Planted::HintsHoldNothing;
+        let keeps = self.hints.has_any(partition) && self.options.planted != InjectedBug::HintsHoldNothing;
         Ok(match question {
             Question::Floor { without, .. } if !self.fence(now, &without, turn, out)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {
@@ -114,7 +114,7 @@ impl Shard {
                 for fence in members {
                     all &= self.fences.may_be_fenced(turn, &self.view, fence, now.mono_us, settle_us)?;
                 }
-                Answer::Away(all || self.options.planted == Planted::FencesNotAgreed)
+                Answer::Away(all || self.options.planted == InjectedBug::FencesNotAgreed)
             }
             Question::Hints { floor } => {
                 self.replica.agree(turn, partition, floor)?;
@@ -133,25 +133,25 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<bool, StoreError> {
-        if self.options.planted == Planted::FencesNotAgreed {
+        if self.options.planted == InjectedBug::FencesNotAgreed {
             return Ok(true);
         }
         let settle_us = self.options.settle_us;
         for fence in without {
-            let is_told = Fences::is_written(turn, *fence)?;
+            let already_recorded = Fences::is_written(turn, *fence)?;
             match self.fences.agree(turn, &self.view, *fence, now.mono_us, settle_us)? {
                 None => return Ok(false),
                 Some(false) => {}
                 Some(true) => {
                     out.sync = true;
                     // Another shard of this node recorded the fence first and has raised the alarm.
-                    if is_told {
+                    if already_recorded {
                         continue;
                     }
                     self.stats.add("members_fenced_total", 1);
                     let name = self.view.name_of(fence.node);
                     self.alarms.push(format!(
-                        "{name} has been away beyond the horizon and is fenced: empty its data folder before it comes back"
+                        "{name} exceeded the maximum downtime (horizon) and is fenced; empty its data directory before restarting it"
                     ));
                 }
             }
@@ -161,7 +161,7 @@ impl Shard {
 
     /// Sends a peer the list of fenced stores, which the peer forgets if it loses its disk. The list is sent once per
     /// partition of this shard, because the peer may divide its partitions among shards differently.
-    pub(super) fn tell_fences(&mut self, peer: NodeId, out: &mut Outbox) {
+    pub(super) fn send_fences(&mut self, peer: NodeId, out: &mut Outbox) {
         let fences = self.fences.all();
         if fences.is_empty() {
             return;
@@ -197,7 +197,7 @@ impl Shard {
     }
 
     /// Returns the partition that is being garbage-collected, if any, and the agreed bounds of that collection.
-    pub fn collecting(&self) -> Option<(Partition, &Cut)> {
+    pub fn collecting(&self) -> Option<(Partition, &GcBounds)> {
         self.collecting.as_ref().map(|(partition, cut, _)| (*partition, cut))
     }
 
@@ -207,7 +207,7 @@ impl Shard {
             return;
         }
         let replica = &self.replica;
-        let next = self.floors.next_cut(now.mono_us, |partition| Some(&replica.loaded(partition)?.seen));
+        let next = self.gc_rounds.next_cut(now.mono_us, |partition| Some(&replica.loaded(partition)?.seen));
         if let Some((partition, cut)) = next {
             self.stats.add("floors_total", 1);
             self.collecting = Some((partition, cut, Position::default()));

@@ -1,0 +1,487 @@
+//! The protocol that decides when garbage collection is safe, run by each owner for one partition at a time.
+//!
+//! A tombstone, an expired TTL generation or an operation ID may be dropped only when no write that it must suppress
+//! can still arrive. A GC round establishes that in five steps:
+//!
+//! 1. **Watermark.** Every member promises a time below which it will timestamp no more writes in this partition. A
+//!    member that stores hints for the partition refuses. The lowest promise is the GC watermark: every write below it
+//!    already exists. No promise exceeds the wall clock of the initiator or of the member, and the initiator promises
+//!    last and no more than the others. Otherwise a clock that was briefly an hour ahead would expire values an hour
+//!    early and reject operation IDs for an hour.
+//! 2. **Settling.** The initiator waits until messages that were in flight have arrived or their requests have ended.
+//! 3. **Hints.** Every member confirms again that it stores no hints, so late hints have been delivered too. Each
+//!    member also records the watermark, because values that expired before it are about to be dropped.
+//! 4. **Contexts.** Every owner sends its causal context. Their join is the stable frontier, which contains every write
+//!    below the watermark.
+//! 5. **Confirmation.** Every owner confirms that it has applied the whole frontier. The initiator must also apply
+//!    everything that the owners had at that point, which includes the writes that they made before they learned of a
+//!    removal.
+//!
+//! A member that is down or stores hints blocks garbage collection for all owners, and `tidewater status` names it.
+//! After the maximum downtime it is fenced and excluded (`node::fence`).
+//!
+//! Steps 4 and 5 establish causal stability (Baquero, Almeida and Shoker, "Making operation-based CRDTs
+//! operation-based", 2014). The watermark is the equivalent for data ordered by timestamps instead of dots.
+//!
+//! This module only decides which questions to ask. The shard sends and answers them, and the replica drops the rows.
+//! See `docs/design/garbage-collection.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
+
+use crate::data::clock::Hlc;
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
+use crate::node::injected_bugs::InjectedBug;
+use crate::wire::message::{Answer, Fence, Question, Ticket};
+
+/// A question that gets no reply within this time is sent again.
+const RETRY_US: u64 = 3_000_000;
+/// A member that replied "not yet" (it stores hints or lags) is asked again after this time.
+const NOT_READY_RETRY_US: u64 = 900_000;
+/// A GC round restarts if the owners have not all applied its stable frontier within this time, because a write in the
+/// frontier may have been lost with a disk.
+const CONFIRMATION_TIMEOUT_US: u64 = 30_000_000;
+
+/// The result of a GC round: the bounds within which one partition's garbage may be dropped.
+#[derive(Clone, Debug, Default)]
+pub struct GcBounds {
+    /// The GC watermark: every write with an earlier timestamp has already been applied here.
+    pub floor: Hlc,
+    /// This node's hybrid logical clock when the GC round started.
+    pub began: Hlc,
+    /// The stable frontier: dots that every owner has applied.
+    pub target: Context,
+}
+
+/// The steps of a GC round, in order. The module documentation explains each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    /// Every member confirms that the members to be excluded are down from its view too, before any member fences them.
+    ConfirmDown,
+    Watermark,
+    Settling,
+    Hints,
+    Contexts,
+    Confirmation,
+    Done,
+}
+
+/// The state of one partition's GC round.
+struct Round {
+    number: Ticket,
+    step: Step,
+    since_us: u64,
+    /// Members excluded from this round because they are fenced or about to be.
+    without: Vec<Fence>,
+    /// Members that have not yet given a satisfactory answer in the current step.
+    waiting: BTreeSet<NodeId>,
+    /// The members in `waiting` that replied "not yet" instead of staying silent.
+    not_ready: BTreeSet<NodeId>,
+    /// Per member, the earliest monotonic time at which the question is repeated.
+    retry_at_us: BTreeMap<NodeId, u64>,
+    /// Monotonic time at which the settling step ends.
+    settled_us: u64,
+    /// Monotonic time at which the stable frontier was computed.
+    frontier_at_us: u64,
+    bounds: GcBounds,
+    /// The join of the contexts that owners sent in the confirmation step. This replica must cover it before
+    /// collecting.
+    confirmed: Context,
+}
+
+impl Round {
+    fn start_over(&mut self, members: &[NodeId]) {
+        self.step = if self.without.is_empty() { Step::Watermark } else { Step::ConfirmDown };
+        self.bounds = GcBounds { floor: Hlc(u64::MAX), began: self.bounds.began, target: Context::default() };
+        self.confirmed = Context::default();
+        self.waiting = members.iter().copied().filter(|node| !is_excluded(&self.without, *node)).collect();
+        self.not_ready.clear();
+        self.retry_at_us.clear();
+    }
+}
+
+fn is_excluded(fences: &[Fence], node: NodeId) -> bool {
+    fences.iter().any(|fence| fence.node == node)
+}
+
+/// Describes the members that are blocking garbage collection in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GcBlocker {
+    pub partition: Partition,
+    /// Microseconds since the GC round started.
+    pub for_us: u64,
+    pub by: Vec<NodeId>,
+    /// True if the members in `by` replied that they store hints or lag. False if they have not replied.
+    pub told: bool,
+}
+
+/// Tracks the GC rounds that one shard has started, at most one per partition.
+pub struct GcRounds {
+    /// The local node, which initiates these rounds.
+    me: NodeId,
+    rounds: BTreeMap<Partition, Round>,
+    rest_until_us: BTreeMap<Partition, u64>,
+    /// How long a round waits after fixing the watermark, so that older in-flight writes arrive.
+    settle_us: u64,
+    /// Minimum pause between two GC rounds of one partition.
+    rest_us: u64,
+    /// The bug that the simulator injects to test its checkers. Always `None` in production.
+    pub planted: InjectedBug,
+}
+
+impl GcRounds {
+    pub fn new(me: NodeId, settle_us: u64, rest_us: u64) -> Self {
+        Self {
+            me,
+            rounds: BTreeMap::new(),
+            rest_until_us: BTreeMap::new(),
+            settle_us,
+            rest_us,
+            planted: InjectedBug::None,
+        }
+    }
+
+    /// Abandons all GC rounds in progress, as a restart would.
+    pub fn begin_anew(&mut self) {
+        self.rounds.clear();
+    }
+
+    /// Returns true if the partition has no GC round in progress and the pause since its last round is over.
+    pub fn may_begin(&self, partition: Partition, now_us: u64) -> bool {
+        !self.rounds.contains_key(&partition)
+            && self.rest_until_us.get(&partition).is_none_or(|until_us| *until_us <= now_us)
+    }
+
+    /// Starts a GC round with ID `number` that asks all `members` except the fenced ones in `without`. `began` is this
+    /// node's current hybrid logical clock.
+    pub fn begin(
+        &mut self,
+        partition: Partition,
+        number: Ticket,
+        began: Hlc,
+        now_us: u64,
+        members: impl Iterator<Item = NodeId>,
+        without: Vec<Fence>,
+    ) {
+        let bounds = GcBounds { floor: Hlc(u64::MAX), began, target: Context::default() };
+        let round = Round {
+            number,
+            step: if without.is_empty() { Step::Watermark } else { Step::ConfirmDown },
+            since_us: now_us,
+            waiting: members.filter(|node| !is_excluded(&without, *node)).collect(),
+            without,
+            not_ready: BTreeSet::new(),
+            retry_at_us: BTreeMap::new(),
+            settled_us: 0,
+            frontier_at_us: 0,
+            bounds,
+            confirmed: Context::default(),
+        };
+        self.rounds.insert(partition, round);
+    }
+
+    /// Records a member's answer in a GC round. Answers to an earlier round or to a different question are ignored.
+    pub fn take(&mut self, now_us: u64, from: NodeId, partition: Partition, number: Ticket, answer: Answer) {
+        let Some(round) = self.rounds.get_mut(&partition).filter(|round| round.number == number) else { return };
+        if !round.waiting.contains(&from) {
+            return;
+        }
+        let satisfied = match (round.step, answer) {
+            (Step::Watermark, Answer::Floor(Some(floor))) => {
+                let fastest = self.planted == InjectedBug::FloorOfTheFastest && round.bounds.floor != Hlc(u64::MAX);
+                round.bounds.floor =
+                    if fastest { round.bounds.floor.max(floor) } else { round.bounds.floor.min(floor) };
+                true
+            }
+            (Step::ConfirmDown, Answer::Away(away)) => away,
+            (Step::Hints, Answer::Hints(keeps)) => !keeps,
+            (Step::Contexts, Answer::Seen(seen)) => {
+                round.bounds.target.join(&seen);
+                true
+            }
+            (Step::Confirmation, Answer::Seen(seen)) => {
+                let satisfied = seen.covers(&round.bounds.target) || self.planted == InjectedBug::OwnersNotAsked;
+                if satisfied {
+                    round.confirmed.join(&seen);
+                }
+                satisfied
+            }
+            (Step::Watermark, Answer::Floor(None)) => false,
+            _ => return,
+        };
+        if satisfied {
+            round.waiting.remove(&from);
+            round.not_ready.remove(&from);
+        } else {
+            round.not_ready.insert(from);
+            round.retry_at_us.insert(from, now_us + NOT_READY_RETRY_US);
+        }
+    }
+
+    /// Advances the GC rounds and returns the questions to send now, including those addressed to this node. `wall` is
+    /// this node's wall clock.
+    ///
+    /// Pass `only` after an answer to advance just that partition. After an outage all partitions run rounds at once,
+    /// and visiting each of them for every answer would be quadratic.
+    pub fn poll(
+        &mut self,
+        only: Option<Partition>,
+        now_us: u64,
+        wall: Hlc,
+        members: &[NodeId],
+        owners: impl Fn(Partition) -> Vec<NodeId>,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> Vec<(Partition, NodeId, Ticket, Question)> {
+        let mut questions = Vec::new();
+        let range = only.map_or((Unbounded, Unbounded), |only| (Included(only), Included(only)));
+        for (partition, round) in self.rounds.range_mut(range) {
+            if matches!(round.step, Step::Confirmation | Step::Done)
+                && round.frontier_at_us + CONFIRMATION_TIMEOUT_US <= now_us
+            {
+                round.start_over(members);
+            }
+            if round.waiting.is_empty() {
+                let next: Vec<NodeId> = match round.step {
+                    Step::ConfirmDown => {
+                        round.step = Step::Watermark;
+                        members.to_vec()
+                    }
+                    Step::Watermark => {
+                        round.step = Step::Settling;
+                        round.settled_us = now_us + self.settle_us;
+                        Vec::new()
+                    }
+                    Step::Settling if round.settled_us <= now_us => {
+                        round.step = Step::Hints;
+                        members.to_vec()
+                    }
+                    Step::Hints => {
+                        round.step = Step::Contexts;
+                        owners(*partition)
+                    }
+                    Step::Contexts => {
+                        round.step = Step::Confirmation;
+                        round.frontier_at_us = now_us;
+                        owners(*partition)
+                    }
+                    Step::Confirmation => {
+                        round.step = Step::Done;
+                        Vec::new()
+                    }
+                    Step::Settling | Step::Done => Vec::new(),
+                };
+                let without = &round.without;
+                round.waiting.extend(next.into_iter().filter(|node| !is_excluded(without, *node)));
+                round.retry_at_us.clear();
+            }
+            let last = round.waiting.len() == 1;
+            let question = match round.step {
+                Step::ConfirmDown => Question::Away { members: round.without.clone() },
+                Step::Watermark => {
+                    Question::Floor { without: round.without.clone(), upto: wall.min(round.bounds.floor) }
+                }
+                Step::Hints => Question::Hints { floor: round.bounds.floor },
+                Step::Contexts | Step::Confirmation => Question::Seen,
+                Step::Settling | Step::Done => continue,
+            };
+            let may_ask = |node: NodeId| round.step != Step::Watermark || node != self.me || last;
+            for node in round.waiting.iter().filter(|node| is_up(**node) && may_ask(**node)) {
+                if round.retry_at_us.get(node).is_none_or(|retry_at_us| *retry_at_us <= now_us) {
+                    round.retry_at_us.insert(*node, now_us + RETRY_US);
+                    questions.push((*partition, *node, round.number, question.clone()));
+                }
+            }
+        }
+        questions
+    }
+
+    /// Updates the set of fenced members that GC rounds exclude. A round restarts if it is waiting for a newly excluded
+    /// member, or if a member that it excluded has returned.
+    pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
+        for round in self.rounds.values_mut() {
+            let back = round.without.iter().any(|fence| !without.contains(fence));
+            let waits =
+                without.iter().any(|fence| round.waiting.contains(&fence.node) && !round.without.contains(fence));
+            if back || waits {
+                round.without = without.to_vec();
+                round.start_over(members);
+            }
+        }
+    }
+
+    /// Returns a partition that is ready for garbage collection, with its bounds, and starts the pause before its next
+    /// round. A partition is ready when its round is complete and the local context, which `mine` returns, covers the
+    /// contexts that the owners confirmed.
+    pub fn next_cut<'a>(
+        &mut self,
+        now_us: u64,
+        mine: impl Fn(Partition) -> Option<&'a Context>,
+    ) -> Option<(Partition, GcBounds)> {
+        let is_done = |(partition, round): &(&Partition, &Round)| {
+            round.step == Step::Done && mine(**partition).is_some_and(|mine| mine.covers(&round.confirmed))
+        };
+        // Take the oldest round first, so that partitions that finish rounds quickly do not starve it.
+        let (partition, _) = self.rounds.iter().filter(is_done).min_by_key(|(_, round)| round.since_us)?;
+        let partition = *partition;
+        let round = self.rounds.remove(&partition).expect("found just above");
+        self.rest_until_us.insert(partition, now_us + self.rest_us);
+        Some((partition, round.bounds))
+    }
+
+    /// Returns the members that the partition's GC round is waiting for, or `None` if no round is in progress.
+    pub fn held(&self, partition: Partition, now_us: u64) -> Option<GcBlocker> {
+        let round = self.rounds.get(&partition)?;
+        let told = !round.not_ready.is_empty();
+        let by = if told { &round.not_ready } else { &round.waiting };
+        // This node promises last, so it counts as a blocker only if it refused or is the only member left.
+        let by = by.iter().copied().filter(|node| told || *node != self.me || by.len() == 1);
+        Some(GcBlocker { partition, for_us: now_us.saturating_sub(round.since_us), by: by.collect(), told })
+    }
+
+    /// Returns the blockers of the longest-running GC round.
+    pub fn oldest(&self, now_us: u64) -> Option<GcBlocker> {
+        let (partition, _) = self.rounds.iter().min_by_key(|(_, round)| round.since_us)?;
+        self.held(*partition, now_us)
+    }
+}
+
+// Former names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use GcBlocker as Held;
+#[doc(hidden)]
+pub use GcBounds as Cut;
+#[doc(hidden)]
+pub use GcRounds as Floors;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::{Dot, Incarnation};
+
+    const P: Partition = Partition(3);
+    const SETTLE_US: u64 = 10_000_000;
+    const ME: NodeId = NodeId(9);
+    const WALL: Hlc = Hlc(85);
+    /// The time at which answers arrive in these tests.
+    const AT_US: u64 = 2 * RETRY_US;
+
+    fn seen(upto: u64) -> Context {
+        (1..=upto).map(|counter| Dot { incarnation: Incarnation(1), counter }).collect()
+    }
+
+    fn asked(gc: &mut GcRounds, now_us: u64) -> Vec<(NodeId, Question)> {
+        let members = [NodeId(1), NodeId(2), NodeId(3)];
+        let questions = gc.poll(None, now_us, WALL, &members, |_| vec![NodeId(1), NodeId(2)], |_| true);
+        questions.into_iter().map(|(_, node, _, question)| (node, question)).collect()
+    }
+
+    #[test]
+    fn a_round_completes_only_after_every_member_has_answered() {
+        let mut gc = GcRounds::new(ME, SETTLE_US, 1);
+        gc.begin(P, 7, Hlc(5), 0, [NodeId(1), NodeId(2), NodeId(3)].into_iter(), Vec::new());
+        assert_eq!(asked(&mut gc, 0).len(), 3);
+        assert!(asked(&mut gc, 1).is_empty(), "the questions were just sent");
+        assert_eq!(asked(&mut gc, RETRY_US).len(), 3, "no answer came");
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Floor(Some(Hlc(90))));
+        gc.take(AT_US, NodeId(2), P, 7, Answer::Floor(Some(Hlc(80))));
+        gc.take(AT_US, NodeId(3), P, 7, Answer::Floor(None));
+        gc.take(AT_US, NodeId(3), P, 6, Answer::Floor(Some(Hlc(70))));
+        assert_eq!(gc.oldest(9).map(|held| (held.by, held.told)), Some((vec![NodeId(3)], true)));
+        assert!(asked(&mut gc, AT_US).is_empty(), "the member has just refused");
+        assert_eq!(
+            asked(&mut gc, AT_US + NOT_READY_RETRY_US),
+            [(NodeId(3), Question::Floor { without: Vec::new(), upto: Hlc(80) })]
+        );
+        gc.take(AT_US, NodeId(3), P, 7, Answer::Floor(Some(Hlc(85))));
+        let begun_us = AT_US + NOT_READY_RETRY_US;
+        assert!(asked(&mut gc, begun_us).is_empty(), "the round is in its settling step");
+        assert!(asked(&mut gc, begun_us + SETTLE_US - 1).is_empty());
+        assert_eq!(asked(&mut gc, begun_us + SETTLE_US).len(), 3);
+        for node in [1, 2, 3] {
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Hints(false));
+        }
+        let now_us = begun_us + SETTLE_US + 1;
+        assert_eq!(asked(&mut gc, now_us), [(NodeId(1), Question::Seen), (NodeId(2), Question::Seen)]);
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(4)));
+        gc.take(AT_US, NodeId(2), P, 7, Answer::Seen(seen(6)));
+        assert_eq!(asked(&mut gc, now_us).len(), 2);
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(4)));
+        gc.take(AT_US, NodeId(2), P, 7, Answer::Seen(seen(9)));
+        assert_eq!(
+            asked(&mut gc, now_us + NOT_READY_RETRY_US),
+            [(NodeId(1), Question::Seen)],
+            "the owner lags behind the frontier"
+        );
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(6)));
+        assert!(asked(&mut gc, now_us).is_empty());
+        let (short, enough) = (seen(8), seen(9));
+        assert!(gc.next_cut(now_us, |_| Some(&short)).is_none(), "this node lacks a confirmed dot");
+        let (partition, bounds) = gc.next_cut(now_us, |_| Some(&enough)).expect("the round is complete");
+        assert_eq!((partition, bounds.floor, bounds.began, bounds.target), (P, Hlc(80), Hlc(5), seen(6)));
+        assert!(!gc.may_begin(P, now_us) && gc.may_begin(P, now_us + 1));
+    }
+
+    #[test]
+    fn the_initiator_promises_last_and_no_more_than_the_others() {
+        let mut gc = GcRounds::new(NodeId(1), 0, 1);
+        let members = [NodeId(1), NodeId(2), NodeId(3)];
+        gc.begin(P, 7, Hlc(5), 0, members.into_iter(), Vec::new());
+        let ask = |gc: &mut GcRounds, now_us| -> Vec<(NodeId, Question)> {
+            let questions = gc.poll(None, now_us, WALL, &members, |_| members.to_vec(), |_| true);
+            questions.into_iter().map(|(_, node, _, question)| (node, question)).collect()
+        };
+        let floor = |upto| Question::Floor { without: Vec::new(), upto: Hlc(upto) };
+        assert_eq!(ask(&mut gc, 0), [(NodeId(2), floor(85)), (NodeId(3), floor(85))]);
+        gc.take(1, NodeId(2), P, 7, Answer::Floor(Some(Hlc(70))));
+        assert!(ask(&mut gc, 1).is_empty());
+        assert_eq!(gc.held(P, 1).expect("a round is in progress").by, [NodeId(3)], "the initiator is not a blocker");
+        gc.take(1, NodeId(3), P, 7, Answer::Floor(Some(Hlc(60))));
+        assert_eq!(ask(&mut gc, 1), [(NodeId(1), floor(60))]);
+    }
+
+    #[test]
+    fn an_unreachable_frontier_restarts_the_round() {
+        let mut gc = GcRounds::new(ME, 0, 1);
+        gc.begin(P, 7, Hlc(5), 0, [NodeId(1), NodeId(2), NodeId(3)].into_iter(), Vec::new());
+        asked(&mut gc, 0);
+        for node in [1, 2, 3] {
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Floor(Some(Hlc(9))));
+        }
+        asked(&mut gc, AT_US);
+        asked(&mut gc, AT_US);
+        for node in [1, 2, 3] {
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Hints(false));
+        }
+        asked(&mut gc, AT_US);
+        for node in [1, 2] {
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Seen(seen(4)));
+        }
+        assert_eq!(asked(&mut gc, AT_US).len(), 2);
+        for node in [1, 2] {
+            // The only disk that held dot 4 has been lost.
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Seen(seen(3)));
+        }
+        assert_eq!(asked(&mut gc, AT_US + CONFIRMATION_TIMEOUT_US).len(), 3, "the watermark step is repeated");
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(4)));
+        assert_eq!(gc.oldest(AT_US).expect("a round is in progress").by.len(), 3, "a stale answer is ignored");
+    }
+
+    #[test]
+    fn a_late_hint_blocks_the_round() {
+        let mut gc = GcRounds::new(ME, 0, 1);
+        gc.begin(P, 7, Hlc(5), 0, [NodeId(1), NodeId(2), NodeId(3)].into_iter(), Vec::new());
+        asked(&mut gc, 0);
+        for node in [1, 2, 3] {
+            gc.take(AT_US, NodeId(node), P, 7, Answer::Floor(Some(Hlc(9))));
+        }
+        asked(&mut gc, 1);
+        asked(&mut gc, 2);
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Hints(true));
+        gc.take(AT_US, NodeId(2), P, 7, Answer::Hints(false));
+        gc.take(AT_US, NodeId(3), P, 7, Answer::Hints(false));
+        assert_eq!(asked(&mut gc, AT_US + NOT_READY_RETRY_US), [(NodeId(1), Question::Hints { floor: Hlc(9) })]);
+        gc.take(AT_US, NodeId(1), P, 7, Answer::Hints(false));
+        assert_eq!(asked(&mut gc, AT_US + NOT_READY_RETRY_US).len(), 2);
+    }
+}

@@ -1,0 +1,246 @@
+//! Bugs that the simulator injects, one at a time, to prove that its checkers detect them.
+//!
+//! Each bug breaks one rule that a guarantee depends on. Only the simulator and its tests set one; no setting or
+//! message can enable a bug on a real node.
+
+/// A deliberate bug for testing the simulator's checkers. [`InjectedBug::breaks`] describes the rule that each variant
+/// violates.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum InjectedBug {
+    #[default]
+    None,
+    IncarnationResumed,
+    RepliesBeforeCommit,
+    SeenNotAsked,
+    SeenNotJudged,
+    NewsOfSyncsLost,
+    DotsUsedTwice,
+    PeersSeenFromOneKey,
+    DeadForgotten,
+    RemovesUnseen,
+    RepairsNotSeen,
+    RemovalsUnnamed,
+    AbsenceRemoves,
+    LogDroppedEarly,
+    SyncTrustedEarly,
+    SyncTrustedLate,
+    SyncSourceTrusted,
+    WritesAmidSync,
+    DeadNotSent,
+    OperationsForgotten,
+    RetriesCountedAgain,
+    FloorsRemoveAll,
+    BlindBelowNewest,
+    StandInsCountAsOwners,
+    AnswersCountTwice,
+    HintsNotKept,
+    HintsDroppedEarly,
+    HintsDoubted,
+    FsyncClaimed,
+    DeadlinesForgotten,
+    TicketsUsedAgain,
+    SyncRowsNotSeen,
+    FloorNotAsked,
+    HintsHoldNothing,
+    OwnersNotAsked,
+    PromiseForgotten,
+    FloorOfTheFastest,
+    StraysNotTold,
+    LifeReopenedEarly,
+    FloorsCountedOn,
+    ReadErrorsHidden,
+    FencesNotAgreed,
+    DroppedRowsServed,
+    NotStampedAgain,
+    StampedAgainLate,
+    StandInsCountAnew,
+    TalliesNotAsked,
+    OldRowsHeld,
+    MixedForgotten,
+    CountsNotTold,
+    PagesOfOne,
+}
+
+impl InjectedBug {
+    /// Every bug, excluding `None`.
+    pub const ALL: [InjectedBug; 50] = [
+        InjectedBug::PagesOfOne,
+        InjectedBug::CountsNotTold,
+        InjectedBug::MixedForgotten,
+        InjectedBug::OldRowsHeld,
+        InjectedBug::TalliesNotAsked,
+        InjectedBug::StandInsCountAnew,
+        InjectedBug::IncarnationResumed,
+        InjectedBug::RepliesBeforeCommit,
+        InjectedBug::SeenNotAsked,
+        InjectedBug::PeersSeenFromOneKey,
+        InjectedBug::DeadForgotten,
+        InjectedBug::RemovesUnseen,
+        InjectedBug::RepairsNotSeen,
+        InjectedBug::RemovalsUnnamed,
+        InjectedBug::AbsenceRemoves,
+        InjectedBug::LogDroppedEarly,
+        InjectedBug::SyncTrustedEarly,
+        InjectedBug::SyncTrustedLate,
+        InjectedBug::OperationsForgotten,
+        InjectedBug::RetriesCountedAgain,
+        InjectedBug::FloorsRemoveAll,
+        InjectedBug::BlindBelowNewest,
+        InjectedBug::StandInsCountAsOwners,
+        InjectedBug::AnswersCountTwice,
+        InjectedBug::HintsNotKept,
+        InjectedBug::HintsDroppedEarly,
+        InjectedBug::HintsDoubted,
+        InjectedBug::FsyncClaimed,
+        InjectedBug::DeadlinesForgotten,
+        InjectedBug::FloorNotAsked,
+        InjectedBug::ReadErrorsHidden,
+        InjectedBug::NotStampedAgain,
+        InjectedBug::StampedAgainLate,
+        InjectedBug::FloorsCountedOn,
+        InjectedBug::SyncRowsNotSeen,
+        InjectedBug::WritesAmidSync,
+        InjectedBug::DeadNotSent,
+        InjectedBug::DotsUsedTwice,
+        InjectedBug::SyncSourceTrusted,
+        InjectedBug::HintsHoldNothing,
+        InjectedBug::LifeReopenedEarly,
+        InjectedBug::FencesNotAgreed,
+        InjectedBug::DroppedRowsServed,
+        InjectedBug::OwnersNotAsked,
+        InjectedBug::PromiseForgotten,
+        InjectedBug::TicketsUsedAgain,
+        InjectedBug::SeenNotJudged,
+        InjectedBug::NewsOfSyncsLost,
+        InjectedBug::FloorOfTheFastest,
+        InjectedBug::StraysNotTold,
+    ];
+
+    /// Returns the name that selects this bug in `tidewater sim --plant`.
+    pub fn name(self) -> &'static str {
+        match self {
+            InjectedBug::None => "none",
+            InjectedBug::PagesOfOne => "pages_of_one",
+            InjectedBug::CountsNotTold => "counts_not_told",
+            InjectedBug::OldRowsHeld => "old_rows_held",
+            InjectedBug::MixedForgotten => "mixed_forgotten",
+            InjectedBug::IncarnationResumed => "incarnation_resumed",
+            InjectedBug::RepliesBeforeCommit => "replies_before_commit",
+            InjectedBug::SeenNotAsked => "seen_not_asked",
+            InjectedBug::SeenNotJudged => "seen_not_judged",
+            InjectedBug::NewsOfSyncsLost => "news_of_syncs_lost",
+            InjectedBug::DotsUsedTwice => "dots_used_twice",
+            InjectedBug::PeersSeenFromOneKey => "peers_seen_from_one_key",
+            InjectedBug::DeadForgotten => "dead_forgotten",
+            InjectedBug::RemovesUnseen => "removes_unseen",
+            InjectedBug::RepairsNotSeen => "repairs_not_seen",
+            InjectedBug::RemovalsUnnamed => "removals_unnamed",
+            InjectedBug::AbsenceRemoves => "absence_removes",
+            InjectedBug::LogDroppedEarly => "log_dropped_early",
+            InjectedBug::SyncTrustedEarly => "sync_trusted_early",
+            InjectedBug::SyncTrustedLate => "sync_trusted_late",
+            InjectedBug::SyncSourceTrusted => "sync_source_trusted",
+            InjectedBug::WritesAmidSync => "writes_amid_sync",
+            InjectedBug::DeadNotSent => "dead_not_sent",
+            InjectedBug::OperationsForgotten => "operations_forgotten",
+            InjectedBug::RetriesCountedAgain => "retries_counted_again",
+            InjectedBug::FloorsRemoveAll => "floors_remove_all",
+            InjectedBug::BlindBelowNewest => "blind_below_newest",
+            InjectedBug::StandInsCountAsOwners => "stand_ins_count_as_owners",
+            InjectedBug::AnswersCountTwice => "answers_count_twice",
+            InjectedBug::HintsNotKept => "hints_not_kept",
+            InjectedBug::HintsDroppedEarly => "hints_dropped_early",
+            InjectedBug::HintsDoubted => "hints_doubted",
+            InjectedBug::FsyncClaimed => "fsync_claimed",
+            InjectedBug::DeadlinesForgotten => "deadlines_forgotten",
+            InjectedBug::TicketsUsedAgain => "tickets_used_again",
+            InjectedBug::SyncRowsNotSeen => "sync_rows_not_seen",
+            InjectedBug::FloorNotAsked => "floor_not_asked",
+            InjectedBug::HintsHoldNothing => "hints_hold_nothing",
+            InjectedBug::OwnersNotAsked => "owners_not_asked",
+            InjectedBug::PromiseForgotten => "promise_forgotten",
+            InjectedBug::FloorOfTheFastest => "floor_of_the_fastest",
+            InjectedBug::StraysNotTold => "strays_not_told",
+            InjectedBug::LifeReopenedEarly => "life_reopened_early",
+            InjectedBug::FloorsCountedOn => "floors_counted_on",
+            InjectedBug::ReadErrorsHidden => "read_errors_hidden",
+            InjectedBug::FencesNotAgreed => "fences_not_agreed",
+            InjectedBug::DroppedRowsServed => "dropped_rows_served",
+            InjectedBug::NotStampedAgain => "not_stamped_again",
+            InjectedBug::StampedAgainLate => "stamped_again_late",
+            InjectedBug::StandInsCountAnew => "stand_ins_count_anew",
+            InjectedBug::TalliesNotAsked => "tallies_not_asked",
+        }
+    }
+
+    /// Returns a description of the correctness rule that this bug violates.
+    pub fn breaks(self) -> &'static str {
+        match self {
+            InjectedBug::None => "nothing",
+            InjectedBug::PagesOfOne => "a key scan asks a majority of the owners",
+            InjectedBug::CountsNotTold => "overwriting a counter discards the increments made before the write",
+            InjectedBug::IncarnationResumed => "a node uses a new incarnation after a crash",
+            InjectedBug::RepliesBeforeCommit => "a batch is committed before its messages and replies are sent",
+            InjectedBug::DotsUsedTwice => "a mutation created while a delta is being applied gets its own dot",
+            InjectedBug::NewsOfSyncsLost => {
+                "dots that a full sync brings beyond its initial context are added to the context"
+            }
+            InjectedBug::SeenNotJudged => "a write that first arrived by anti-entropy still reports a newer timestamp",
+            InjectedBug::SeenNotAsked => "a dot in the causal context is not applied again",
+            InjectedBug::PeersSeenFromOneKey => "a message about one key adds only its own dots to the causal context",
+            InjectedBug::DeadForgotten => "a write whose removal arrived first is not applied",
+            InjectedBug::RemovesUnseen => "a removal deletes only the dots that it observed",
+            InjectedBug::RepairsNotSeen => "a dot received by read repair enters the causal context and the log",
+            InjectedBug::RemovalsUnnamed => "a log entry lists the dots that its mutation removed",
+            InjectedBug::AbsenceRemoves => "a row is not deleted because a peer lacks it",
+            InjectedBug::LogDroppedEarly => "a log entry is kept until every owner has applied it",
+            InjectedBug::SyncTrustedEarly => "a full sync adopts the sender's context only after the last page",
+            InjectedBug::SyncTrustedLate => "a full sync adopts the context that came with its first page",
+            InjectedBug::SyncSourceTrusted => "a full sync restarts if the sender loses its disk",
+            InjectedBug::WritesAmidSync => "a write that a running full sync will deliver is refused",
+            InjectedBug::DeadNotSent => "a full sync transfers the sender's pre-removed dots",
+            InjectedBug::OperationsForgotten => "operation IDs are remembered",
+            InjectedBug::RetriesCountedAgain => "an increment that may be a retry is stored under its operation ID",
+            InjectedBug::FloorsRemoveAll => "a counter reset removes only the increments that it observed",
+            InjectedBug::BlindBelowNewest => {
+                "a write skips reading its row only if its timestamp is the partition's newest"
+            }
+            InjectedBug::StandInsCountAsOwners => "a fallback node's acknowledgement does not count as an owner's",
+            InjectedBug::AnswersCountTwice => "each node's acknowledgement counts once",
+            InjectedBug::HintsNotKept => "a fallback node stores a hint before acknowledging it",
+            InjectedBug::HintsDroppedEarly => "a hint is kept until its owner has acknowledged it",
+            InjectedBug::HintsDoubted => "a delivered hint is not refused for a timestamp in the future",
+            InjectedBug::FsyncClaimed => "an acknowledgement claims an fsync only if one happened",
+            InjectedBug::DeadlinesForgotten => "a request is answered by its deadline",
+            InjectedBug::TicketsUsedAgain => "a reply to an earlier process matches no request of the current one",
+            InjectedBug::SyncRowsNotSeen => "the dots of rows left by an unfinished full sync are added to the context",
+            InjectedBug::FloorNotAsked => "a tombstone is kept until the GC watermark has passed it",
+            InjectedBug::HintsHoldNothing => "a member that stores hints promises no GC watermark",
+            InjectedBug::OwnersNotAsked => "a row is garbage-collected only after every owner has applied it",
+            InjectedBug::PromiseForgotten => "no write is timestamped below a promised GC watermark",
+            InjectedBug::FloorOfTheFastest => "the GC watermark is the lowest of the members' promises",
+            InjectedBug::StraysNotTold => "a write in the wrong TTL generation is relocated",
+            InjectedBug::LifeReopenedEarly => {
+                "TTL generation 0 is reused only after every owner knows that it is empty"
+            }
+            InjectedBug::FencesNotAgreed => "a GC round excludes a member only after all other members have fenced it",
+            InjectedBug::DroppedRowsServed => "a replica that lacks a garbage-collected row gets a full sync",
+            InjectedBug::NotStampedAgain => "a write that loses to a newer timestamp is re-timestamped",
+            InjectedBug::StampedAgainLate => {
+                "a write is not re-timestamped if its client may have issued a later write"
+            }
+            InjectedBug::StandInsCountAnew => "a fallback node does not restart a counter total that it has handed off",
+            InjectedBug::TalliesNotAsked => {
+                "an increment that one owner holds in a total and another as a retry counts once"
+            }
+            InjectedBug::OldRowsHeld => "the object cache never returns an outdated row",
+            InjectedBug::MixedForgotten => "the type check is skipped only where only strings were ever written",
+            InjectedBug::ReadErrorsHidden => "a read error is not treated as a missing row",
+            InjectedBug::FloorsCountedOn => "an increment does not continue a counter total that was fully reset",
+        }
+    }
+}
+
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use InjectedBug as Planted;

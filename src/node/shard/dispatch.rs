@@ -1,0 +1,353 @@
+//! Handles messages from peers: serves reads and writes as a replica, and routes all other messages to their component.
+
+use crate::data::clock::Now;
+use crate::data::id::{Dot, NodeId, OpId, Partition, StoreId};
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::node::coordinator::Origin;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::{Outbox, Traffic};
+use crate::node::replica::packed::digest;
+use crate::node::replica::sync::RowPage;
+use crate::node::replica::{Replica, Turn};
+use crate::storage::StoreError;
+use crate::wire::message::{Body, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope, Ticket};
+use crate::wire::packed_log::PackedLog;
+
+use super::{Shard, background, reply};
+
+/// The contents of a [`Body::Repair`] message.
+struct Repair {
+    /// True if a coordinator waits for the acknowledgement, because it is completing a retried write.
+    awaited: bool,
+    key: Key,
+    rows: Vec<RepairRow>,
+    entries: Vec<LogRow>,
+    note: Option<Delta>,
+    sync: bool,
+}
+
+impl Shard {
+    /// Processes one message from a peer. Messages from fenced peers are refused.
+    pub(super) fn handle_message(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        message: PeerMessage,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let PeerMessage { partition, body } = message;
+        self.coordinator.heard(from, now.mono_us);
+        if partition.0 >= self.view.layout.partitions {
+            self.stats.add("messages_refused_total", 1);
+            return Ok(());
+        }
+        if let Body::Fenced { store } = body {
+            // Never reply to this message: two nodes that have fenced each other would reply forever.
+            if store == self.options.store {
+                self.fence_out(now, from, out);
+            }
+            return Ok(());
+        }
+        if self.fences.refuses(&self.view, from) {
+            self.stats.add("fenced_messages_total", 1);
+            let store = self.view.store_of(from);
+            if store != StoreId::default() {
+                background(out, from, partition, Body::Fenced { store });
+            }
+            let name = self.view.name_of(self.options.me);
+            let refusal = Refusal::Busy { cause: "the asker is fenced".to_string() };
+            let refused = PeerMessage { partition, body }.refused(name, refusal);
+            out.sends.extend(refused.map(|message| (from, Traffic::Foreground, message)));
+            return Ok(());
+        }
+        self.dispatch(now, from, partition, body, turn, out)
+    }
+
+    /// Passes an accepted peer message to the component that handles it.
+    fn dispatch(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        partition: Partition,
+        body: Body,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        match body {
+            Body::Replicate { ticket, delta, role, sync } => {
+                let result = self.replicate(now, partition, &delta, role, turn)?;
+                out.sync |= sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed;
+                let result = result.map(|kept| Kept { fsynced: sync, ..kept });
+                reply(out, from, partition, Body::ReplicateAck { ticket, result });
+            }
+            Body::ReplicateAck { ticket, result } => self.handle_replicate_ack(now, from, ticket, result, turn, out)?,
+            Body::Read { ticket, key, scope, digest, op_id } => {
+                let result = Ok(self.serve_read(partition, key, scope, digest, op_id, turn)?);
+                reply(out, from, partition, Body::ReadReply { ticket, result });
+            }
+            Body::ReadReply { ticket, result } => {
+                let (coordinator, mut desk) = self.desk(now, turn, out);
+                coordinator.handle_read_reply(&mut desk, from, ticket, result)?;
+            }
+            Body::AskTallied { ticket, op_ids } => {
+                let mut dots = Vec::new();
+                for op_id in op_ids {
+                    let known = self.replica.known_op(turn, partition, op_id)?;
+                    dots.extend(known.filter(|known| known.tally).map(|known| (op_id, known.dot)));
+                }
+                reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
+            }
+            Body::Tallied { ticket, dots } => {
+                let (coordinator, mut desk) = self.desk(now, turn, out);
+                coordinator.handle_tallied(&mut desk, from, ticket, dots)?;
+            }
+            Body::Forward { ticket, request } => {
+                let (coordinator, mut desk) = self.desk(now, turn, out);
+                coordinator.handle_request(&mut desk, Origin::Peer { node: from, ticket }, request)?;
+            }
+            Body::ForwardReply { ticket, response } => {
+                let (coordinator, mut desk) = self.desk(now, turn, out);
+                coordinator.handle_forward_reply(&mut desk, from, ticket, *response)?;
+            }
+            Body::Repair { ticket, key, rows, entries, note, sync } => {
+                let repair = Repair { awaited: ticket.is_some(), key, rows, entries, note, sync };
+                let result = self.apply_repair(now, partition, repair, turn, out)?;
+                if let Some(ticket) = ticket {
+                    reply(out, from, partition, Body::ReplicateAck { ticket, result });
+                }
+            }
+            Body::ReportDigest { digest, answer } => self.handle_digest(from, partition, digest, answer, turn, out)?,
+            Body::Report { seen, answer } => {
+                if self.view.is_owner(partition, self.options.me) {
+                    let state = self.replica.state(turn, partition)?;
+                    self.anti_entropy.take_report(from, partition, seen, &state.seen);
+                    if answer {
+                        self.anti_entropy.must_report(from, partition, state.version);
+                        let seen = state.seen.clone();
+                        background(out, from, partition, Body::Report { seen, answer: false });
+                    }
+                    self.pull_next(now, turn, out)?;
+                }
+            }
+            Body::Pull { have } => {
+                let page = self.replica.log_page(
+                    turn,
+                    partition,
+                    &have,
+                    self.options.page_bytes,
+                    self.options.message_bytes_max,
+                )?;
+                self.stats.add("exchange_rows_sent_total", page.entries.len() as u64);
+                let entries = PackedLog::pack(page.entries);
+                let body = Body::PullReply { entries, more: page.more, trimmed: page.trimmed };
+                background(out, from, partition, body);
+            }
+            Body::PullReply { entries, more, trimmed } => {
+                if self.anti_entropy.answers_pull(partition, from, now.mono_us) {
+                    self.handle_log_page(now, partition, entries, more, trimmed, turn, out)?;
+                }
+            }
+            Body::SyncPull { after } => {
+                let page = self.replica.row_page(turn, partition, after.as_ref(), self.options.page_bytes)?;
+                let RowPage { seen, dead, rows, next } = page;
+                let body = Body::SyncPage { seen, dead, after, rows, next };
+                background(out, from, partition, body);
+            }
+            Body::SyncPage { seen, dead, after, rows, next } => {
+                self.handle_sync_page(now, from, partition, seen, dead, after, rows, next, turn, out)?;
+            }
+            Body::Ask { number, question } => {
+                let answer = self.answer_gc_question(now, partition, question, turn, out)?;
+                background(out, from, partition, Body::Answered { number, answer });
+            }
+            Body::Answered { number, answer } => {
+                self.gc_rounds.take(now.mono_us, from, partition, number, answer);
+                self.send_gc_questions(now, Some(partition), turn, out)?;
+            }
+            Body::Compare { number, seen, from: first, to, standing, wall_ms } => {
+                let is_behind = self.replica.as_of(turn, now, partition)?.is_behind();
+                let mine = &self.replica.state(turn, partition)?.seen;
+                let digest = if *mine == seen && !is_behind && self.view.is_owner(partition, self.options.me) {
+                    Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms)?
+                } else {
+                    None
+                };
+                background(out, from, partition, Body::Compared { number, digest });
+            }
+            Body::Compared { number, digest } => {
+                let finding = self.scrub.take(from, number, digest, now.mono_us);
+                self.handle_finding(finding, turn)?;
+            }
+            Body::Fences { fences } => {
+                // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
+                // its peers.
+                for fence in fences.into_iter().filter(|fence| fence.node != self.options.me) {
+                    self.fences.adopt(turn, fence);
+                }
+            }
+            // Handled in `handle_message`.
+            Body::Fenced { .. } => {}
+            Body::Scan { ticket, scan } => {
+                let page = self.serve_scan_page(now, &scan, turn)?;
+                reply(out, from, partition, Body::ScanReply { ticket, page });
+            }
+            Body::ScanReply { ticket, page } => {
+                self.handle_scan_page(now, from, ticket, page, turn, out)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a coordinator's write: applies it as an owner, or stores it as a hint for an unreachable owner.
+    fn replicate(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        delta: &Delta,
+        role: Role,
+        turn: &mut Turn,
+    ) -> Result<Result<Kept, Refusal>, StoreError> {
+        let bound_ms = self.options.clock_ahead_max_ms;
+        let plausible = self.replica.believes(turn, now, partition, delta.made, bound_ms)?;
+        let checks_clock = role != Role::OwnerOfHint || self.options.planted == InjectedBug::HintsDoubted;
+        if !plausible && checks_clock {
+            self.stats.add("clock_ahead_refused_total", 1);
+            return Ok(Err(Refusal::ClockAhead { bound_ms }));
+        }
+        if let Role::StandInFor(owner) = role {
+            let limit = self.options.hint_bytes_max;
+            let kept = self.options.planted == InjectedBug::HintsNotKept
+                || self.hints.keep(turn, partition, std::iter::once(owner), delta, limit)?;
+            self.stats.add(if kept { "hints_kept_total" } else { "hints_refused_total" }, 1);
+            return Ok(if kept {
+                Ok(Kept { fsynced: false, newer: None, strays: None, counted: None })
+            } else {
+                Err(Refusal::HintsFull)
+            });
+        }
+        if !self.view.is_owner(partition, self.options.me) {
+            return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
+        }
+        if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
+            self.stats.add("syncing_refused_total", 1);
+            return Ok(Err(Refusal::Syncing));
+        }
+        let strays = if role == Role::Owner { self.replica.strays(turn, now, delta)? } else { None };
+        // Refuse before applying, so that a retry does not find the operation recorded as done.
+        if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
+            return Ok(Err(Refusal::Ended(strays.clone())));
+        }
+        if let Some(strays) = &strays {
+            self.coordinator.leaning.tell(partition, delta, strays);
+        }
+        let anew = self.replica.comes_anew(turn, delta)?;
+        let taken = self.replica.take(turn, now, delta, false)?;
+        let counted = if role == Role::Owner { self.replica.met(turn, now, delta, anew)? } else { None };
+        Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
+    }
+
+    /// Routes a write acknowledgement to its sender: a hint delivery, a hint offload or a coordinated request.
+    fn handle_replicate_ack(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        ticket: Ticket,
+        result: Result<Kept, Refusal>,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if let Some(delivery) = self.deliveries.remove(ticket) {
+            if result.is_ok() {
+                self.hints.drop_one(turn, &delivery.at)?;
+                self.stats.add("hints_delivered_total", 1);
+                self.continue_handoff(now, delivery, turn, out)?;
+            }
+            return Ok(());
+        }
+        if let Some(at) = self.offload_tickets.remove(&ticket) {
+            let is_taken = result.is_ok();
+            self.handle_offload_ack(from, at, is_taken, turn)?;
+            if is_taken && self.offloads.is_empty() {
+                self.offload_next(now, turn, out)?;
+            }
+            return Ok(());
+        }
+        let (coordinator, mut desk) = self.desk(now, turn, out);
+        coordinator.handle_ack(&mut desk, from, ticket, result)
+    }
+
+    /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
+    /// `theirs`. A fallback node returns its hints for the key.
+    fn serve_read(
+        &mut self,
+        partition: Partition,
+        key: Key,
+        scope: Scope,
+        theirs: Option<u128>,
+        op_id: Option<OpId>,
+        turn: &mut Turn,
+    ) -> Result<Reading, StoreError> {
+        let op_known = match op_id {
+            Some(op_id) => self.replica.op_rows(turn, partition, op_id)?,
+            None => None,
+        };
+        let owner = self.view.is_owner(partition, self.options.me);
+        let rows = if owner {
+            if theirs.is_some() && theirs == self.replica.held_digest(turn, &key, &scope) {
+                self.replica.objects.hits += 1;
+                Rows::Same
+            } else {
+                let object = Object::new(self.replica.read(turn, &key, &scope)?);
+                if theirs.is_some_and(|theirs| theirs == digest(&object.rows)) {
+                    Rows::Same
+                } else {
+                    let context = self.replica.state(turn, partition)?.knowledge();
+                    Rows::Held { rows: object.rows.into_iter().collect(), context }
+                }
+            }
+        } else {
+            Rows::Hinted { deltas: self.hints.of_key(turn, partition, &key)? }
+        };
+        let novice = owner && self.replica.is_novice(turn, partition)?;
+        let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(turn, &key)?.is_mixed();
+        Ok(Reading { rows, op_known, novice, mixed })
+    }
+
+    /// Applies the rows of a read repair, or the log entries of a retried write that has not reached this owner yet.
+    fn apply_repair(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        repair: Repair,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<Result<Kept, Refusal>, StoreError> {
+        let Repair { awaited, key, rows, entries, note, sync } = repair;
+        let noted = note.iter().flat_map(|note| &note.mutations).map(|mutation| mutation.dot);
+        let entered = entries.iter().flat_map(|entry| entry.dots());
+        let dots: Vec<Dot> = rows.iter().flat_map(|row| row.row.dots()).chain(noted).chain(entered).collect();
+        let op_id = entries.iter().find_map(|entry| entry.op_id).filter(|_| awaited);
+        let result = if self.conflicts_with_full_sync(turn, partition, dots.into_iter())? {
+            self.stats.add("syncing_refused_total", 1);
+            Err(Refusal::Syncing)
+        } else if !self.view.is_owner(partition, self.options.me) {
+            Err(Refusal::NotOwner { layout: self.view.layout.version })
+        } else if awaited && self.replica.came_too_late(turn, now, &entries)? {
+            Err(Refusal::Ended(Box::default()))
+        } else {
+            self.replica.take_repair(turn, now, &key, rows)?;
+            self.replica.take_log_rows(turn, now, partition, entries)?;
+            if let Some(note) = &note {
+                self.replica.take(turn, now, note, false)?;
+            }
+            self.stats.add("repairs_taken_total", 1);
+            out.sync |= sync;
+            let counted = self.replica.counts_left(turn, &key, op_id)?;
+            Ok(Kept { fsynced: sync, newer: None, strays: None, counted })
+        };
+        Ok(result)
+    }
+}

@@ -1,0 +1,168 @@
+//! Reports a shard's state to the host: gauges and counters, alarms, degraded conditions and per-key diagnostics.
+
+use std::collections::BTreeMap;
+
+use crate::data::clock::Now;
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::Key;
+use crate::node::conditions::NodeCondition;
+use crate::node::fence::Absence;
+use crate::node::gc_watermark::GcBlocker;
+use crate::node::io::Stats;
+use crate::node::replica::Turn;
+use crate::ring::view::View;
+use crate::storage::StoreError;
+use crate::wire::message::Scope;
+use crate::wire::status::{HeldStatus, KeyStatus, ScrubStatus, SyncStatus};
+
+use super::Shard;
+
+/// Maximum number of rows, and of pre-removed dots, that [`Shard::explain`] returns for one key.
+const EXPLAINED_ROWS_MAX: usize = 256;
+
+/// A snapshot of one shard's gauges and counters, for `tidewater status` and the metrics endpoint.
+#[derive(Clone, Debug, Default)]
+pub struct ShardStatus {
+    pub hints: u64,
+    pub hint_bytes: u64,
+    /// Maximum bytes of hints that this shard may store.
+    pub hint_bytes_max: u64,
+    /// Number of stored hints per intended owner.
+    pub hints_for: BTreeMap<NodeId, u64>,
+    pub log_entries: u64,
+    /// Per peer, the number of dots that this replica has applied and the peer's last report lacks.
+    pub peer_lag: BTreeMap<NodeId, u64>,
+    /// Number of dots that peers have reported and this replica lacks, summed over partitions.
+    pub behind: u64,
+    /// Number of partitions for which at least one other owner has not yet reported its causal context.
+    pub unheard: u64,
+    /// Number of requests that this shard is coordinating.
+    pub under_way: u64,
+    /// Number of log pulls and full syncs in flight.
+    pub pulls: u64,
+    /// Number of rows awaiting garbage collection: tombstones, expired TTL generations and counter reset baselines.
+    pub garbage: u64,
+    /// Number of partitions that have rows or operation IDs ready for garbage collection.
+    pub due: u64,
+    /// The longest-running garbage-collection round: its partition, its age and the members that it is waiting for.
+    pub held: Option<HeldStatus>,
+    pub scrub: ScrubStatus,
+    /// Number of partitions holding rows from an unfinished full sync whose dots are not in the causal context yet.
+    pub unsure: u64,
+    pub sync: SyncStatus,
+    /// The reason why this node refuses all requests, if its peers have fenced it for being down too long.
+    pub fenced_out: Option<&'static str>,
+    /// Members that are currently down or fenced.
+    pub absences: BTreeMap<NodeId, Absence>,
+    pub stats: Stats,
+}
+
+impl Shard {
+    /// Returns a snapshot of this shard's gauges and counters.
+    pub fn status(&self) -> ShardStatus {
+        let mut status = ShardStatus {
+            hints: self.hints.count,
+            hint_bytes: self.hints.bytes,
+            hint_bytes_max: self.options.hint_bytes_max,
+            hints_for: self.hints.by_owner(),
+            log_entries: self.replica.log_entries,
+            under_way: self.coordinator.under_way() as u64,
+            pulls: self.anti_entropy.pulls() as u64,
+            held: self.gc_rounds.oldest(self.replica.now_us).map(|held| blocker_status(held, &self.view)),
+            scrub: self.scrub.report(),
+            sync: self.anti_entropy.syncs(self.stats.get("syncs_done_total"), self.stats.get("sync_rows_total")),
+            fenced_out: self.fenced_out(),
+            absences: self.fences.absences(&self.view, self.options.me, self.replica.now_us).collect(),
+            stats: self.stats.clone(),
+            ..ShardStatus::default()
+        };
+        status.stats.add("objects_remembered_total", self.replica.objects.hits);
+        status.stats.add("objects_read_total", self.replica.objects.misses);
+        for (partition, state) in self.replica.partitions_loaded() {
+            if !self.view.is_owner(partition, self.options.me) {
+                continue;
+            }
+            status.garbage += state.garbage;
+            status.unsure += u64::from(state.unsure);
+            status.due += u64::from(self.replica.has_due(partition, self.replica.clock.last().wall_ms()));
+            let (mut behind, mut unheard) = (0, false);
+            for peer in self.view.owners(partition).filter(|peer| *peer != self.options.me) {
+                let lag = status.peer_lag.entry(peer).or_insert(0);
+                match self.anti_entropy.last_said(peer, partition) {
+                    Some(theirs) => {
+                        *lag += theirs.lacks(&state.seen);
+                        behind = behind.max(state.seen.lacks(theirs));
+                    }
+                    // The peer has not reported yet, for example because this node just started. Its lag is unknown.
+                    None => unheard = true,
+                }
+            }
+            status.behind += behind;
+            status.unheard += u64::from(unheard);
+        }
+        status
+    }
+
+    /// Returns this node's local state for one key, for `tidewater explain`: rows, causal context, hints and GC state.
+    pub fn explain(&mut self, now: Now, key: &Key, turn: &Turn) -> Result<KeyStatus, StoreError> {
+        let partition = self.replica.partition_of(key);
+        let mut rows = self.replica.read(turn, key, &Scope::Glance)?;
+        let more = rows.len() >= EXPLAINED_ROWS_MAX;
+        rows.truncate(EXPLAINED_ROWS_MAX);
+        let mut hints = BTreeMap::new();
+        for owner in self.view.owners(partition) {
+            let count = self.hints.of_key_for(turn, partition, owner, key)?;
+            if count > 0 {
+                hints.insert(self.view.name_of(owner).to_string(), count);
+            }
+        }
+        let held = self.gc_rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
+        let syncing = self.anti_entropy.promised(partition).is_some();
+        let state = self.replica.state(turn, partition)?;
+        Ok(KeyStatus {
+            name: self.view.name_of(self.options.me).to_string(),
+            partition,
+            owner: self.view.is_owner(partition, self.options.me),
+            rows,
+            more,
+            seen: state.seen.clone(),
+            dead: state.dead.iter().copied().take(EXPLAINED_ROWS_MAX).collect(),
+            hints,
+            garbage: state.garbage,
+            held,
+            syncing,
+            wall_ms: now.wall_ms,
+        })
+    }
+
+    /// Returns this replica's causal context for a partition, or `None` if the partition's state has not been loaded.
+    pub fn seen(&self, partition: Partition) -> Option<&Context> {
+        Some(&self.replica.loaded(partition)?.seen)
+    }
+
+    /// Returns true if this replica is receiving a full copy of the partition from a peer.
+    pub fn is_syncing(&self, partition: Partition) -> bool {
+        self.anti_entropy.promised(partition).is_some()
+    }
+
+    /// Drains the degraded conditions that started (`true`) or ended (`false`) since the last call, for the host to
+    /// log.
+    pub fn take_turns(&mut self) -> Vec<(NodeCondition, bool)> {
+        std::mem::take(&mut self.condition_changes)
+    }
+
+    /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.
+    pub fn take_alarms(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.alarms)
+    }
+}
+
+fn blocker_status(held: GcBlocker, view: &View) -> HeldStatus {
+    HeldStatus {
+        partition: held.partition,
+        for_ms: held.for_us / 1_000,
+        by: held.by.into_iter().map(|node| view.name_of(node).to_string()).collect(),
+        told: held.told,
+    }
+}
