@@ -1,29 +1,30 @@
-//! WHO IS UP. The SWIM protocol (through `foca`, whose only door this folder is) as a machine without sockets, clocks or threads.
+//! Failure detection: the SWIM protocol as a state machine without sockets, clocks or threads. This is the only module
+//! that uses the `foca` crate.
 //!
 //! ```text
 //!   layout ----set_members----------\
 //!   host::gossip                     v
 //!     datagram in --handle_datagram--> Membership --poll_transmit--> datagram out
-//!     clock --------handle_timeout-->    |    \-----poll_timeout---> when to come back
+//!     clock --------handle_timeout-->    |    \-----poll_timeout---> next timer
 //!     net ------link_up/link_down-->     \--------poll_event ------> Up, Restarted, Down
 //! ```
 //!
-//! The intuition: every half second a node pings one other; without an answer it asks a few others to ping for it; without any
-//! answer it says aloud "I suspect it". The suspect, should it hear that, says "I live" with a higher number; else it is down
-//! shortly after. News rides on the pings.
+//! Every half second a node pings one peer. Without a reply it asks a few other peers to ping on its behalf, and if
+//! that fails too it gossips that the peer is suspect. The suspect can refute this with a higher incarnation number;
+//! otherwise it is declared down shortly afterwards. Updates are piggybacked on the pings.
 //!
 //! Invariants:
-//! 1. The layout says who the members are. Liveness never makes or removes a member and never touches who owns what: what is
-//!    gossiped about a node outside the member list is dropped at the door, so nothing here outgrows the layout.
-//! 2. A node is known by its id; the process behind it by (generation, renewals), and the higher pair wins. A restart raises
-//!    the generation, a node that hears that it was declared down raises its renewals and is back.
-//! 3. Evidence from the transport is not a verdict: a fresh link makes the node say hello at once, a lost one raises a suspicion
-//!    that the suspect can refute through anybody.
-//! 4. Same inputs, same seed: same outputs, byte for byte.
+//! 1. The layout defines the members. Liveness never adds or removes a member and never changes ownership. Gossip about
+//!    a node outside the layout is discarded, so memory use is bounded by the layout.
+//! 2. A node is identified by its ID, and its process by (generation, renewals); the higher pair wins. A restart raises
+//!    the generation. A node that learns it was declared down raises its renewals and rejoins.
+//! 3. Transport events are only evidence. A new link triggers an immediate announcement, and a lost link raises a
+//!    suspicion that the suspect can refute through any member.
+//! 4. The same inputs and seed produce the same outputs, byte for byte.
 //!
-//! It trusts that the transport authenticates the sender (`from` is who the certificate says) and delivers datagrams whole or
-//! not at all; loss, delay, duplication and reordering are expected. Bytes are hostile until parsed. It does not detect slow
-//! nodes, agree on anything, or know addresses.
+//! The transport must authenticate the sender and deliver each datagram whole or not at all. Loss, delay, duplication
+//! and reordering are expected, and every datagram is validated. This module does not detect slow nodes, reach
+//! consensus or know network addresses.
 
 mod options;
 mod packet;

@@ -1,37 +1,39 @@
-//! How eager the failure detector is, setting by setting.
+//! Tuning settings of the SWIM failure detector, with their allowed ranges.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-/// How SWIM is tuned. All nodes of a cluster should use the same values.
+/// Tuning settings of the SWIM failure detector. All nodes of a cluster should use the same values.
 ///
-/// A crash is seen by everybody after about `probe_period_ms` (somebody's turn to ping it) + `probe_period_ms` (no answer) +
-/// `suspect_ms` + a few `gossip_period_ms`: with the defaults 2 to 3 seconds.
+/// All members see a crash after about `probe_period_ms` (until the next ping) + `probe_period_ms` (without a reply) +
+/// `suspect_ms` + a few `gossip_period_ms`. With the defaults that is 2 to 3 seconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwimOptions {
-    /// How often one other member, each in turn, is pinged. At least twice `probe_rtt_ms`, since the way around through others
-    /// has to fit into what is left. Lower finds crashes sooner and costs packets: one ping and one answer per node and period.
+    /// Interval between pings, each to the next member in turn. It must be at least twice `probe_rtt_ms`, so that an
+    /// indirect probe fits in the rest of the period. A lower value detects crashes sooner and sends more packets.
     pub probe_period_ms: u64,
-    /// How long a direct ping may take before others are asked to try. A high percentile of the round trip between members,
-    /// including how long a busy process takes to get to it; more on busy machines than on slow networks.
+    /// How long to wait for the reply to a direct ping before asking other members to probe. Use a high percentile of
+    /// the round-trip time, including scheduling delay on busy machines.
     pub probe_rtt_ms: u64,
-    /// How long a suspected member has for its "I live" to come round before it is down. A small multiple of
-    /// `probe_period_ms`; raise it when busy nodes are taken for dead.
+    /// How long a suspected member has to refute the suspicion before it is declared down. Use a small multiple of
+    /// `probe_period_ms`, and raise it if busy nodes are wrongly declared down.
     pub suspect_ms: u64,
-    /// How many others are asked to ping on one's behalf. More see through one-way cuts and loss; 3 is plenty.
+    /// Number of members asked to probe a peer that did not answer a direct ping. More probes tolerate more packet loss
+    /// and one-way partitions; 3 is usually enough.
     pub indirect_probes: usize,
-    /// How often news, if there are any, are sent by themselves instead of waiting for a ping to ride on.
+    /// Interval at which pending membership updates are gossiped in their own datagrams, in addition to being
+    /// piggybacked on pings.
     pub gossip_period_ms: u64,
-    /// To how many members news are sent each time.
+    /// Number of members that receive each gossip datagram.
     pub gossip_fanout: usize,
-    /// How many times a node repeats one piece of news. About 4 times the decimal logarithm of the number of members suffices
-    /// without loss; more against loss.
+    /// Number of times a node retransmits each membership update. About 4 * log10(members) is enough without packet
+    /// loss.
     pub transmissions: u8,
-    /// How often members believed down are greeted, so that a healed partition or a node that came back finds together without
-    /// anybody's help. A quarter of it is jitter.
+    /// Interval at which a node announces itself to members that it believes are down, so that a healed partition or a
+    /// restarted node rejoins automatically. A quarter of the interval is jitter.
     pub announce_period_ms: u64,
-    /// The largest datagram made, and the largest accepted. Has to fit the transport: a QUIC datagram before path MTU discovery
-    /// has room for about 1,150 bytes. All nodes need the same.
+    /// Maximum size of a datagram, sent or received. It must be equal on all nodes and fit the transport: a QUIC
+    /// datagram holds about 1,150 bytes before path MTU discovery.
     pub packet_bytes: usize,
 }
 
@@ -51,10 +53,10 @@ impl Default for SwimOptions {
     }
 }
 
-/// A setting outside of what works, and what is allowed.
+/// An invalid failure-detector setting, with the allowed values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SwimOptionsError {
-    #[error("{field} is {given}; allowed is {least} to {most}")]
+    #[error("{field} is {given}; the allowed range is {least} to {most}")]
     OutOfRange { field: &'static str, given: u64, least: u64, most: u64 },
     #[error(
         "probe_period_ms is {period_ms}, less than twice probe_rtt_ms ({rtt_ms}); raise the period or lower the round trip"
@@ -62,7 +64,7 @@ pub enum SwimOptionsError {
     PeriodBelowTwoRoundTrips { period_ms: u64, rtt_ms: u64 },
 }
 
-/// Field name, least, most.
+/// The allowed range of each setting, as (field name, minimum, maximum).
 const PROBE_PERIOD_MS: (&str, u64, u64) = ("probe_period_ms", 20, 60_000);
 const PROBE_RTT_MS: (&str, u64, u64) = ("probe_rtt_ms", 5, 30_000);
 const SUSPECT_MS: (&str, u64, u64) = ("suspect_ms", 20, 600_000);
@@ -74,8 +76,8 @@ const ANNOUNCE_PERIOD_MS: (&str, u64, u64) = ("announce_period_ms", 50, 600_000)
 const PACKET_BYTES: (&str, u64, u64) = ("packet_bytes", 256, 16_384);
 
 impl SwimOptions {
-    /// Whether every setting is in range, for those who read configuration. [`Membership::new`](super::Membership::new) itself
-    /// never refuses: it uses the nearest allowed value.
+    /// Checks that every setting is in range. Call it when reading configuration:
+    /// [`Membership::new`](super::Membership::new) does not fail but clamps invalid values.
     pub fn check(&self) -> Result<(), SwimOptionsError> {
         for ((field, least, most), given) in self.fields() {
             if given < least || given > most {
@@ -91,7 +93,7 @@ impl SwimOptions {
         Ok(())
     }
 
-    /// The nearest allowed settings.
+    /// Returns these settings with each value clamped to its allowed range.
     pub(super) fn clamped(&self) -> Self {
         let within = |(_, least, most): (&str, u64, u64), given: u64| given.clamp(least, most);
         let probe_rtt_ms = within(PROBE_RTT_MS, self.probe_rtt_ms);
@@ -108,7 +110,8 @@ impl SwimOptions {
         }
     }
 
-    /// The same in foca's words. Its own announcing is left off: it stops when everybody is down, which is when it is needed most.
+    /// Converts the settings to a `foca` configuration. Foca's periodic announcements are disabled because they stop
+    /// when all peers are down, which is when they are needed most.
     pub(super) fn to_foca(&self) -> foca::Config {
         let count = |number: usize| NonZeroUsize::new(number).unwrap_or(NonZeroUsize::MIN);
         foca::Config {
@@ -117,7 +120,7 @@ impl SwimOptions {
             num_indirect_probes: count(self.indirect_probes),
             max_transmissions: NonZeroU8::new(self.transmissions).unwrap_or(NonZeroU8::MIN),
             suspect_to_down_after: Duration::from_millis(self.suspect_ms),
-            // Never forgotten: whoever was down comes back under another name, and the list is bounded by the layout.
+            // Keep down members forever: they return under a newer identity, and the layout bounds the list.
             remove_down_after: None,
             max_packet_size: count(self.packet_bytes),
             notify_down_members: true,
@@ -150,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_pass_and_nonsense_is_named_and_clamped() {
+    fn defaults_are_valid_and_invalid_settings_are_reported_and_clamped() {
         SwimOptions::default().check().unwrap();
         assert_eq!(SwimOptions::default().clamped(), SwimOptions::default());
 

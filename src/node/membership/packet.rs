@@ -1,4 +1,5 @@
-//! What SWIM says, as bytes: fixed sizes, big-endian, a version in front, everything checked before anything is believed.
+//! The wire format of SWIM datagrams: a version byte followed by fixed-size, big-endian fields. A datagram is validated
+//! completely before it is used.
 //!
 //! ```text
 //! packet   = header [count:u16 member*count]        the bracket is absent in announce and turn-undead
@@ -12,25 +13,28 @@ use foca::{Codec, Header, Member, Message, State};
 
 use crate::data::id::{NodeId, StoreId};
 
-/// One process of one node, as the cluster knows it. Ordered: of two with the same node, the higher is the later one.
+/// Identifies one process of one node in the SWIM protocol. Of two identities of the same node, the greater is the
+/// newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
-    /// Which start of the process.
+    /// A number that increases with each start of the node's process.
     pub(super) generation: u64,
-    /// How many times this process was declared down and came back.
+    /// Number of times this process was declared down and rejoined.
     pub(super) renewals: u32,
-    /// What its data lie in.
+    /// The ID of the node's data directory, which changes when the directory is wiped.
     pub(super) store: StoreId,
 }
 
 impl Identity {
-    /// The least identity of a node: greets whoever answers to that id.
+    /// Returns the lowest identity of a node, used to address an announcement when the node's current identity is
+    /// unknown.
     pub(super) fn anyone(node: NodeId) -> Self {
         Self { node, generation: 0, renewals: 0, store: StoreId(0) }
     }
 
-    /// One that beats `rival` as a new start would, over the same store as before. `None` at the end of all numbers.
+    /// Returns this identity renumbered to outrank `rival`, as a restart would. Returns `None` if the numbers would
+    /// overflow.
     pub(super) fn above(self, rival: Self) -> Option<Self> {
         match rival.generation.checked_add(1) {
             Some(generation) => Some(Self { generation, renewals: 0, ..self }),
@@ -58,15 +62,15 @@ impl foca::Identity for Identity {
 const VERSION: u8 = 2;
 const IDENTITY_BYTES: usize = 8 + 8 + 4 + 8;
 const MEMBER_BYTES: usize = IDENTITY_BYTES + 2 + 1;
-/// Up to and with the kind.
+/// Size of the fixed part of a header, up to and including the kind byte.
 const HEADER_BYTES: usize = 1 + IDENTITY_BYTES + 2 + IDENTITY_BYTES + 1;
 
-/// Why bytes are not a packet, or a packet does not fit.
+/// An error in decoding or encoding a SWIM datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PacketError {
     #[error("{wanted} bytes wanted, {left} left")]
     Short { wanted: usize, left: usize },
-    #[error("version {found}, this node speaks {VERSION}")]
+    #[error("version {found}, but this node uses version {VERSION}")]
     Version { found: u8 },
     #[error("message kind {found} is unknown")]
     Kind { found: u8 },
@@ -74,46 +78,46 @@ pub(super) enum PacketError {
     State { found: u8 },
     #[error("{left} bytes after the end")]
     Trailing { left: usize },
-    #[error("no room for {wanted} bytes, {left} left")]
+    #[error("{wanted} bytes do not fit in the remaining {left}")]
     Full { wanted: usize, left: usize },
 }
 
-/// A packet that was understood to its last byte.
+/// A fully decoded and validated SWIM datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Packet {
     pub(super) header: Header<Identity>,
-    /// `None` where the kind carries none.
-    pub(super) news: Option<Vec<Member<Identity>>>,
+    /// The piggybacked membership updates. `None` for message kinds that carry none.
+    pub(super) updates: Option<Vec<Member<Identity>>>,
 }
 
 impl Packet {
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, PacketError> {
         let mut codec = PacketCodec;
         let header = codec.decode_header(&mut bytes)?;
-        let mut news = None;
+        let mut updates = None;
         if !matches!(header.message, Message::Announce | Message::TurnUndead) {
             need(&bytes, 2)?;
             let count = usize::from(bytes.get_u16());
-            // Checked before anything is allocated: a count is only a claim.
+            // Check the claimed count against the length before allocating.
             need(&bytes, count * MEMBER_BYTES)?;
             let members = (0..count).map(|_| codec.decode_member(&mut bytes)).collect::<Result<Vec<_>, _>>()?;
-            news = Some(members);
+            updates = Some(members);
         }
         if bytes.has_remaining() {
             return Err(PacketError::Trailing { left: bytes.remaining() });
         }
-        Ok(Self { header, news })
+        Ok(Self { header, updates })
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, PacketError> {
         let mut codec = PacketCodec;
         let mut bytes = Vec::new();
         codec.encode_header(&self.header, &mut bytes)?;
-        if let Some(news) = &self.news {
-            let wanted = news.len() * MEMBER_BYTES;
-            let count = u16::try_from(news.len()).map_err(|_| PacketError::Full { wanted, left: 0 })?;
+        if let Some(updates) = &self.updates {
+            let wanted = updates.len() * MEMBER_BYTES;
+            let count = u16::try_from(updates.len()).map_err(|_| PacketError::Full { wanted, left: 0 })?;
             bytes.put_u16(count);
-            for member in news {
+            for member in updates {
                 codec.encode_member(member, &mut bytes)?;
             }
         }
@@ -121,7 +125,7 @@ impl Packet {
     }
 }
 
-/// Foca's view of the same bytes.
+/// Implements foca's `Codec` trait for this wire format.
 pub(super) struct PacketCodec;
 
 impl Codec<Identity> for PacketCodec {
@@ -139,7 +143,7 @@ impl Codec<Identity> for PacketCodec {
             Message::Feed => (7, None, None),
             Message::Gossip => (8, None, None),
             Message::TurnUndead => (9, None, None),
-            // Custom broadcasts are never made here; their kind has no number.
+            // Tidewater sends no custom broadcasts, so that kind has no code.
             Message::Broadcast => return Err(PacketError::Kind { found: u8::MAX }),
         };
         room(&buf, HEADER_BYTES + about.map_or(0, |_| IDENTITY_BYTES) + probe.map_or(0, |_| 1))?;
@@ -275,22 +279,22 @@ mod tests {
 
     fn packet() -> impl Strategy<Value = Packet> {
         (identity(), any::<u16>(), identity(), message(), prop::collection::vec(member(), 0..40)).prop_map(
-            |(src, src_incarnation, dst, message, news)| {
-                let news = (!matches!(message, Message::Announce | Message::TurnUndead)).then_some(news);
-                Packet { header: Header { src, src_incarnation, dst, message }, news }
+            |(src, src_incarnation, dst, message, updates)| {
+                let updates = (!matches!(message, Message::Announce | Message::TurnUndead)).then_some(updates);
+                Packet { header: Header { src, src_incarnation, dst, message }, updates }
             },
         )
     }
 
     proptest! {
         #[test]
-        fn packets_come_back_as_they_went(packet in packet()) {
+        fn packets_round_trip(packet in packet()) {
             let bytes = packet.encode().unwrap();
             prop_assert_eq!(Packet::decode(&bytes), Ok(packet));
         }
 
         #[test]
-        fn cut_or_lengthened_packets_are_refused(packet in packet(), cut in any::<prop::sample::Index>()) {
+        fn truncated_or_extended_packets_are_refused(packet in packet(), cut in any::<prop::sample::Index>()) {
             let mut bytes = packet.encode().unwrap();
             prop_assert!(Packet::decode(&bytes[..cut.index(bytes.len())]).is_err());
             bytes.push(0);
@@ -298,7 +302,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_an_answer_not_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..1500)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..1500)) {
             let _ = Packet::decode(&bytes);
             let mut versioned = vec![VERSION];
             versioned.extend(bytes);
@@ -307,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_buffer_is_refused_clean() {
+    fn encoding_into_a_full_buffer_fails_without_writing() {
         let mut codec = PacketCodec;
         let mut bytes = Vec::new();
         let member = Member::alive(Identity::anyone(NodeId(1)));

@@ -1,11 +1,13 @@
-//! The SWIM machine: foca folded into handle and poll, held to the layout's members.
+//! Wraps `foca` in a handle-and-poll state machine that is restricted to the layout's members.
 //!
-//! What is added to foca, and why:
-//! - foca stops announcing when everybody is down; here members believed down are greeted for ever, with jitter.
-//! - foca compares processes of one node only when it hears of both; here whoever speaks under an outranked name is told at once
-//!   (by a greeting to the name that outranks it) and steps over it. So a restart whose generation happens to be lower heals too.
-//! - a process that was asleep (stopped, starved of CPU) did not hear answers that came: its timers are moved by as long as
-//!   it slept, so that it does not wake up and accuse everybody.
+//! The wrapper adds three things:
+//! - Foca stops announcing when all peers are down. Here a node announces itself to down members indefinitely, with
+//!   jitter.
+//! - Foca compares two processes of a node only when it hears of both. Here a sender with an outdated identity
+//!   immediately gets an announcement addressed to the newer one, and then outranks it. A restart with a lower
+//!   generation therefore recovers too.
+//! - A stalled process (stopped or starved of CPU) has not read the replies that arrived. Its timers are shifted by the
+//!   length of the stall, so that it does not wake up and suspect every peer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -18,85 +20,86 @@ use super::options::SwimOptions;
 use super::packet::{Identity, Packet, PacketCodec};
 use crate::data::id::{NodeId, StoreId, mix64};
 
-/// Datagrams waiting to be sent, at most. They are made a few at a time; only a host that never polls gets there.
+/// Maximum number of queued outgoing datagrams. Only a host that never polls reaches it.
 const TRANSMIT_BOUND: usize = 1_024;
-/// Events waiting to be polled, at most. Same host.
+/// Maximum number of queued events. Only a host that never polls reaches it.
 const EVENT_BOUND: usize = 1_024;
-/// Timers waiting, at most, before those made void by a change of identity are thrown out early.
+/// Number of pending timers at which those invalidated by an identity change are purged early.
 const TIMER_BOUND: usize = 128;
-/// Members greeted per round, at most; the next round goes on where this one ended.
+/// Maximum number of members announced to in one round. The next round continues with the following members.
 const ANNOUNCE_BOUND: usize = 32;
-/// The least time between two rounds of greeting, and between two steps over a rival identity, whatever peers say.
-const HASTE_US: u64 = 100_000;
+/// Minimum interval between two announcement rounds, and between two identity changes, regardless of incoming packets.
+const MIN_INTERVAL_US: u64 = 100_000;
 
-/// What changed. A member not yet heard of counts as down.
+/// A change in a member's liveness. Every member starts as down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipEvent {
-    /// The member answers. `generation` tells which start of it, `store` what its data lie in.
+    /// The member is reachable. `generation` identifies its process and `store` its data directory.
     Up { node: NodeId, generation: u64, store: StoreId },
-    /// Another process than the one known so far speaks for the member. Followed by `Up` if the member was down, and on its own
-    /// if the restart was quicker than the suspicion: either way what the old process had in memory is gone.
+    /// The member runs a new process, so its in-memory state is gone. `Up` follows if the member was down, but not if
+    /// it restarted before being declared down.
     Restarted { node: NodeId, generation: u64, store: StoreId },
-    /// The member was declared down, said goodbye, or left the layout.
+    /// The member was declared down, announced its shutdown, or was removed from the layout.
     Down { node: NodeId },
 }
 
-/// How often things happened since the start.
+/// Event counters of the failure detector since the process started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MembershipStats {
-    /// Datagrams handed in.
+    /// Datagrams received.
     pub datagrams_in: u64,
-    /// Datagrams handed out.
+    /// Datagrams passed to the host for sending.
     pub datagrams_out: u64,
-    /// Refused: not a packet, or larger than `packet_bytes`.
+    /// Datagrams refused because they were malformed or larger than `packet_bytes`.
     pub garbage: u64,
-    /// Refused: from a node outside the member list (one that left, or one whose joining has not reached us yet).
+    /// Datagrams refused because the sender is not in this node's layout.
     pub strangers: u64,
-    /// Refused: the packet names another sender than the transport does.
+    /// Datagrams refused because their header names a different sender than the transport authenticated.
     pub impostors: u64,
-    /// News dropped because they were about nodes outside the member list, or about an earlier process of this node.
+    /// Gossiped updates dropped because they concerned a non-member or an earlier process of this node.
     pub news_dropped: u64,
-    /// Datagrams dropped because nobody polled for too long.
+    /// Outgoing datagrams dropped because the host did not poll and the queue was full.
     pub transmits_dropped: u64,
-    /// Events dropped because nobody polled for too long; [`Membership::up`] knows what is true.
+    /// Events dropped because the host did not poll and the queue was full. [`Membership::up`] remains correct.
     pub events_dropped: u64,
-    /// Packets and timers foca refused.
+    /// Calls into `foca` that returned an error.
     pub refused: u64,
-    /// This node was declared down and came back under a new name.
+    /// Times this node was declared down and rejoined under a new identity.
     pub rejoins: u64,
-    /// This node met a memory of itself that outranked it and stepped over it.
+    /// Times this node raised its identity because a peer remembered a higher one for it.
     pub stepped_over: u64,
-    /// This node noticed that it had been asleep.
+    /// Times this node detected that its process had been stalled.
     pub stalls: u64,
-    /// Members seen going down.
+    /// Times this node saw a member go down.
     pub downs: u64,
 }
 
-/// Who is up, as one node sees it. See the [module](super) for the picture.
+/// The SWIM failure detector of one node: tracks which members are up. See the [module documentation](super).
 ///
-/// Times are microseconds on any clock that does not go backwards. After every call drain [`poll_transmit`](Self::poll_transmit)
-/// and [`poll_event`](Self::poll_event), then wait until [`poll_timeout`](Self::poll_timeout).
+/// Times are microseconds on any monotonic clock. After every call, drain [`poll_transmit`](Self::poll_transmit) and
+/// [`poll_event`](Self::poll_event), then wait until [`poll_timeout`](Self::poll_timeout).
 pub struct Membership {
     me: NodeId,
     options: SwimOptions,
     foca: Foca<Identity, PacketCodec, Random, NoCustomBroadcast>,
     effects: Effects,
-    /// Everybody in the layout but this node.
+    /// Every member of the layout except this node.
     peers: BTreeMap<NodeId, Peer>,
-    /// By time, then in the order they were asked for.
+    /// Pending foca timers, keyed by (due time, scheduling order).
     timers: BTreeMap<(u64, u64), Timer<Identity>>,
     timer_sequence: u64,
-    /// The token of foca's present life; timers with another are void.
+    /// Foca's current timer token. Timers with a different token are obsolete.
     token: TimerToken,
-    /// Foca knows somebody who knows it. Otherwise it neither pings nor gossips, and everybody has to be greeted.
+    /// True while foca has at least one active peer. Otherwise it neither pings nor gossips, and this node must
+    /// announce itself to all members.
     connected: bool,
     left: bool,
     now_us: u64,
     announce_at_us: u64,
     announced_at_us: Option<u64>,
-    /// The last one greeted in the round before.
+    /// The last member announced to. The next announcement round continues after it.
     announce_cursor: NodeId,
-    stepped_over_at_us: Option<u64>,
+    outranked_at_us: Option<u64>,
     jitter: Random,
     transmits: VecDeque<(NodeId, Bytes)>,
     events: VecDeque<MembershipEvent>,
@@ -106,17 +109,17 @@ pub struct Membership {
 #[derive(Clone, Copy, Default)]
 struct Peer {
     up: bool,
-    /// Of the last process seen up.
+    /// The generation of the peer's process that was last seen up.
     generation: Option<u64>,
 }
 
 impl Membership {
-    /// A machine for `me` among `members` (with or without `me`). Nobody is up yet and nobody has been told: the first
-    /// [`handle_timeout`](Self::handle_timeout), due at once, greets everybody.
+    /// Creates the failure detector for node `me`. `members` may include `me`. All peers start as down; the first
+    /// [`handle_timeout`](Self::handle_timeout), which is due immediately, announces this node to them.
     ///
-    /// `generation` should be higher than at the last start (a boot count, or the wall clock); should it not be, the node
-    /// steps over what the others remember, one round trip later. Options outside of what is allowed are moved to the nearest
-    /// that is. `seed` decides whom to ping in which order: different for each node, the same for the same story.
+    /// `generation` should be higher than at the previous start (a boot count or the wall clock). If it is not, the
+    /// node corrects it one round trip later. Out-of-range options are clamped. `seed` determines the ping order and
+    /// should differ between nodes.
     pub fn new(
         me: NodeId,
         generation: u64,
@@ -143,7 +146,7 @@ impl Membership {
             announce_at_us: 0,
             announced_at_us: None,
             announce_cursor: me,
-            stepped_over_at_us: None,
+            outranked_at_us: None,
             jitter: Random::new(mix64(seed ^ 0x6a09_e667_f3bc_c908)),
             transmits: VecDeque::new(),
             events: VecDeque::new(),
@@ -151,7 +154,7 @@ impl Membership {
         }
     }
 
-    /// Takes in a datagram that the transport says is from `from`. Whatever is wrong with it is counted and otherwise ignored.
+    /// Processes a datagram from the authenticated sender `from`. An invalid datagram is counted and ignored.
     pub fn handle_datagram(&mut self, now_us: u64, from: NodeId, bytes: &[u8]) {
         self.advance(now_us);
         self.stats.datagrams_in += 1;
@@ -173,32 +176,32 @@ impl Membership {
             self.stats.impostors += 1;
             return;
         }
-        if self.settle_ranks(&packet) {
+        if self.reconcile_identities(&packet) {
             return;
         }
         self.feed(packet, bytes);
     }
 
-    /// Does what is due at `now_us`. Harmless when nothing is.
+    /// Runs the probes, gossip and announcements that are due at `now_us`. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now_us: u64) {
         self.advance(now_us);
         if self.left {
             return;
         }
-        self.forgive_stall();
+        self.compensate_for_stall();
         while let Some(entry) = self.timers.first_entry()
             && entry.key().0 <= self.now_us
         {
             let timer = entry.remove();
             let outcome = self.foca.handle_timer(timer, &mut self.effects);
-            self.settle(outcome);
+            self.apply_effects(outcome);
         }
         if self.announce_at_us <= self.now_us {
             self.announce_round();
         }
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) wants to be called, in the microseconds of `now_us`. `None` after
+    /// Returns the time at which [`handle_timeout`](Self::handle_timeout) should next be called, or `None` after
     /// [`leave`](Self::leave).
     pub fn poll_timeout(&self) -> Option<u64> {
         if self.left {
@@ -208,31 +211,32 @@ impl Membership {
         Some(timer.map_or(self.announce_at_us, |due_us| due_us.min(self.announce_at_us)))
     }
 
-    /// The next datagram to send, and to whom. May be dropped or late: all of it is repeated if it mattered.
+    /// Returns the next datagram to send, with its recipient. The protocol tolerates its loss or delay.
     pub fn poll_transmit(&mut self) -> Option<(NodeId, Bytes)> {
         let transmit = self.transmits.pop_front();
         self.stats.datagrams_out += u64::from(transmit.is_some());
         transmit
     }
 
-    /// The next change of who is up.
+    /// Returns the next change in a member's liveness.
     pub fn poll_event(&mut self) -> Option<MembershipEvent> {
         self.events.pop_front()
     }
 
-    /// Whether `node` is a member that answers (or is suspected, but not yet down). This node itself is up until it leaves.
+    /// Returns true if `node` is a member that has not been declared down; suspected members count as up. This node is
+    /// up until it leaves.
     pub fn is_up(&self, node: NodeId) -> bool {
         if node == self.me { !self.left } else { self.peers.get(&node).is_some_and(|peer| peer.up) }
     }
 
-    /// All that are up, this node among them.
+    /// Returns all members that are up, including this node.
     pub fn up(&self) -> BTreeSet<NodeId> {
         let mine = (!self.left).then_some(self.me);
         self.peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node).chain(mine).collect()
     }
 
-    /// How this node is numbered: which start of it the others know. Differs from what [`new`](Self::new) was given only after
-    /// it stepped over a memory of itself.
+    /// Returns the generation under which peers know this process. It differs from the one passed to [`new`](Self::new)
+    /// only if a peer remembered a higher generation.
     pub fn generation(&self) -> u64 {
         self.foca.identity().generation
     }
@@ -241,7 +245,8 @@ impl Membership {
         self.stats
     }
 
-    /// A new layout: greets who joined and forgets who left (after a `Down`, if it was up).
+    /// Installs the member list of a new layout. Announces this node to added members, and forgets removed ones after
+    /// emitting `Down` for those that were up.
     pub fn set_members(&mut self, now_us: u64, members: &[NodeId]) {
         self.advance(now_us);
         let wanted: BTreeSet<NodeId> = members.iter().copied().filter(|node| *node != self.me).collect();
@@ -256,13 +261,15 @@ impl Membership {
         }
     }
 
-    /// The transport has a fresh link to `node`: greet it at once, so that one that came back is up a round trip later.
+    /// Reports a new connection to `node`. This node announces itself immediately, so that a returning peer is up after
+    /// one round trip.
     pub fn link_up(&mut self, now_us: u64, node: NodeId) {
         self.advance(now_us);
         self.announce(node);
     }
 
-    /// The transport lost the link to `node` over which it spoke: suspect it. If it lives it hears so from somebody and says so.
+    /// Reports a lost connection to `node` and marks it as suspect. A live peer learns of the suspicion by gossip and
+    /// refutes it.
     pub fn link_down(&mut self, now_us: u64, node: NodeId) {
         self.advance(now_us);
         if self.left || !self.connected || !self.peers.contains_key(&node) {
@@ -281,32 +288,32 @@ impl Membership {
             },
             Duration::from_millis(self.options.suspect_ms),
         ));
-        self.settle(outcome);
+        self.apply_effects(outcome);
     }
 
-    /// Says goodbye, so that the others see this node down at once and not after a suspicion. Send what
-    /// [`poll_transmit`](Self::poll_transmit) yields before closing; nothing is taken in or sent after that.
+    /// Announces this node's shutdown, so that peers mark it down without waiting for a suspicion timeout. Send the
+    /// datagrams from [`poll_transmit`](Self::poll_transmit) before closing; all later input is ignored.
     pub fn leave(&mut self, now_us: u64) {
         self.advance(now_us);
         if self.left {
             return;
         }
-        // Everybody is told, not a few to pass it on: this process will not be there to repeat it.
-        let mut everybody = self.options.clone();
-        everybody.indirect_probes = self.peers.len().max(1);
-        everybody.transmissions = u8::MAX;
-        let outcome = self.foca.set_config(everybody.to_foca());
-        self.settle(outcome);
+        // Notify every peer directly, because this process will not be there to retransmit.
+        let mut notify_all = self.options.clone();
+        notify_all.indirect_probes = self.peers.len().max(1);
+        notify_all.transmissions = u8::MAX;
+        let outcome = self.foca.set_config(notify_all.to_foca());
+        self.apply_effects(outcome);
         let outcome = self.foca.leave_cluster(&mut self.effects);
-        self.settle(outcome);
-        // Once more, against loss.
+        self.apply_effects(outcome);
+        // Send it once more in case of packet loss.
         let outcome = self.foca.gossip(&mut self.effects);
-        self.settle(outcome);
+        self.apply_effects(outcome);
         self.left = true;
         self.timers.clear();
     }
 
-    /// How many things are kept: timers, datagrams, events, members, news.
+    /// Returns the total number of stored timers, datagrams, events, members and pending updates.
     #[cfg(test)]
     pub(super) fn held(&self) -> usize {
         let members = self.foca.iter_membership_state().len() + self.peers.len();
@@ -317,60 +324,62 @@ impl Membership {
         self.now_us = self.now_us.max(now_us);
     }
 
-    /// Compares by what names the two sides know each other. True when the packet is answered by that and says nothing else.
-    fn settle_ranks(&mut self, packet: &Packet) -> bool {
+    /// Resolves disagreements between the sender and this node about each other's identity. Returns true if the packet
+    /// needs no further processing.
+    fn reconcile_identities(&mut self, packet: &Packet) -> bool {
         let header = &packet.header;
-        let about_me = packet.news.iter().flatten().map(|member| *member.id()).filter(|id| id.node == self.me);
-        let memory = std::iter::once(header.dst).filter(|id| id.node == self.me).chain(about_me).max();
-        if let Some(memory) = memory.filter(|memory| *memory > *self.foca.identity()) {
-            // They remember a later one of us. It cannot be refuted, only outranked; until it is, an answer under our lower name
-            // would only be answered by another reminder.
-            if !self.step_over(memory) {
+        let about_me = packet.updates.iter().flatten().map(|member| *member.id()).filter(|id| id.node == self.me);
+        let remembered = std::iter::once(header.dst).filter(|id| id.node == self.me).chain(about_me).max();
+        if let Some(remembered) = remembered.filter(|remembered| *remembered > *self.foca.identity()) {
+            // The sender remembers a higher identity for this node, which can only be outranked, not refuted. Until
+            // then, a reply under the lower identity would just trigger another reminder.
+            if !self.outrank(remembered) {
                 return true;
             }
         }
         if let Some(known) = self.known(header.src.node).map(|member| *member.id()).filter(|known| *known > header.src)
         {
-            // The sender is remembered as a later one than it says it is: a late packet, or it needs to know.
+            // This node knows a higher identity for the sender. Either the packet is late or the sender must outrank
+            // it.
             self.announce(known.node);
             return true;
         }
         if header.dst.node == self.me && header.dst < *self.foca.identity() && header.message != Message::Announce {
-            // The sender does not know our present name yet, and foca would not answer to the old one.
+            // The sender used an old identity of this node, to which foca would not reply.
             self.announce(header.src.node);
         }
         false
     }
 
-    /// Takes a name above `memory`. False if that has to wait.
-    fn step_over(&mut self, memory: Identity) -> bool {
-        // Two processes with the name of one node would leapfrog for ever; not faster than this, then.
-        if self.stepped_over_at_us.is_some_and(|at_us| self.now_us < at_us + HASTE_US) {
+    /// Switches to an identity that outranks `remembered`. Returns false if that is rate-limited or impossible.
+    fn outrank(&mut self, remembered: Identity) -> bool {
+        // Two processes with the same node ID would outrank each other forever, so limit the rate.
+        if self.outranked_at_us.is_some_and(|at_us| self.now_us < at_us + MIN_INTERVAL_US) {
             return false;
         }
-        let Some(identity) = self.foca.identity().above(memory) else {
+        let Some(identity) = self.foca.identity().above(remembered) else {
             return false;
         };
-        self.stepped_over_at_us = Some(self.now_us);
+        self.outranked_at_us = Some(self.now_us);
         self.stats.stepped_over += 1;
         self.connected = false;
         let outcome = self.foca.change_identity(identity, &mut self.effects);
-        self.settle(outcome);
+        self.apply_effects(outcome);
         self.hasten_announce();
         true
     }
 
-    /// Gives foca a packet, without the news it should not know.
+    /// Passes a packet to foca after removing updates about non-members and about earlier processes of this node.
     fn feed(&mut self, mut packet: Packet, bytes: &[u8]) {
         let me = *self.foca.identity();
         let mut dropped = 0;
-        if let Some(news) = &mut packet.news {
-            let before = news.len();
-            news.retain(|member| {
+        if let Some(updates) = &mut packet.updates {
+            let before = updates.len();
+            updates.retain(|member| {
                 let id = *member.id();
                 if id.node == self.me { id == me } else { self.peers.contains_key(&id.node) }
             });
-            dropped = before - news.len();
+            dropped = before - updates.len();
         }
         let outcome = if dropped == 0 {
             self.foca.handle_data(bytes, &mut self.effects)
@@ -381,10 +390,10 @@ impl Membership {
                 Err(error) => Err(foca::Error::Encode(Box::new(error))),
             }
         };
-        self.settle(outcome);
+        self.apply_effects(outcome);
     }
 
-    /// What foca remembers of a node, up or down.
+    /// Returns foca's record of a node, whether the node is up or down.
     fn known(&self, node: NodeId) -> Option<&Member<Identity>> {
         self.foca.iter_membership_state().find(|member| member.id().node == node)
     }
@@ -395,10 +404,10 @@ impl Membership {
         }
         let identity = self.known(node).map_or(Identity::anyone(node), |member| *member.id());
         let outcome = self.foca.announce(identity, &mut self.effects);
-        self.settle(outcome);
+        self.apply_effects(outcome);
     }
 
-    /// Greets members believed down; everybody, when nobody is known to know us under our present name.
+    /// Announces this node to members that are down, or to all members if foca has no active peer.
     fn announce_round(&mut self) {
         let wanted = |peer: &Peer| !peer.up || !self.connected;
         let after = self.peers.range((std::ops::Bound::Excluded(self.announce_cursor), std::ops::Bound::Unbounded));
@@ -415,25 +424,25 @@ impl Membership {
         self.announce_at_us = self.now_us + period_us - period_us / 8 + jitter_us;
     }
 
-    /// Brings the next round forward, but not closer than `HASTE_US` to the last.
+    /// Schedules the next announcement round as early as [`MIN_INTERVAL_US`] allows.
     fn hasten_announce(&mut self) {
-        let soon_us = self.announced_at_us.map_or(self.now_us, |at_us| self.now_us.max(at_us + HASTE_US));
+        let soon_us = self.announced_at_us.map_or(self.now_us, |at_us| self.now_us.max(at_us + MIN_INTERVAL_US));
         self.announce_at_us = self.announce_at_us.min(soon_us);
     }
 
     fn forget(&mut self, node: NodeId) {
         if let Some(id) = self.known(node).map(|member| *member.id()) {
             let outcome = self.foca.apply_many(std::iter::once(Member::down(id)), false, &mut self.effects);
-            self.settle(outcome);
+            self.apply_effects(outcome);
             let outcome = self.foca.handle_timer(Timer::RemoveDown(id), &mut self.effects);
-            self.settle(outcome);
+            self.apply_effects(outcome);
         }
         self.peers.remove(&node);
     }
 
-    /// If the earliest timer is late by more than a round trip, this process was asleep: what it did not hear proves nothing.
-    /// All timers move by that much, so that answers waiting in the socket are read before anybody is judged.
-    fn forgive_stall(&mut self) {
+    /// Detects a stall of this process: the earliest timer is late by more than a round trip. Shifts all timers by the
+    /// delay, so that replies waiting in the socket are read before any peer is suspected.
+    fn compensate_for_stall(&mut self) {
         let Some(((due_us, _), _)) = self.timers.first_key_value() else {
             return;
         };
@@ -447,8 +456,8 @@ impl Membership {
             timers.into_iter().map(|((due_us, sequence), timer)| ((due_us + late_us, sequence), timer)).collect();
     }
 
-    /// Carries out what foca asked for in the call that just returned `outcome`.
-    fn settle(&mut self, outcome: Result<(), foca::Error>) {
+    /// Applies the timers, datagrams and notifications that foca produced in the call that returned `outcome`.
+    fn apply_effects(&mut self, outcome: Result<(), foca::Error>) {
         self.stats.refused += u64::from(outcome.is_err());
         let effects = std::mem::take(&mut self.effects);
         for (timer, after) in effects.timers {
@@ -476,7 +485,7 @@ impl Membership {
     }
 
     fn transmit(&mut self, to: NodeId, bytes: Bytes) {
-        // Foca also answers on behalf of others ("ping that one for me"): only ever to members.
+        // An indirect probe request can name any target, so send only to members.
         if !self.peers.contains_key(&to) {
             return;
         }
@@ -502,7 +511,7 @@ impl Membership {
         }
     }
 
-    fn tell(&mut self, event: MembershipEvent) {
+    fn emit(&mut self, event: MembershipEvent) {
         if self.events.len() >= EVENT_BOUND {
             self.events.pop_front();
             self.stats.events_dropped += 1;
@@ -515,7 +524,7 @@ impl Membership {
         if let Some(peer) = self.peers.get_mut(&id.node) {
             peer.up = true;
             peer.generation = Some(id.generation);
-            self.tell(MembershipEvent::Up { node: id.node, generation: id.generation, store: id.store });
+            self.emit(MembershipEvent::Up { node: id.node, generation: id.generation, store: id.store });
         }
     }
 
@@ -523,23 +532,24 @@ impl Membership {
         if let Some(peer) = self.peers.get_mut(&id.node) {
             peer.up = false;
             self.stats.downs += 1;
-            self.tell(MembershipEvent::Down { node: id.node });
+            self.emit(MembershipEvent::Down { node: id.node });
         }
     }
 
-    /// A renewal is the same process and says nothing; another generation is another process.
+    /// Emits `Restarted` if the peer's generation changed. A renewal keeps the generation, because it is the same
+    /// process.
     fn note_renamed(&mut self, id: Identity) {
         if let Some(peer) = self.peers.get_mut(&id.node)
             && let Some(before) = peer.generation
             && before != id.generation
         {
             peer.generation = Some(id.generation);
-            self.tell(MembershipEvent::Restarted { node: id.node, generation: id.generation, store: id.store });
+            self.emit(MembershipEvent::Restarted { node: id.node, generation: id.generation, store: id.store });
         }
     }
 }
 
-/// The life of foca a timer belongs to; `None` for those valid in all.
+/// Returns the token that a foca timer is valid for, or `None` if the timer stays valid across identity changes.
 fn token_of(timer: &Timer<Identity>) -> Option<TimerToken> {
     match timer {
         Timer::ProbeRandomMember(token)
@@ -552,7 +562,7 @@ fn token_of(timer: &Timer<Identity>) -> Option<TimerToken> {
     }
 }
 
-/// What foca asks for during one call.
+/// Collects the timers, datagrams and notifications that foca produces during one call.
 #[derive(Default)]
 struct Effects {
     timers: Vec<(Timer<Identity>, Duration)>,
@@ -574,7 +584,7 @@ impl foca::Runtime<Identity> for Effects {
     }
 }
 
-/// splitmix64: small, seeded, the same everywhere. Decides order, never secrets.
+/// A seeded, portable splitmix64 generator for probe order and jitter. It is not cryptographically secure.
 struct Random {
     state: u64,
 }

@@ -1,5 +1,5 @@
-//! Membership in a world of virtual time: a heap of datagrams under way, a rule that says which of them are lost, no sleeping.
-//! Proves the bounds the module promises: who is seen up and down, how soon, and that bad networks and bad bytes do no more harm.
+//! Tests the failure detector in virtual time over a simulated lossy network: which members are seen up or down, how
+//! quickly, and that packet loss and malformed datagrams do no further harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::data::id::{NodeId, StoreId, hash64, mix64};
 
 const SECOND_US: u64 = 1_000_000;
 
-/// Says whether a datagram is lost: time, from, to, a random number.
+/// Decides whether a datagram is lost, given the time, the sender, the recipient and a random number.
 type Lost = Box<dyn FnMut(u64, NodeId, NodeId, u64) -> bool>;
 
 struct World {
@@ -19,10 +19,10 @@ struct World {
     random: u64,
     sequence: u64,
     nodes: BTreeMap<NodeId, Membership>,
-    under_way: BTreeMap<(u64, u64), (NodeId, NodeId, Bytes)>,
+    in_flight: BTreeMap<(u64, u64), (NodeId, NodeId, Bytes)>,
     lost: Lost,
     events: Vec<(u64, NodeId, MembershipEvent)>,
-    /// Running hash over everything sent and seen.
+    /// A running hash of all datagrams and events.
     transcript: u64,
     packets: u64,
     largest_packet: usize,
@@ -38,7 +38,7 @@ impl World {
             random: seed,
             sequence: 0,
             nodes: BTreeMap::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             lost: Box::new(|_, _, _, _| false),
             events: Vec::new(),
             transcript: 0,
@@ -52,7 +52,7 @@ impl World {
         world
     }
 
-    /// A world in which everybody has found everybody.
+    /// Returns a cluster in which every node sees all others as up.
     fn settled(count: u64, seed: u64) -> Self {
         let mut world = Self::new(count, seed);
         world.run_for(SECOND_US);
@@ -76,15 +76,15 @@ impl World {
         mix64(self.random)
     }
 
-    fn note(&mut self, what: impl std::fmt::Debug) {
-        self.transcript = hash64(format!("{:x} {} {what:?}", self.transcript, self.now_us).as_bytes());
+    fn note(&mut self, label: impl std::fmt::Debug) {
+        self.transcript = hash64(format!("{:x} {} {label:?}", self.transcript, self.now_us).as_bytes());
     }
 
     fn at(&mut self, node: u64) -> &mut Membership {
         self.nodes.get_mut(&NodeId(node)).unwrap()
     }
 
-    /// Takes what one node wants to say and tell.
+    /// Collects one node's outgoing datagrams and events.
     fn drain(&mut self, from: NodeId) {
         let Some(machine) = self.nodes.get_mut(&from) else { return };
         let transmits: Vec<_> = std::iter::from_fn(|| machine.poll_transmit()).collect();
@@ -96,7 +96,7 @@ impl World {
             let (chance, delay) = (self.random(), self.random());
             if !(self.lost)(self.now_us, from, to, chance) {
                 self.sequence += 1;
-                self.under_way.insert((self.now_us + 100 + delay % 5_000, self.sequence), (from, to, bytes));
+                self.in_flight.insert((self.now_us + 100 + delay % 5_000, self.sequence), (from, to, bytes));
             }
         }
         for event in events {
@@ -115,7 +115,7 @@ impl World {
                 return true;
             }
             let timeout = self.nodes.iter().filter_map(|(node, machine)| Some((machine.poll_timeout()?, *node))).min();
-            let arrival = self.under_way.first_key_value().map(|((at_us, _), _)| *at_us);
+            let arrival = self.in_flight.first_key_value().map(|((at_us, _), _)| *at_us);
             let next = timeout.map(|(at_us, _)| at_us).into_iter().chain(arrival).min().unwrap_or(u64::MAX);
             if next > end_us {
                 self.now_us = end_us;
@@ -123,7 +123,7 @@ impl World {
             }
             self.now_us = self.now_us.max(next);
             if arrival == Some(next) {
-                let (_, (from, to, bytes)) = self.under_way.pop_first().unwrap();
+                let (_, (from, to, bytes)) = self.in_flight.pop_first().unwrap();
                 if let Some(machine) = self.nodes.get_mut(&to) {
                     machine.handle_datagram(self.now_us, from, &bytes);
                     self.drain(to);
@@ -139,10 +139,14 @@ impl World {
         self.run_until(self.now_us + duration_us, |_| false);
     }
 
-    /// How long until the condition holds; fails after `bound_us`.
-    fn time_until(&mut self, bound_us: u64, what: &str, condition: impl FnMut(&Self) -> bool) -> u64 {
+    /// Returns the time until the condition holds, and panics if that exceeds `bound_us`.
+    fn time_until(&mut self, bound_us: u64, label: &str, condition: impl FnMut(&Self) -> bool) -> u64 {
         let start_us = self.now_us;
-        assert!(self.run_until(start_us + bound_us, condition), "{what}: not within {bound_us} us, seed {}", self.seed);
+        assert!(
+            self.run_until(start_us + bound_us, condition),
+            "{label}: not within {bound_us} us, seed {}",
+            self.seed
+        );
         self.now_us - start_us
     }
 
@@ -150,7 +154,7 @@ impl World {
         self.nodes.keys().copied().collect()
     }
 
-    /// Every running node sees exactly the running nodes up.
+    /// Returns true if every running node sees exactly the running nodes as up.
     fn all_up(&self) -> bool {
         self.nodes.values().all(|machine| machine.up() == self.running())
     }
@@ -166,15 +170,15 @@ fn sides(cut: &[u64]) -> impl Fn(NodeId, NodeId) -> bool + use<> {
 }
 
 #[test]
-fn three_and_seven_nodes_find_each_other_and_stay() {
+fn nodes_discover_each_other_and_stay_up() {
     for count in [1, 2, 3, 7, 30] {
         let mut world = World::settled(count, 11 + count);
         world.run_for(60 * SECOND_US);
         assert!(world.all_up());
-        assert_eq!(world.events, vec![], "nothing happens where nothing happens");
+        assert_eq!(world.events, vec![], "an idle cluster emits no events");
         assert!(world.largest_packet <= SwimOptions::default().packet_bytes);
         assert_eq!(world.nodes.values().map(|machine| machine.stats().refused).sum::<u64>(), 0);
-        // A ping and an answer per node and half second, and a little news: idling is cheap.
+        // An idle node sends one ping and one reply per half second, plus a little gossip.
         assert!(world.packets < count * 61 * 6 + count * count * 4, "{count} nodes sent {} packets", world.packets);
     }
 }
@@ -197,7 +201,7 @@ fn a_crash_is_seen_by_all_within_bounds() {
 }
 
 #[test]
-fn a_restart_is_up_at_once_whatever_its_generation() {
+fn a_restarted_node_is_up_quickly_with_any_generation() {
     for (generation, name) in [(2, "higher"), (u64::MAX, "highest"), (0, "lower")] {
         for was_seen_down in [true, false] {
             let mut world = World::settled(3, 5);
@@ -214,11 +218,11 @@ fn a_restart_is_up_at_once_whatever_its_generation() {
             });
             world.run_for(10 * SECOND_US);
             assert!(world.all_up());
-            assert_eq!(world.downs(), 0, "{name}: nobody falls by it");
+            assert_eq!(world.downs(), 0, "{name}: no member is declared down");
             let generation = world.at(3).generation();
             for (_, at, event) in &world.events {
                 if let MembershipEvent::Up { node: NodeId(3), generation: seen, .. } = event {
-                    assert_eq!(*seen, generation, "{at} knows it by the right number");
+                    assert_eq!(*seen, generation, "{at} has the right generation");
                     assert!(was_seen_down);
                 }
             }
@@ -233,13 +237,13 @@ fn a_link_brings_a_returning_peer_up_in_one_round_trip() {
     world.run_for(5 * SECOND_US);
     world.start(NodeId(1), 2);
     let now_us = world.now_us;
-    // The new process cannot speak first here; its first greeting is lost.
+    // Drop the new process's first announcements, so that its peers must make contact.
     world.lost = Box::new(move |at_us, from, _, _| from == NodeId(1) && at_us == now_us);
     world.run_for(1);
     for node in [2, 3] {
         world.at(node).link_up(now_us + 1, NodeId(1));
     }
-    world.time_until(SECOND_US / 20, "greeted back", World::all_up);
+    world.time_until(SECOND_US / 20, "the returning peer is up", World::all_up);
 }
 
 #[test]
@@ -261,13 +265,13 @@ fn symmetric_partitions_heal_by_themselves() {
             world.time_until(2 * SECOND_US, "all come back", World::all_up);
             world.events.clear();
             world.run_for(20 * SECOND_US);
-            assert_eq!(world.events, vec![], "and stay, {count} nodes, seed {seed}");
+            assert_eq!(world.events, vec![], "all stay up, {count} nodes, seed {seed}");
         }
     }
 }
 
 #[test]
-fn healing_says_up_not_restarted() {
+fn a_healed_partition_emits_up_but_not_restarted() {
     let mut world = World::settled(3, 3);
     let apart = sides(&[1]);
     world.lost = Box::new(move |_, from, to, _| apart(from, to));
@@ -280,7 +284,7 @@ fn healing_says_up_not_restarted() {
 }
 
 #[test]
-fn one_way_and_pairwise_cuts_are_seen_around() {
+fn indirect_probes_cover_one_way_and_pairwise_cuts() {
     for (name, both_ways) in [("one way", false), ("a pair", true)] {
         for seed in 0..10 {
             let mut world = World::settled(3, seed);
@@ -289,30 +293,30 @@ fn one_way_and_pairwise_cuts_are_seen_around() {
             });
             world.run_for(60 * SECOND_US);
             assert!(world.all_up(), "{name}, seed {seed}");
-            assert_eq!(world.downs(), 0, "{name}: the third one vouches, seed {seed}");
+            assert_eq!(world.downs(), 0, "{name}: indirect probes succeed, seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_node_that_hears_but_is_not_heard_falls_and_returns() {
+fn a_node_that_cannot_send_is_declared_down_and_rejoins() {
     for seed in 0..10 {
         let mut world = World::settled(3, seed);
         world.lost = Box::new(|_, from, _, _| from == NodeId(1));
-        world.time_until(5 * SECOND_US, "the mute one is down", |world| {
+        world.time_until(5 * SECOND_US, "the node that cannot send is down", |world| {
             [2, 3].iter().all(|node| !world.nodes[&NodeId(*node)].is_up(NodeId(1)))
         });
         world.run_for(30 * SECOND_US);
         assert!(!world.nodes[&NodeId(2)].is_up(NodeId(1)));
         world.lost = Box::new(|_, _, _, _| false);
-        world.time_until(2 * SECOND_US, "it is heard again", World::all_up);
+        world.time_until(2 * SECOND_US, "the node rejoins", World::all_up);
         world.run_for(20 * SECOND_US);
         assert!(world.all_up());
     }
 }
 
 #[test]
-fn loss_does_not_keep_the_living_down() {
+fn packet_loss_causes_few_and_short_false_downs() {
     for (count, percent, allowed_downs) in [(3, 20, 6), (7, 20, 12), (3, 5, 0), (7, 5, 0)] {
         let mut down_us = 0;
         let mut downs = 0;
@@ -329,7 +333,7 @@ fn loss_does_not_keep_the_living_down() {
                     MembershipEvent::Up { node, .. } => {
                         down_us += at_us - since.remove(&(*me, *node)).unwrap_or(start_us);
                     }
-                    MembershipEvent::Restarted { .. } => panic!("nobody restarted"),
+                    MembershipEvent::Restarted { .. } => panic!("no node restarted"),
                 }
             }
             world.lost = Box::new(|_, _, _, _| false);
@@ -342,7 +346,7 @@ fn loss_does_not_keep_the_living_down() {
 }
 
 #[test]
-fn a_goodbye_is_heard_at_once() {
+fn a_graceful_leave_is_seen_immediately() {
     for count in [2, 3, 7, 12] {
         let mut world = World::settled(count, 21);
         let now_us = world.now_us;
@@ -351,9 +355,9 @@ fn a_goodbye_is_heard_at_once() {
         assert_eq!(world.at(2).poll_timeout(), None);
         let left =
             |world: &World| world.nodes.iter().all(|(node, machine)| *node == NodeId(2) || !machine.is_up(NodeId(2)));
-        world.time_until(SECOND_US / 20, "the goodbye is heard", left);
+        world.time_until(SECOND_US / 20, "the leave is seen", left);
         world.run_for(10 * SECOND_US);
-        assert!(left(&world), "and believed, although its process still takes datagrams");
+        assert!(left(&world), "the node stays down although it still receives datagrams");
         assert!(!world.at(2).is_up(NodeId(2)));
         world.start(NodeId(2), 2);
         world.time_until(SECOND_US / 2, "back again", World::all_up);
@@ -361,7 +365,7 @@ fn a_goodbye_is_heard_at_once() {
 }
 
 #[test]
-fn a_lost_link_is_evidence_not_a_verdict() {
+fn a_lost_link_only_raises_a_suspicion() {
     for count in [2, 3, 7] {
         let mut world = World::settled(count, 31);
         for _ in 0..20 {
@@ -371,27 +375,27 @@ fn a_lost_link_is_evidence_not_a_verdict() {
         }
         world.run_for(10 * SECOND_US);
         assert!(world.all_up());
-        assert_eq!(world.downs(), 0, "the living refute it");
+        assert_eq!(world.downs(), 0, "a live node refutes the suspicion");
     }
     let mut world = World::settled(7, 32);
     world.kill(NodeId(2));
     let now_us = world.now_us;
     world.at(1).link_down(now_us, NodeId(2));
-    let took_us = world.time_until(2_500_000, "the dead do not", World::all_up);
-    assert!(took_us >= 1_000_000, "but they had time to");
+    let took_us = world.time_until(2_500_000, "a dead node is declared down", World::all_up);
+    assert!(took_us >= 1_000_000, "the suspect had time to refute");
 }
 
 #[test]
-fn a_process_that_slept_does_not_accuse_the_others() {
+fn a_stalled_process_does_not_declare_its_peers_down() {
     for seed in 0..20 {
         let mut world = World::settled(3, seed);
-        // Stopped for longer than it takes to be declared down: it hears nothing, its timers do not run.
+        // Stall the node for long enough to be declared down. It receives nothing and its timers do not run.
         let sleeper = world.nodes.remove(&NodeId(3)).unwrap();
         world.run_for(8 * SECOND_US);
         assert!(!world.at(1).is_up(NodeId(3)));
         world.events.clear();
         world.nodes.insert(NodeId(3), sleeper);
-        world.time_until(3 * SECOND_US / 2, "it is back", World::all_up);
+        world.time_until(3 * SECOND_US / 2, "the stalled node rejoins", World::all_up);
         world.run_for(10 * SECOND_US);
         assert!(world.all_up());
         assert_eq!(world.downs(), 0, "seed {seed}: {:?}", world.events);
@@ -400,7 +404,7 @@ fn a_process_that_slept_does_not_accuse_the_others() {
 }
 
 #[test]
-fn the_layout_says_who_the_members_are() {
+fn the_layout_defines_the_members() {
     let mut world = World::settled(4, 41);
     let three: Vec<NodeId> = (1..=3).map(NodeId).collect();
     for node in 1..=3 {
@@ -410,12 +414,12 @@ fn the_layout_says_who_the_members_are() {
     world.run_for(20 * SECOND_US);
     for node in 1..=3 {
         assert_eq!(world.at(node).up(), three.iter().copied().collect());
-        assert!(world.at(node).stats().strangers > 0, "the one that left still talks, to nobody");
+        assert!(world.at(node).stats().strangers > 0, "datagrams from the removed node are refused");
     }
     assert_eq!(world.at(4).up(), BTreeSet::from([NodeId(4)]));
-    assert_eq!(world.events.iter().filter(|(_, at, _)| at.0 <= 3).count(), 3, "each said once that it is down");
+    assert_eq!(world.events.iter().filter(|(_, at, _)| at.0 <= 3).count(), 3, "each member emits one Down event");
 
-    // It joins again, and a fifth; the news reaches the members one by one.
+    // Add node 4 back together with a new node 5. The members get the new layout one by one.
     let five: Vec<NodeId> = (1..=5).map(NodeId).collect();
     world.members = five.clone();
     world.start(NodeId(5), 1);
@@ -424,14 +428,14 @@ fn the_layout_says_who_the_members_are() {
         world.at(node).set_members(now_us, &five);
         world.run_for(SECOND_US / 10);
     }
-    world.time_until(2 * SECOND_US, "the new ones are in", World::all_up);
+    world.time_until(2 * SECOND_US, "the added members are up", World::all_up);
     world.run_for(20 * SECOND_US);
     assert!(world.all_up());
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
-    let story = |seed| {
+fn the_same_seed_gives_the_same_transcript() {
+    let run = |seed| {
         let mut world = World::settled(5, seed);
         world.lost = Box::new(|_, _, _, chance| chance % 100 < 15);
         world.run_for(5 * SECOND_US);
@@ -445,17 +449,17 @@ fn the_same_seed_tells_the_same_story() {
         world.run_for(10 * SECOND_US);
         (world.transcript, world.packets)
     };
-    let first = story(99);
+    let first = run(99);
     for _ in 0..4 {
-        assert_eq!(story(99), first);
+        assert_eq!(run(99), first);
     }
-    assert_ne!(story(100).0, first.0);
+    assert_ne!(run(100).0, first.0);
 }
 
 #[test]
 fn garbage_is_counted_and_changes_nothing() {
     let mut world = World::settled(3, 51);
-    // Valid datagrams to bend: what node 2 says to node 1 in a while.
+    // Collect valid datagrams from node 2 to node 1, to be corrupted below.
     let mut valid = Vec::new();
     for _ in 0..3_000 {
         let now_us = world.at(2).poll_timeout().unwrap();
@@ -491,30 +495,30 @@ fn garbage_is_counted_and_changes_nothing() {
 }
 
 #[test]
-fn bent_datagrams_never_panic_and_never_grow_the_list() {
+fn corrupted_datagrams_never_panic_or_grow_the_member_list() {
     let mut world = World::settled(5, 61);
     let mut kept: Vec<(NodeId, NodeId, Bytes)> = Vec::new();
     for round in 0..20_000 {
         world.run_for(1_000);
-        kept.extend(world.under_way.values().cloned());
+        kept.extend(world.in_flight.values().cloned());
         kept.truncate(200);
         if kept.is_empty() {
             continue;
         }
         let (from, to, bytes) = kept[world.random() as usize % kept.len()].clone();
-        let mut bent = bytes.to_vec();
+        let mut corrupted = bytes.to_vec();
         for _ in 0..=(world.random() % 3) {
-            let at = world.random() as usize % bent.len();
-            bent[at] = world.random() as u8;
+            let at = world.random() as usize % corrupted.len();
+            corrupted[at] = world.random() as u8;
         }
         if round % 50 == 0 {
             kept.clear();
         }
         let now_us = world.now_us;
-        world.at(to.0).handle_datagram(now_us, from, &bent);
+        world.at(to.0).handle_datagram(now_us, from, &corrupted);
         world.drain(to);
     }
-    // A peer that lies can wear a name out, but not the machine; when the lies end, all come back.
+    // Forged packets can force identity changes, but the cluster must recover once they stop.
     world.events.clear();
     world.time_until(20 * SECOND_US, "all come back", World::all_up);
     for machine in world.nodes.values() {
