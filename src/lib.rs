@@ -1,129 +1,71 @@
-//! Tidewater: an eventually consistent, sharded key-value store.
+//! Tidewater is an eventually consistent, sharded key-value store.
 //!
-//! A key is routed over a consistent-hash ring, through QUIC, to N replicas. Each request chooses its own consistency. A sloppy quorum
-//! keeps taking writes while nodes are cut off, CRDTs merge what diverged, and read repair, hints and exchange bring replicas level.
+//! A consistent-hash ring assigns each key to several replicas, which communicate over QUIC and store their data in
+//! RocksDB. Each request chooses its own consistency level. Sloppy quorums keep accepting writes while nodes are
+//! unreachable, CRDTs merge concurrent writes, and hinted handoff, read repair and anti-entropy make the replicas
+//! converge.
 //!
-//! What counts, in this order: **(1)** an acknowledged write is never lost and a deleted value never comes back; **(2)** every live
-//! node answers; **(3)** it is fast; **(4)** a person can see why it answered as it did.
+//! The design priorities, in order:
 //!
-//! # A request's way
+//! 1. No acknowledged write is lost, and no deleted value returns.
+//! 2. Every live node answers.
+//! 3. Requests are fast.
+//! 4. A user can find out why the store answered as it did.
+//!
+//! # Using the library
+//!
+//! Start with [`Client`], which has an example. It is configured by [`ClientOptions`] and a TLS
+//! [`Identity`](net::tls::Identity), and fails with [`ClientError`]. [`Consistency`](data::consistency::Consistency)
+//! selects how many replicas must answer, and every answer carries a [`Receipt`](data::consistency::Receipt) that lists
+//! the replicas that did.
+//!
+//! # Layers
+//!
+//! This crate also contains the server and the command line. Their modules are hidden from this documentation and are
+//! described in `docs/design/architecture.md`.
+//!
+//! A layer imports only layers to its left. `tests/architecture.rs` enforces this order:
 //!
 //! ```text
-//!  redis-cli, any Redis client      tidewater's commands, client::Client        curl, Prometheus
-//!        |  RESP2/3 (TCP, TLS)             |  QUIC, mutual TLS                       |  HTTP
-//!     api::resp                       host::native                             api::http
-//!        '------------------------------- | ----------------------------------------'
-//!                       Op + Consistency + deadline + operation id
-//!                                         v
-//!                     host::Handle   bounded; full is an answer: Overloaded
-//!                                         v
-//!     host::lane   one task, some partitions:  drain inputs -> node::Shard decides -> one storage batch -> send -> reply
-//!                                         |
-//!        node::coordinator   admit, route, gather, decide (plan), replicate, answer with a receipt
-//!        node::replica       rows, seen, log, small objects remembered: apply, read, mint
-//!        node::hints         what is kept for owners that are away
-//!        node::exchange      who lacks what, and asking for it
-//!        node::floor         when a delete row may go; node::scrub  whether owners hold the same
-//!                                         |
-//!     host::peers   one link to every member; many messages a frame, many frames a write, three classes of urgency
+//! data < ring < wire < storage < node < net < {host, sim, client} < api < admin < config < {devcluster, transfer} < cli
 //! ```
 //!
-//! *Write before you speak* is the lane's loop and nothing else: whatever is sent or answered was committed before.
+//! | Layer | Job |
+//! |---|---|
+//! | `data` | operations, rows, causal contexts and the CRDT merge rules |
+//! | `ring` | the cluster layout and the placement of keys on nodes |
+//! | `wire` | message types and their encoding |
+//! | `storage` | an ordered byte store with atomic batches, in RocksDB or in memory |
+//! | `node` | a node's decisions: coordination, replication, repair, garbage collection, membership |
+//! | `net` | QUIC connections with mutual TLS |
+//! | `host` | runs `node` on a real machine: tasks, clocks, commits and peer connections |
+//! | `sim` | runs `node` in a deterministic simulator with injected faults |
+//! | `client` | the Rust client library |
+//! | `api` | the Redis protocol and HTTP frontends |
+//! | `admin` | code shared by the operator tools: cluster status, certificates, error reporting |
+//! | `config` | reads and validates `node.toml` |
+//! | `devcluster` | starts and stops a cluster of local processes |
+//! | `transfer` | import and export |
+//! | `cli` | the `tidewater` command line |
 //!
-//! # Where a key lives (`ring`)
-//! `slot = CRC16(hash tag or key) mod 16384`, as in Redis Cluster; `partition = slot * Q / 16384`. Each partition has a preference list
-//! of all nodes: its N owners first, then the stand-ins. The list follows from the layout alone. Liveness (SWIM, `node::membership`)
-//! says who is asked; it never says who owns.
-//!
-//! # What is stored (`data`)
-//! An object is a product of components (register, counter, set members, map fields, siblings, flag, deadlines), each made of rows. Every
-//! mutation is a dot, `(incarnation, counter)`, counted per node and partition without holes. A replica keeps, per partition, **seen**:
-//! all dots whose effects it has incorporated. Merge, for all types, is one sentence: *keep a dot iff both store it, or the one that
-//! lacks it has not seen it*. So removal leaves nothing behind, and late or repeated messages are harmless. Reads and full syncs
-//! merge by it. Where this page's authors chose a way of their own:
-//!
-//! - **Superseded before it came.** A removal may name a dot that has not arrived. That dot is *dead* here, not *seen*: it will not be put,
-//!   but the message that carries it is still needed, because it may itself supersede others. Exchange asks for what is not seen, so
-//!   no such message is missed (`node::replica`).
-//! - **A removal names a little more than stands**: also what the entries that it takes had superseded, and what an owner that was asked still
-//!   holds of the same rows, since an owner may have missed the write in between (`node::coordinator::merge`).
-//! - **Counters** are running totals per incarnation over a floor of what was removed. One row is written by one incarnation only, a
-//!   later total contains every earlier one, and a removal raises the floor to just what it saw. An increment that may have been sent
-//!   before stands in a row under its operation id instead, and is void where a total is known to contain it. Nothing needs folding,
-//!   and counts stay exact under concurrent reset and retry (`data::row`, `node::coordinator::plan`). A read that merges the one with the
-//!   other asks who knows; what is left in doubt its receipt tells (`node::coordinator::naming`). A value takes out what had been counted
-//!   before it, as its owners tell, and nothing that was counted since (`node::coordinator::counts`). So it does with a set or a hash.
-//! - **A string** is a register and a counter seen as one: its text is the register's, or its number plus what was counted since. `INCR`
-//!   is therefore exact under partitions, and `SET` resets what it saw. A map field is the same in small.
-//! - **A write done twice.** A caller who gets no answer asks another node, and both may do it. Whoever asks others first stamps with the time
-//!   at which it began to, and what may have been tried before is not stamped again: it must not return above what its caller wrote next.
-//!   A Redis client's other try has another id, and tells nobody of the first: that is left once he has hung up (`host::attention`).
-//! - **Blind writes.** A replica knows a bound on all stamps of a partition. A register write stamped above it cannot lose, so it needs no
-//!   read before it; any other reads first. Which parts of a partition have never held anything but strings is known as well: there a
-//!   `SET` asks for nothing else that stands under its key, and a row that is not in memory is one look-up (`node::replica::mixed`).
-//! - **Large sets and maps.** Members and fields lie in the order of their names' hashes, so a page of a walk is one range of rows and its
-//!   cursor a number that needs no memory. A page reaches as far as every owner that answered has reached; within it merge is as ever.
-//!   The doors read whole collections by pages (`wire::message::Scope`, `api::resp::whole`).
-//! - **Deadlines** belong to a life of the value. A `SET` with one starts a life and carries it; `EXPIRE` writes a row for the lives that it
-//!   saw. Values without a deadline share life 0 until it is given one, and what is added joins the life of what is there; a string that is
-//!   set then takes back a life in which nothing stands, so that lives do not pile up. A coordinator
-//!   may have missed a deadline or a deletion, and does not ask before it adds: each delta says what it goes by (`data::mutation::Basis`),
-//!   an owner that knows more says so with its answer, or refuses what would have ended before it began, and the coordinator puts once
-//!   more, elsewhere, what still stands (`node::coordinator::moving::moved`); what is added beside something that may have to be moved vouches for
-//!   nothing (`node::coordinator::leaning`). Hints and levels below a quorum go without that, so a
-//!   `SET` while an owner is away, and what a stand-in adds to a collection, is given a life of its own, and ends with no deadline that nobody
-//!   there knew. A count that a `SET` with a deadline has not seen stands for longer than the value.
-//!
-//! # Coming level again
-//! Owners report what they have seen about once a second, an eighth of the partitions at a time so that no request waits for all, changed
-//! ones only, and everything at once when a peer or the link to it is back: first its digest, and in full only to who holds something else.
-//! What has been missing over two rounds is pulled from the sender's log, with pauses while requests come. An entry of the log carries its dot, the rows that it touched as they stand, and by name what it removed: **a removal
-//! travels by name only**. That a row is missing elsewhere is never a reason to drop it here, since the other may not have had it yet;
-//! read repair only adds. The one exception is a full sync's page, which carries the sender's context, and what it removes is minted as a
-//! mutation of the receiver's own, so that it has a name from then on. The log is dropped up to the cut that every owner has reported, and when it
-//! has grown too long for those that are away, up to that of the others.
-//! Who lacks what is below that cut (a new or wiped disk, a lost tail) is sent the partition's rows instead, and takes the sender's
-//! context only at the end. Whoever seems to lag for longer than it should take is asked again. Hints are handed over when their owner is
-//! back, and deleted after it has fsynced them.
-//!
-//! # Letting go
-//! A replica that has seen an entry and does not hold it has let it go, for whatever reason. So a delete row, an ended life, the floor
-//! of a counter or an operation id is dropped by each owner for itself, without a word, as soon as nothing can come any more that it
-//! would have to hold off. That is asked of *every* member, since any may be a stand-in: a time below which it mints nothing more,
-//! and that it keeps no hints; then, of the owners, that all have seen what any of them had (`node::floor`). A member that is away
-//! holds it, and is named, until it has been away beyond the horizon: then all others fence it, durably and known by its store, before
-//! they let go without it (`node::fence`), and it must come back empty; but never more at a time than leave a quorum of owners, nor more than
-//! one where there are several zones. Life 0, which may begin again, is ended in three steps instead (`node::replica::collect`). A scrub
-//! compares what owners hold byte for byte, what merely waits to be dropped left out, and has the odd one out start anew (`node::scrub`).
-//!
-//! # What time it is
-//! The order of concurrent writes to a register and the end of values go by hybrid clocks. Stamps far ahead of a replica's clock are refused
-//! by it, since they would win for as long. So that this does not shut out a node whose machine has the time wrong, members tell each other
-//! theirs, and who is far from the middle of all goes by that (`node::timekeeping`). Operation ids age by the same time; timeouts go by a monotonic clock.
-//! The clock that stamps begins anew when the machine's is set back, and exceeds what was stamped far ahead without going along.
-//! All may have been ahead together. What ended then, and may have been let go, stays ended when they are set right; what is written since is
-//! stamped above that and goes by the clock (`data::clock::AsOf`).
-//!
-//! # Hurt on purpose
-//! A node started with `allow_faults` has a socket that loses, delays and cuts off what it and a named peer say to each other, below QUIC
-//! and by the peer's address; it stops, dies, forgets its disk or steps its wall clock when a client orders it (`host::faults`). The
-//! simulator does the same to the same code without machines; this is for real processes, by hand and for the benchmarks.
-//!
-//! # The rooms
-//! One direction: `data < ring < wire < storage < node < net < {host, sim, client} < api < cli < main`. A room imports rooms to its
-//! left only. The rooms that decide (`data`, `ring`, `wire`, `node`, `sim`) see no clock, no socket, no thread and no RocksDB. Each third-party
-//! library has one door. `tests/tidy.rs` holds all of this.
+//! `data`, `ring`, `wire`, `node` and `sim` are pure: they use no clock, socket, thread or file.
 
+#[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
 pub mod cli;
 pub mod client;
 mod config;
 pub mod data;
+#[doc(hidden)]
 pub mod host;
 pub mod net;
+#[doc(hidden)]
 pub mod node;
 pub mod ring;
+#[doc(hidden)]
 pub mod sim;
+#[doc(hidden)]
 pub mod storage;
 pub mod wire;
 

@@ -1,12 +1,12 @@
-//! The architecture page as a test: layers, one door per library, one clock, no orphan files, a word on top of every folder, and maps
-//! that show every room. A failure names file and line, and says what to do.
+//! Enforces the architecture described in `src/lib.rs` by scanning the source: the order of layers, one wrapper per
+//! third-party library, no I/O in the pure layers, one source of time and randomness, and no undeclared files. Each
+//! failure names the file and line and says how to fix it.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// From the bottom up. Rooms of one rank do not import each other.
-const RANKS: &[&[&str]] = &[
+/// The layers (top-level modules) from lowest to highest. Layers of the same rank must not import each other.
+const LAYERS: &[&[&str]] = &[
     &["data"],
     &["ring"],
     &["wire"],
@@ -15,14 +15,17 @@ const RANKS: &[&[&str]] = &[
     &["net"],
     &["host", "sim", "client"],
     &["api"],
+    &["admin"],
+    &["config"],
+    &["devcluster", "transfer"],
     &["cli"],
 ];
 
-/// They decide, and see neither sockets nor threads nor the time. (`storage` has a door to RocksDB in a file of its own.)
+/// Layers that must stay deterministic for the simulator: no sockets, threads, files or clocks.
 const PURE: &[&str] = &["data", "ring", "wire", "node", "sim"];
 
-/// Library, and the files or folders that may name it.
-const DOORS: &[(&str, &[&str])] = &[
+/// Each third-party library, with the only files or folders below `src` that may import it.
+const WRAPPERS: &[(&str, &[&str])] = &[
     ("axum", &["api/http"]),
     ("bincode", &["wire/codec.rs"]),
     ("clap", &["cli"]),
@@ -33,48 +36,48 @@ const DOORS: &[(&str, &[&str])] = &[
     ("hyper", &["api/http"]),
     ("hyper_util", &["api/http"]),
     ("indicatif", &["cli/progress.rs"]),
-    ("quick_cache", &["node/replica/objects.rs"]),
+    ("quick_cache", &["node/replica"]),
     ("quinn", &["net"]),
     ("quinn_proto", &["net"]),
     ("rcgen", &["net"]),
     ("rlimit", &["cli/node.rs"]),
-    ("rocksdb", &["storage/rocks.rs"]),
+    ("rocksdb", &["storage/rocks.rs", "storage/rocks"]),
     ("rustls", &["net"]),
-    ("serde_json", &["api/http", "cli"]),
+    ("serde_json", &["api/http", "admin", "transfer", "cli"]),
     ("smallvec", &["node/coordinator", "data/path.rs"]),
     ("tikv_jemallocator", &["main.rs"]),
     ("tokio_rustls", &["net", "api/resp"]),
-    ("toml", &["cli"]),
+    ("toml", &["config", "cli"]),
     ("tracing_appender", &["cli/log.rs"]),
     ("uuid", &["data/id.rs"]),
     ("x509_parser", &["net"]),
     ("xxhash_rust", &["data", "wire", "node", "storage", "ring"]),
 ];
 
-/// Where the time is read and chance is drawn: a node's, a client's. The command line holds threads, but no clock of its own.
+/// The only files that may read the clock or the operating system's random source.
 const CLOCKS: &[&str] = &["host/clock.rs", "net/entropy.rs"];
 const CLOCK_WORDS: &[&str] = &["Instant::now", "SystemTime::now", "SysRng", "OsRng", "thread_rng", "rand::rng("];
 
-/// What no pure room may name.
+/// Names that must not appear in a pure layer.
 const IMPURE_WORDS: &[&str] =
     &["tokio", "std::thread", "std::net", "std::fs", "std::env", "std::process", "RandomState", "rocksdb"];
 
 struct Source {
-    /// Below `src`, with forward slashes.
+    /// The path relative to `src`, with forward slashes.
     name: String,
     text: String,
 }
 
 impl Source {
-    fn room(&self) -> Option<&str> {
-        self.name.split_once('/').map(|(room, _)| room)
+    fn layer(&self) -> Option<&str> {
+        self.name.split_once('/').map(|(layer, _)| layer)
     }
 
     fn is_test(&self) -> bool {
         self.name.ends_with("/tests.rs")
     }
 
-    /// Lines of code with their numbers: no comments, and nothing from the unit tests at the end of the file on.
+    /// Returns the numbered lines of code, without comments and without the unit tests at the end of the file.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate().take_while(|(_, line)| !line.starts_with("#[cfg(test)]"));
         lines.map(|(at, line)| (at + 1, line)).filter(|(_, line)| !line.trim_start().starts_with("//"))
@@ -108,8 +111,8 @@ fn sources() -> Vec<Source> {
     paths.into_iter().map(read).collect()
 }
 
-/// Does the line name this word, as a whole word?
-fn names(line: &str, word: &str) -> bool {
+/// Returns true if the line contains `word` as a whole word.
+fn contains_word(line: &str, word: &str) -> bool {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
     line.match_indices(word).any(|(at, _)| {
         let before = line[..at].chars().next_back();
@@ -118,33 +121,33 @@ fn names(line: &str, word: &str) -> bool {
     })
 }
 
-fn rank(room: &str) -> Option<usize> {
-    RANKS.iter().position(|rooms| rooms.contains(&room))
+fn rank(layer: &str) -> Option<usize> {
+    LAYERS.iter().position(|layers| layers.contains(&layer))
 }
 
-fn check(broken: Vec<String>) {
-    assert!(broken.is_empty(), "\n{}\n", broken.join("\n"));
+fn check(violations: Vec<String>) {
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
 #[test]
-fn a_room_imports_only_rooms_below_it() {
-    let mut broken = Vec::new();
+fn a_layer_imports_only_lower_layers() {
+    let mut violations = Vec::new();
     for source in sources() {
-        let Some(room) = source.room() else { continue };
-        let Some(mine) = rank(room) else {
-            broken.push(format!("src/{}: the room {room} has no rank: add it to RANKS and to src/lib.rs", source.name));
+        let Some(layer) = source.layer() else { continue };
+        let Some(mine) = rank(layer) else {
+            violations.push(format!("src/{}: unknown layer {layer}; add it to LAYERS and to src/lib.rs", source.name));
             continue;
         };
-        // Unit tests at the end of a file keep to the order too: what needs more belongs into tests/.
+        // Unit tests follow the layer order too. A test that needs a higher layer belongs in `tests/`.
         for (at, line) in source.text.lines().enumerate() {
             for (start, _) in line.match_indices("crate::") {
                 let rest = &line[start + "crate::".len()..];
                 let other: String =
                     rest.chars().take_while(|letter| letter.is_alphanumeric() || *letter == '_').collect();
                 let Some(theirs) = rank(&other) else { continue };
-                if other != room && theirs >= mine && !line.trim_start().starts_with("//") {
-                    broken.push(format!(
-                        "src/{}:{}: {room} imports {other}, which stands above or beside it; move what both need down, \
+                if other != layer && theirs >= mine && !line.trim_start().starts_with("//") {
+                    violations.push(format!(
+                        "src/{}:{}: {layer} imports {other}, which stands above or beside it; move what both need down, \
                          or pass it in",
                         source.name,
                         at + 1
@@ -153,100 +156,101 @@ fn a_room_imports_only_rooms_below_it() {
             }
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn every_library_has_one_door() {
-    let mut broken = Vec::new();
+fn libraries_are_imported_only_by_their_wrappers() {
+    let mut violations = Vec::new();
     for source in sources().iter().filter(|source| !source.is_test()) {
         for (at, line) in source.code() {
-            for (library, doors) in DOORS {
+            for (library, wrappers) in WRAPPERS {
                 let path = format!("{library}::");
                 let named = line.match_indices(&path).any(|(start, _)| {
                     let before = line[..start].chars().next_back();
                     !before.is_some_and(|letter| letter.is_alphanumeric() || letter == '_' || letter == ':')
                 }) || line.trim_start().starts_with(&format!("use {library};"));
-                let within =
-                    doors.iter().any(|door| source.name == *door || source.name.starts_with(&format!("{door}/")));
+                let within = wrappers
+                    .iter()
+                    .any(|wrapper| source.name == *wrapper || source.name.starts_with(&format!("{wrapper}/")));
                 if named && !within {
-                    broken.push(format!(
-                        "src/{}:{at}: {library} is named outside its door ({}); use what the door offers, or add to it there",
+                    violations.push(format!(
+                        "src/{}:{at}: {library} is used outside its wrapper ({}); call or extend the wrapper",
                         source.name,
-                        doors.join(", ")
+                        wrappers.join(", ")
                     ));
                 }
             }
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn the_pure_rooms_stay_pure() {
-    let mut broken = Vec::new();
-    for source in sources().iter().filter(|source| source.room().is_some_and(|room| PURE.contains(&room))) {
+fn pure_layers_do_no_io() {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| source.layer().is_some_and(|layer| PURE.contains(&layer))) {
         for (at, line) in source.code() {
-            for word in IMPURE_WORDS.iter().filter(|word| names(line, word)) {
-                broken.push(format!(
-                    "src/{}:{at}: {word} in a room that decides: give it what it needs as an input, or move the doing to host",
+            for word in IMPURE_WORDS.iter().filter(|word| contains_word(line, word)) {
+                violations.push(format!(
+                    "src/{}:{at}: {word} is used in a pure layer; pass the value in, or move the I/O to host",
                     source.name
                 ));
             }
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn the_time_and_chance_come_from_one_place() {
-    let mut broken = Vec::new();
+fn only_the_clock_modules_read_time_and_randomness() {
+    let mut violations = Vec::new();
     for source in sources().iter().filter(|source| !source.is_test() && !CLOCKS.contains(&source.name.as_str())) {
         for (at, line) in source.code() {
             for word in CLOCK_WORDS.iter().filter(|word| line.contains(**word)) {
-                broken.push(format!(
-                    "src/{}:{at}: {word} outside of {}: ask there, or take the time as an argument",
+                violations.push(format!(
+                    "src/{}:{at}: {word} is used outside {}; call those modules, or take the value as an argument",
                     source.name,
                     CLOCKS.join(" and ")
                 ));
             }
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn what_is_counted_is_explained() {
+fn every_counter_has_a_description() {
     let all = sources();
     let table = all.iter().find(|source| source.name == "wire/counters.rs").expect("src/wire/counters.rs");
-    let mut broken = Vec::new();
-    for source in all.iter().filter(|source| matches!(source.room(), Some("node" | "host")) && !source.is_test()) {
+    let mut violations = Vec::new();
+    for source in all.iter().filter(|source| matches!(source.layer(), Some("node" | "host")) && !source.is_test()) {
         for (at, line) in source.code() {
             for name in
                 line.split('"').skip(1).step_by(2).filter(|text| text.ends_with("_total") && !text.starts_with('_'))
             {
                 if !table.text.contains(&format!("\"{name}\"")) {
-                    broken.push(format!(
-                        "src/{}:{at}: {name} is not in src/wire/counters.rs: say there what it counts",
+                    violations.push(format!(
+                        "src/{}:{at}: {name} has no description; add one to src/wire/counters.rs",
                         source.name
                     ));
                 }
             }
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn no_file_is_an_orphan() {
+fn every_file_is_declared_as_a_module() {
     let all = sources();
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for source in &all {
         if ["lib.rs", "main.rs"].contains(&source.name.as_str()) {
             continue;
         }
         let (folder, file) = source.name.rsplit_once('/').unwrap_or(("", &source.name));
-        // `mod.rs` is declared one folder further up, under the folder's name.
+        // A `mod.rs` is declared in the parent folder, under its own folder's name.
         let (module, parent) = match file {
             "mod.rs" => match folder.rsplit_once('/') {
                 Some((parent, name)) => (name, parent),
@@ -266,45 +270,45 @@ fn no_file_is_an_orphan() {
         };
         let found = all.iter().any(|other| parents.contains(&other.name.as_str()) && declares(&other.text));
         if !found {
-            broken.push(format!(
+            violations.push(format!(
                 "src/{}: no `mod {module};` in {}: declare it or delete it",
                 source.name,
                 parents.join(" or ")
             ));
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn every_folder_says_what_it_is() {
-    let mut broken = Vec::new();
+fn every_folder_has_module_documentation() {
+    let mut violations = Vec::new();
     let all = sources();
     for source in all.iter().filter(|source| source.name.ends_with("mod.rs") || source.name == "lib.rs") {
         if !source.text.starts_with("//! ") {
-            broken.push(format!("src/{}:1: say with `//!` what the folder is for and what holds in it", source.name));
+            violations
+                .push(format!("src/{}:1: add a `//!` comment with the module's purpose and invariants", source.name));
         }
     }
-    check(broken);
+    check(violations);
 }
 
 #[test]
-fn the_maps_show_every_room() {
-    let rooms: BTreeSet<String> = sources().iter().filter_map(|source| source.room().map(str::to_string)).collect();
+fn the_crate_documentation_shows_every_layer_in_order() {
     let lib = fs::read_to_string(root().join("src/lib.rs")).expect("src/lib.rs");
-    let readme = fs::read_to_string(root().join("README.md")).expect("README.md");
-    let order =
-        lib.lines().find(|line| line.contains("One direction:")).expect("src/lib.rs tells the order of the rooms");
-    let mut broken = Vec::new();
-    for room in &rooms {
-        if !names(order, room) {
-            broken.push(format!(
-                "src/lib.rs: the room {room} is missing in the line that begins with \"One direction:\""
-            ));
-        }
-        if !readme.contains(&format!("`src/{room}`")) {
-            broken.push(format!("README.md: the room {room} is missing in the map"));
+    let group = |layers: &&[&str]| match layers {
+        [layer] => layer.to_string(),
+        layers => format!("{{{}}}", layers.join(", ")),
+    };
+    let order = LAYERS.iter().map(group).collect::<Vec<_>>().join(" < ");
+    let mut violations = Vec::new();
+    if !lib.contains(&order) {
+        violations.push(format!("src/lib.rs: the order of layers must read: {order}"));
+    }
+    for layer in LAYERS.iter().copied().flatten() {
+        if !lib.contains(&format!("//! | `{layer}` |")) {
+            violations.push(format!("src/lib.rs: the table of layers has no row for {layer}"));
         }
     }
-    check(broken);
+    check(violations);
 }
