@@ -147,8 +147,8 @@ fn a_layer_imports_only_lower_layers() {
                 let Some(theirs) = rank(&other) else { continue };
                 if other != layer && theirs >= mine && !line.trim_start().starts_with("//") {
                     violations.push(format!(
-                        "src/{}:{}: {layer} imports {other}, which stands above or beside it; move what both need down, \
-                         or pass it in",
+                        "src/{}:{}: {layer} imports {other}, which is not a lower layer; move the shared code \
+                         down, or pass it in as an argument",
                         source.name,
                         at + 1
                     ));

@@ -1,4 +1,5 @@
-//! Three owners of everything, one of which is away beyond the horizon: it is fenced unless it may have what nobody else has.
+//! Fencing in a three-node cluster: a member that exceeds the maximum downtime is fenced, unless it may hold the only
+//! copy of a write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +8,16 @@ use bytes::Bytes;
 use tidewater::data::clock::Now;
 use tidewater::data::id::{Incarnation, NodeId, OpId, Partition, StoreId};
 use tidewater::data::op::{Key, Op, Request};
+use tidewater::node::io::{Input, ShardOptions};
 use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
-use tidewater::node::turn::{Input, ShardOptions};
 use tidewater::ring::layout::Layout;
 use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::message::{Answer, Body, Fence, PeerMessage, Question};
 
 use super::cluster::{Node, START, layout};
-use super::post::{add, set};
+use super::network::{add, set};
 
 const HORIZON_S: u64 = 60;
 
@@ -26,18 +27,18 @@ struct Members {
     nodes: BTreeMap<NodeId, Node>,
     stores: Vec<StoreId>,
     up: [bool; 3],
-    /// Nothing that was asked for comes from anybody.
+    /// If true, log pages and full-sync pages are lost.
     pulls_wait: bool,
-    /// What this one says is lost.
+    /// Messages from this node are lost.
     mute: Option<usize>,
-    /// What it answered about whom may be fenced.
+    /// The answers given to fence proposals.
     agreed: Vec<bool>,
     now: Now,
     next: u64,
 }
 
 impl Members {
-    /// All are up and have told each other that they hold nothing.
+    /// Starts three empty nodes and lets them bootstrap.
     fn new() -> Self {
         let layout = layout(&["n1", "n2", "n3"], 3);
         let ids = layout.members.iter().map(|member| member.id).collect();
@@ -54,7 +55,7 @@ impl Members {
             next: 0,
         };
         (0..3).for_each(|at| members.start(at));
-        members.rest(5);
+        members.advance(5);
         members
     }
 
@@ -64,7 +65,7 @@ impl Members {
         Arc::new(self.ids.iter().enumerate().fold(View::new(self.layout.clone()), of))
     }
 
-    /// On an empty disk.
+    /// Starts a node with an empty store.
     fn start(&mut self, at: usize) {
         self.next += 1;
         let store = MemoryStore::default();
@@ -82,24 +83,24 @@ impl Members {
         self.nodes.insert(self.ids[at], Node { shard, store });
     }
 
-    fn empty(&mut self, at: usize) {
+    fn wipe(&mut self, at: usize) {
         self.stores[at] = StoreId(self.stores[at].0 + 10);
         self.start(at);
-        self.look();
+        self.broadcast_view();
     }
 
-    fn see(&mut self, at: usize, up: bool) {
+    fn set_liveness(&mut self, at: usize, up: bool) {
         self.up[at] = up;
-        self.look();
+        self.broadcast_view();
     }
 
-    /// All that are up learn who is.
-    fn look(&mut self) {
+    /// Sends the current view to all nodes that are up.
+    fn broadcast_view(&mut self) {
         let view = self.view();
-        self.hear((0..3).map(|at| (at, Some(Input::View(view.clone())))).collect());
+        self.deliver((0..3).map(|at| (at, Some(Input::View(view.clone())))).collect());
     }
 
-    fn hear(&mut self, mut waiting: Vec<(usize, Option<Input>)>) {
+    fn deliver(&mut self, mut waiting: Vec<(usize, Option<Input>)>) {
         waiting.retain(|(to, _)| self.up[*to]);
         while let Some((at, input)) = waiting.pop() {
             let node = self.nodes.get_mut(&self.ids[at]).unwrap();
@@ -117,85 +118,86 @@ impl Members {
         }
     }
 
-    fn rest(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds * 20 {
             self.now.mono_us += 50_000;
             self.now.wall_ms += 50;
-            self.hear((0..3).map(|at| (at, None)).collect());
+            self.deliver((0..3).map(|at| (at, None)).collect());
         }
     }
 
-    fn say(&mut self, at: usize, op: Op) {
+    fn submit(&mut self, at: usize, op: Op) {
         self.next += 1;
         let op_id = Some(OpId::new(self.now.wall_ms, [self.next as u8; 10]));
         let request = Request { op_id, fresh: true, ..Request::new(Key::new(Bytes::from_static(b"k")), op) };
-        self.hear(vec![(at, Some(Input::Request { ticket: self.next, request, sole: false }))]);
+        self.deliver(vec![(at, Some(Input::Request { ticket: self.next, request, sole: false }))]);
     }
 
-    /// Something waits for the floor, for longer than the horizon: who has fenced that one?
+    /// Creates a tombstone, waits longer than the maximum downtime, and returns the nodes that have fenced the given
+    /// node.
     fn fenced_by(&mut self, away: usize) -> Vec<usize> {
-        self.say(0, set("v"));
-        self.say(0, Op::Delete);
-        self.rest(HORIZON_S + 30);
+        self.submit(0, set("v"));
+        self.submit(0, Op::Delete);
+        self.advance(HORIZON_S + 30);
         let store = self.stores[away];
         (0..3).filter(|at| self.nodes[&self.ids[*at]].shard.has_fenced(self.ids[away], store)).collect()
     }
 
-    /// Does a member agree that another may be fenced?
+    /// Returns true if node `at` agrees to fence the other node.
     fn agrees(&mut self, at: usize, away: usize) -> bool {
         let members = vec![Fence { node: self.ids[away], store: self.stores[away] }];
         let body = Body::Ask { number: 0, question: Question::Away { members } };
         let message = PeerMessage { partition: Partition(0), body };
         self.agreed.clear();
-        self.hear(vec![(at, Some(Input::Message { from: self.ids[0], message }))]);
+        self.deliver(vec![(at, Some(Input::Message { from: self.ids[0], message }))]);
         self.agreed[0]
     }
 }
 
 #[test]
-fn who_is_away_for_long_is_fenced_though_another_was_replaced_before() {
+fn a_long_absent_member_is_fenced_after_an_earlier_wipe_was_repaired() {
     let mut members = Members::new();
-    members.say(2, add("m"));
-    members.empty(0);
-    members.rest(10);
-    members.see(2, false);
+    members.submit(2, add("m"));
+    members.wipe(0);
+    members.advance(10);
+    members.set_liveness(2, false);
     assert_eq!(members.fenced_by(2), [0, 1]);
 }
 
-/// Found by reading: both that it had begun to fill agreed to fence it, and with it the only copy of everything.
+/// The two wiped nodes must not fence the third, which still holds the only copy of the data.
 #[test]
-fn who_goes_away_before_it_has_filled_those_that_were_replaced_is_never_fenced() {
+fn a_member_is_not_fenced_before_wiped_peers_have_copied_its_data() {
     let mut members = Members::new();
-    members.say(2, add("m"));
+    members.submit(2, add("m"));
     members.pulls_wait = true;
-    members.empty(0);
-    members.empty(1);
-    members.rest(10);
-    members.see(2, false);
+    members.wipe(0);
+    members.wipe(1);
+    members.advance(10);
+    members.set_liveness(2, false);
     members.pulls_wait = false;
     assert_eq!(members.fenced_by(2), [0; 0]);
-    members.see(2, true);
-    members.rest(10);
-    members.see(2, false);
-    assert_eq!(members.fenced_by(2), [0, 1], "it has filled them since");
+    members.set_liveness(2, true);
+    members.advance(10);
+    members.set_liveness(2, false);
+    assert_eq!(members.fenced_by(2), [0, 1], "the wiped nodes have caught up");
 }
 
-/// Found by reading: it was taken for level by what it had told before it went, and forgotten to be needed.
+/// Reports from before the outage must not count as proof that this node has caught up with the member.
 #[test]
-fn who_was_back_and_said_nothing_is_needed_as_before() {
+fn a_member_that_returned_without_reporting_is_not_fenced() {
     let mut members = Members::new();
-    members.see(2, false);
-    members.empty(0);
-    members.rest(5);
+    members.set_liveness(2, false);
+    members.wipe(0);
+    members.advance(5);
     members.mute = Some(2);
-    members.see(2, true);
-    members.see(2, false);
+    members.set_liveness(2, true);
+    members.set_liveness(2, false);
     members.mute = None;
-    members.rest(HORIZON_S);
+    members.advance(HORIZON_S);
     assert!(!members.agrees(1, 2));
-    members.see(2, true);
-    members.rest(5);
-    members.see(2, false);
-    members.rest(HORIZON_S);
-    assert!(members.agrees(1, 2), "it has told everything since");
+    members.set_liveness(2, true);
+    members.advance(5);
+    members.set_liveness(2, false);
+    members.advance(HORIZON_S);
+    assert!(members.agrees(1, 2), "the member has reported");
 }

@@ -1,4 +1,4 @@
-//! A node that is alone answers as a person expects, whether it drops all that nobody can see any more or never drops anything.
+//! Garbage collection is invisible to clients, and it eventually removes all garbage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use tidewater::data::clock::Now;
 use tidewater::data::id::{Incarnation, NodeId, OpId};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
+use tidewater::node::io::{Input, ShardOptions};
 use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
-use tidewater::node::turn::{Input, ShardOptions};
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::view::View;
 use tidewater::sim::load::{self, SiblingsRead};
@@ -50,8 +50,8 @@ impl Node {
         Self { shard, store, random, read, now, op_id_window_ms }
     }
 
-    /// Time goes by until then, or for good where nothing is to be done before.
-    fn rest(&mut self, for_us: u64) {
+    /// Advances time by `for_us`, running the shard's timers as they fall due.
+    fn advance(&mut self, for_us: u64) {
         let until_us = self.now.mono_us + for_us;
         while self.now.mono_us < until_us {
             let next_us = self.shard.poll_timeout().max(self.now.mono_us + 1_000).min(until_us);
@@ -61,16 +61,16 @@ impl Node {
         }
     }
 
-    /// Asks for the next thing; what it was, and what was answered.
+    /// Runs one random operation. Returns its key, the operation and the reply.
     fn step(&mut self, kinds: &[u8], number: u64) -> (Key, Op, Result<Reply, RequestError>) {
         let rest_us = match self.random.below(8) {
             0 => self.random.between(0, 12_000_000),
             1 | 2 => self.random.between(0, 2_000_000),
             _ => 1_000,
         };
-        self.rest(rest_us);
+        self.advance(rest_us);
         let (key, mut op, _) = load::draw(&mut self.random, kinds, 1, number as usize, self.now.wall_ms, &self.read);
-        // A page may end at what is kept of the dead, so it is to hold all.
+        // Uncollected garbage can change where a page ends, so use a single page.
         if let Op::SetPageRemove { limit, .. } | Op::HashPageRemove { limit, .. } = &mut op {
             *limit = u32::MAX;
         }
@@ -82,7 +82,7 @@ impl Node {
         let mut result = out.replies.remove(0).1.result;
         if let Ok(reply) = &mut result {
             load::remember(&mut self.read, &key, reply);
-            // Who drops a life by name counts writes of his own.
+            // The collector's own removals use up dots, so the context tokens of the two nodes differ.
             if let Reply::Siblings { context, .. } = reply {
                 context.clear();
             }
@@ -91,9 +91,9 @@ impl Node {
     }
 }
 
-/// Found by reading: one key was ended every 5 ms, and a node that was given more sessions than that filled its disk.
+/// The collector must keep up with many expiries at once, or a session store fills its disk.
 #[test]
-fn many_that_end_at_once_are_soon_dropped() {
+fn many_keys_that_expire_together_are_collected_quickly() {
     let mut node = Node::new(1_000_000, 0);
     let at_ms = node.now.wall_ms + 5_000;
     for number in 0..20_000 {
@@ -113,7 +113,7 @@ fn many_that_end_at_once_are_soon_dropped() {
             run_turn(&mut node.shard, node.now, &node.store, [input]).unwrap();
         }
     }
-    node.rest(60_000_000);
+    node.advance(60_000_000);
     let mut rows = 0;
     node.store
         .scan(Space::Rows, &[], &[0xff; 12], &mut |_, _| {
@@ -124,19 +124,19 @@ fn many_that_end_at_once_are_soon_dropped() {
     assert_eq!(rows, 0);
 }
 
-/// Found by reading: only the first owner removes by name what life 0 held, and while that was fenced nobody did.
+/// Only the first owner removes the contents of TTL generation 0. If it is fenced, the next owner must take over.
 #[test]
-fn what_has_ended_is_dropped_though_the_first_owner_is_fenced() {
+fn expired_rows_are_collected_while_the_first_owner_is_fenced() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     let view = View::new(layout.clone());
     let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
     let mut cluster = Cluster::new(&layout);
-    cluster.wait(owners[1], Op::SetAdd { members: vec![Bytes::from_static(b"m")] });
+    cluster.run(owners[1], Op::SetAdd { members: vec![Bytes::from_static(b"m")] });
     let ends = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 1_000), condition: DeadlineCondition::Always };
-    assert_eq!(cluster.wait(owners[1], ends).result, Ok(Reply::Bool(true)));
-    cluster.rest(2);
+    assert_eq!(cluster.run(owners[1], ends).result, Ok(Reply::Bool(true)));
+    cluster.advance(2);
     cluster.fence(&layout, owners[0]);
-    cluster.rest(300);
+    cluster.advance(300);
     assert_eq!([cluster.rows(owners[1]), cluster.rows(owners[2])], [0, 0]);
 }
 
@@ -144,20 +144,20 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_dropped_is_not_missed(seed in any::<u64>(), steps in 1..200_u64, mixed in any::<bool>()) {
+    fn garbage_collection_changes_no_reply(seed in any::<u64>(), steps in 1..200_u64, mixed in any::<bool>()) {
         let mut drops = Node::new(1_000_000, seed);
         let mut keeps = Node::new(NEVER_US, seed);
         let kinds = if mixed { &b"x"[..] } else { load::KINDS };
         let mut models: BTreeMap<Key, Model> = BTreeMap::new();
-        let mut story = Vec::new();
+        let mut history = Vec::new();
         for number in 0..steps {
             let ((key, op, dropped), (_, _, kept)) = (drops.step(kinds, number), keeps.step(kinds, number));
-            story.push(format!("{} {:?} {op:?} -> {kept:?}", keeps.now.wall_ms, key.bytes));
-            prop_assert!(dropped == kept, "{dropped:?} of the one that drops, after\n{}", story.join("\n"));
-            let judged = models.entry(key).or_default().judge(&op, keeps.now.wall_ms, &kept);
-            prop_assert!(judged.is_ok(), "{}, after\n{}", judged.unwrap_err().1, story.join("\n"));
+            history.push(format!("{} {:?} {op:?} -> {kept:?}", keeps.now.wall_ms, key.bytes));
+            prop_assert!(dropped == kept, "{dropped:?} on the collecting node, after\n{}", history.join("\n"));
+            let checked = models.entry(key).or_default().check(&op, keeps.now.wall_ms, &kept);
+            prop_assert!(checked.is_ok(), "{}, after\n{}", checked.unwrap_err().1, history.join("\n"));
         }
-        drops.rest(drops.op_id_window_ms * 1_000 + 200_000_000);
+        drops.advance(drops.op_id_window_ms * 1_000 + 200_000_000);
         prop_assert_eq!(drops.shard.status().garbage, 0);
     }
 }

@@ -1,5 +1,5 @@
-//! Placement: balance, spread over zones, and how little moves when a member comes or goes. Measured on whole tables, since no
-//! line of the code promises any of it by itself.
+//! Key placement: load balance, spread over zones, and how few partitions move when a member joins or leaves. These
+//! properties emerge from the whole algorithm, so the tests measure complete tables.
 
 use std::time::Instant;
 
@@ -9,36 +9,37 @@ use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::table::Table;
 
 const PARTITIONS: u16 = 1_024;
-/// Clusters are told apart by their names, which is all that placement sees of them.
+/// Node-name prefixes. Placement depends on the names, so each prefix gives a different cluster.
 const CLUSTERS: [&str; 4] = ["n", "node-", "db.example.org-", "tidewater-"];
 
 fn member(name: &str, at: usize, zone: &str, weight: u32) -> Member {
-    let door = |base: usize| format!("127.0.0.1:{}", base + at);
+    let address = |base: usize| format!("127.0.0.1:{}", base + at);
     Member {
         id: NodeId::from_name(name),
         name: name.into(),
         zone: zone.into(),
         weight,
-        quic: door(10_000),
-        resp: door(20_000),
-        http: door(30_000),
+        quic: address(10_000),
+        resp: address(20_000),
+        http: address(30_000),
     }
 }
 
-/// `count` equal members in one zone.
+/// Returns `count` members of equal weight in one zone.
 fn equals(cluster: &str, count: usize) -> Vec<Member> {
     (0..count).map(|at| member(&format!("{cluster}{at}"), at, "default", 1)).collect()
 }
 
 fn layout(replicas: u8, members: Vec<Member>) -> Layout {
-    Layout::first(replicas, PARTITIONS, members).expect("a layout that may be")
+    Layout::first(replicas, PARTITIONS, members).expect("a valid layout")
 }
 
 fn partitions() -> impl Iterator<Item = Partition> {
     (0..PARTITIONS).map(Partition)
 }
 
-/// How many partitions each member owns, and of how many it is the first owner, by place in the layout.
+/// Returns, for each member in layout order, the number of partitions that it owns and the number for which it is the
+/// first owner.
 fn loads(layout: &Layout, table: &Table) -> (Vec<usize>, Vec<usize>) {
     let (mut owned, mut first) = (vec![0; layout.members.len()], vec![0; layout.members.len()]);
     for partition in partitions() {
@@ -49,7 +50,7 @@ fn loads(layout: &Layout, table: &Table) -> (Vec<usize>, Vec<usize>) {
     (owned, first)
 }
 
-/// Owner places that somebody has in `to` who had not that partition in `from`.
+/// Returns the number of (partition, owner) pairs in `to` that are not in `from`.
 fn moved(from: &Layout, to: &Layout) -> usize {
     let (before, after) = (Table::build(from), Table::build(to));
     let names = |layout: &Layout, table: &Table, partition| {
@@ -94,13 +95,13 @@ fn the_fullest_of_3_to_30_equal_members_is_within_5_percent_of_its_share() {
 }
 
 #[test]
-fn a_member_that_comes_or_goes_moves_at_most_1_3_times_what_it_must() {
+fn a_join_or_leave_moves_at_most_1_3_times_the_minimum() {
     let (mut worst, mut sum, mut cases) = (0.0_f64, 0.0, 0);
     for cluster in CLUSTERS {
         for count in 3..=30 {
             let (few, many) = (layout(3, equals(cluster, count)), layout(3, equals(cluster, count + 1)));
             let newcomer = format!("{cluster}{count}");
-            // One that goes from the middle too: it is not always the last that leaves.
+            // Also remove a member from the middle of the list.
             let leaver = format!("{cluster}{}", count * 7 % count.max(1) + count / 2);
             let rest = many.members.iter().filter(|member| member.name != leaver).cloned().collect();
             for (from, to, least) in [
@@ -123,7 +124,7 @@ fn a_member_that_comes_or_goes_moves_at_most_1_3_times_what_it_must() {
 }
 
 #[test]
-fn a_table_for_30_members_is_built_in_no_time() {
+fn a_table_for_30_members_is_built_quickly() {
     let layout = layout(3, equals("n", 30));
     let least = (0..5).map(|_| {
         let start = Instant::now();
@@ -137,7 +138,7 @@ fn a_table_for_30_members_is_built_in_no_time() {
 }
 
 #[test]
-fn owners_stand_in_distinct_zones_and_loads_stay_level() {
+fn owners_are_in_distinct_zones_and_loads_are_balanced() {
     for count in [3, 6, 9, 12, 30] {
         let zoned = (0..count).map(|at| member(&format!("n{at}"), at, ["a", "b", "c"][at % 3], 1)).collect();
         let layout = layout(3, zoned);
@@ -162,7 +163,7 @@ fn weights_are_followed() {
         let (owned, _) = loads(&layout, &Table::build(&layout));
         let total: u32 = layout.members.iter().map(|member| member.weight).sum();
         for (member, owned) in layout.members.iter().zip(owned) {
-            // No share reaches every partition here, so shares are plainly by weight.
+            // No member's share exceeds the number of partitions here, so shares are proportional to weights.
             let fair = 3.0 * f64::from(PARTITIONS) * f64::from(member.weight) / f64::from(total);
             assert!(fair <= f64::from(PARTITIONS));
             let full = owned as f64 / fair;
@@ -176,7 +177,7 @@ fn weights_are_followed() {
     }
 }
 
-/// Any members at all: zones and weights as they come.
+/// Generates members with arbitrary zones and weights.
 fn any_members() -> impl Strategy<Value = Vec<Member>> {
     prop::collection::vec((0..4_usize, 1..=20_u32), 1..=16).prop_map(|parts| {
         let zones = ["a", "b", "c", "d"];
@@ -213,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_in_which_members_are_named_means_nothing(members in any_members()) {
+    fn the_order_of_members_does_not_affect_placement(members in any_members()) {
         let there = layout(3, members.clone());
         let back = layout(3, members.into_iter().rev().collect());
         prop_assert_eq!(there.hash(), back.hash());

@@ -1,4 +1,5 @@
-//! Three owners whose letters are brought by hand, one after the other: late, not at all, or out of turn.
+//! A test harness: three owners whose messages the test delivers one by one, so that it can delay, drop or reorder
+//! them. Only request traffic is delivered; anti-entropy and other background messages are dropped.
 
 use std::collections::BTreeMap;
 
@@ -8,52 +9,52 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{NodeId, OpId};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
+use tidewater::node::io::Input;
 use tidewater::node::shard::run_turn;
-use tidewater::node::turn::Input;
 use tidewater::ring::view::View;
 use tidewater::wire::message::{Body, PeerMessage};
 
 use super::cluster::{Node, START, layout, nodes};
 
-pub struct Letter {
+pub struct Envelope {
     pub from: usize,
     pub to: usize,
     pub message: PeerMessage,
 }
 
-/// Three owners, and what is under way between them.
-pub struct Post {
+/// Three owners and the messages in flight between them.
+pub struct Network {
     pub nodes: BTreeMap<NodeId, Node>,
-    /// In order of preference: who is meant by a number.
+    /// The owners of the key `k` in preference order. Tests refer to nodes by their index in this list.
     pub owners: Vec<NodeId>,
-    pub letters: Vec<Letter>,
+    pub in_flight: Vec<Envelope>,
     pub answers: BTreeMap<u64, Response>,
     pub view: View,
     pub now: Now,
     pub next: u64,
 }
 
-impl Post {
+impl Network {
     pub fn new() -> Self {
         let layout = layout(&["n1", "n2", "n3"], 3);
         let now = START;
         let view = View::new(layout.clone());
         let owners = view.owners(view.partition_of(b"k")).collect();
-        Self { nodes: nodes(&layout, now), owners, letters: Vec::new(), answers: BTreeMap::new(), view, now, next: 0 }
+        Self { nodes: nodes(&layout, now), owners, in_flight: Vec::new(), answers: BTreeMap::new(), view, now, next: 0 }
     }
 
-    pub fn rest(&mut self, ms: u64) {
+    pub fn advance_ms(&mut self, ms: u64) {
         self.now.wall_ms += ms;
         self.now.mono_us += ms * 1_000;
     }
 
-    /// `None`: what is due is done.
+    /// Runs one batch on a node. An input of `None` only runs its due timers.
     pub fn turn(&mut self, at: usize, input: Option<Input>) {
         let node = self.nodes.get_mut(&self.owners[at]).unwrap();
         let out = run_turn(&mut node.shard, self.now, &node.store, input).unwrap();
         self.answers.extend(out.replies);
         for (to, _, message) in out.sends {
-            let is_asked = matches!(
+            let is_request_traffic = matches!(
                 message.body,
                 Body::Replicate { .. }
                     | Body::ReplicateAck { .. }
@@ -63,31 +64,31 @@ impl Post {
                     | Body::Forward { .. }
                     | Body::ForwardReply { .. }
             );
-            if let Some(to) = self.owners.iter().position(|id| *id == to).filter(|_| is_asked) {
-                self.letters.push(Letter { from: at, to, message });
+            if let Some(to) = self.owners.iter().position(|id| *id == to).filter(|_| is_request_traffic) {
+                self.in_flight.push(Envelope { from: at, to, message });
             }
         }
     }
 
-    /// Those letters come, and what they bring about, in order.
-    pub fn bring(&mut self, comes: impl Fn(&Letter) -> bool) {
-        while let Some(at) = self.letters.iter().position(&comes) {
-            let Letter { from, to, message } = self.letters.remove(at);
+    /// Delivers the messages that match the predicate, in order, including matching ones that they trigger.
+    pub fn deliver(&mut self, comes: impl Fn(&Envelope) -> bool) {
+        while let Some(at) = self.in_flight.iter().position(&comes) {
+            let Envelope { from, to, message } = self.in_flight.remove(at);
             let from = self.owners[from];
             self.turn(to, Some(Input::Message { from, message }));
         }
     }
 
-    pub fn say(&mut self, at: usize, key: &str, level: Level, op: Op, first_try: Option<OpId>) -> (u64, OpId) {
-        self.say_as(at, key, level, op, first_try, false)
+    pub fn submit(&mut self, at: usize, key: &str, level: Level, op: Op, first_try: Option<OpId>) -> (u64, OpId) {
+        self.submit_as(at, key, level, op, first_try, false)
     }
 
-    /// As a Redis client does, who waits for this node alone.
-    pub fn say_alone(&mut self, at: usize, op: Op) -> u64 {
-        self.say_as(at, "k", Level::Quorum, op, None, true).0
+    /// Sends a request as a Redis client does: its operation ID is never sent to another node.
+    pub fn submit_sole(&mut self, at: usize, op: Op) -> u64 {
+        self.submit_as(at, "k", Level::Quorum, op, None, true).0
     }
 
-    fn say_as(
+    fn submit_as(
         &mut self,
         at: usize,
         key: &str,
@@ -97,7 +98,7 @@ impl Post {
         sole: bool,
     ) -> (u64, OpId) {
         self.next += 1;
-        self.rest(1);
+        self.advance_ms(1);
         let op_id = first_try.unwrap_or_else(|| OpId::new(self.now.wall_ms, [self.next as u8; 10]));
         let request = Request::new(Key::new(Bytes::copy_from_slice(key.as_bytes())), op);
         let read = if level == Level::All { Level::Quorum } else { level };
@@ -108,48 +109,51 @@ impl Post {
     }
 
     pub fn start(&mut self, at: usize, level: Level, op: Op) -> u64 {
-        self.say(at, "k", level, op, None).0
+        self.submit(at, "k", level, op, None).0
     }
 
-    /// Everything comes, but what is written to whoever is deaf, which is lost.
-    pub fn ask(&mut self, at: usize, op: Op, deaf: Option<usize>) -> Result<Reply, RequestError> {
+    /// Runs a quorum request to completion. Writes to the node `misses` are lost.
+    pub fn run(&mut self, at: usize, op: Op, misses: Option<usize>) -> Result<Reply, RequestError> {
         let ticket = self.start(at, Level::Quorum, op);
-        self.letters_but(|letter| Some(letter.to) == deaf && matches!(letter.message.body, Body::Replicate { .. }));
-        self.letters.clear();
+        self.deliver_except(|envelope| {
+            Some(envelope.to) == misses && matches!(envelope.message.body, Body::Replicate { .. })
+        });
+        self.in_flight.clear();
         self.answer(ticket)
     }
 
-    /// The next of some link, on which none overtakes another.
-    pub fn any_letter(&mut self, below: &mut impl FnMut(usize) -> usize) {
-        if !self.letters.is_empty() {
-            let Letter { from, to, .. } = self.letters[below(self.letters.len())];
-            let first = self.letters.iter().position(|letter| (letter.from, letter.to) == (from, to)).unwrap();
-            let Letter { from, to, message } = self.letters.remove(first);
+    /// Delivers the next message of a random link. Each link stays in FIFO order.
+    pub fn deliver_random(&mut self, below: &mut impl FnMut(usize) -> usize) {
+        if !self.in_flight.is_empty() {
+            let Envelope { from, to, .. } = self.in_flight[below(self.in_flight.len())];
+            let first = self.in_flight.iter().position(|envelope| (envelope.from, envelope.to) == (from, to)).unwrap();
+            let Envelope { from, to, message } = self.in_flight.remove(first);
             let from = self.owners[from];
             self.turn(to, Some(Input::Message { from, message }));
         }
     }
 
-    /// Four times out of five none to that one, if there are others.
-    pub fn any_letter_but_seldom_to(&mut self, slow: usize, below: &mut impl FnMut(usize) -> usize) {
-        let waits = std::mem::take(&mut self.letters);
-        let is_held = |letter: &Letter| letter.to == slow;
+    /// Like [`Self::deliver_random`], but four times out of five avoids the node `slow` if another message is in
+    /// flight.
+    pub fn deliver_random_with_slow(&mut self, slow: usize, below: &mut impl FnMut(usize) -> usize) {
+        let waits = std::mem::take(&mut self.in_flight);
+        let is_held = |envelope: &Envelope| envelope.to == slow;
         let (held, free): (Vec<_>, Vec<_>) = waits.into_iter().partition(is_held);
         let (now, later) = if free.is_empty() || below(5) == 0 { (held, free) } else { (free, held) };
-        self.letters = now;
-        self.any_letter(below);
-        self.letters.extend(later);
+        self.in_flight = now;
+        self.deliver_random(below);
+        self.in_flight.extend(later);
     }
 
-    pub fn letters_but(&mut self, stays: impl Fn(&Letter) -> bool) {
-        self.bring(|letter| !stays(letter));
+    pub fn deliver_except(&mut self, stays: impl Fn(&Envelope) -> bool) {
+        self.deliver(|envelope| !stays(envelope));
     }
 
-    /// Between these two alone, for as long as it takes.
-    pub fn between(&mut self, one: usize, two: usize) {
+    /// Delivers only the messages between these two nodes, for 400 ms.
+    pub fn deliver_between(&mut self, one: usize, two: usize) {
         for _ in 0..8 {
-            self.bring(|letter| [one, two].contains(&letter.from) && [one, two].contains(&letter.to));
-            self.rest(50);
+            self.deliver(|envelope| [one, two].contains(&envelope.from) && [one, two].contains(&envelope.to));
+            self.advance_ms(50);
             self.turn(one, None);
         }
     }
@@ -158,9 +162,9 @@ impl Post {
         self.answers.remove(&ticket).expect("answered").result
     }
 
-    pub fn reads_everywhere(&mut self, op: &Op, expected: &Reply) {
+    pub fn assert_reads_everywhere(&mut self, op: &Op, expected: &Reply) {
         for at in 0..3 {
-            assert_eq!(self.ask(at, op.clone(), None).as_ref(), Ok(expected), "at {at}");
+            assert_eq!(self.run(at, op.clone(), None).as_ref(), Ok(expected), "at {at}");
         }
     }
 }
@@ -178,7 +182,7 @@ pub fn set(value: &str) -> Op {
     Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Always, old: false }
 }
 
-pub fn ends_at(at_ms: u64) -> Op {
+pub fn expire_at(at_ms: u64) -> Op {
     Op::SetDeadline { at_ms: Some(at_ms), condition: DeadlineCondition::Always }
 }
 

@@ -1,4 +1,4 @@
-//! Whoever has missed something gets it.
+//! Replicas that missed writes catch up, and their missing data does no harm in the meantime.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{Dot, Incarnation, NodeId, Partition};
 use tidewater::data::mutation::{Delta, Mutation};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, SetExpiry};
+use tidewater::node::io::{Input, ShardOptions};
 use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
-use tidewater::node::turn::{Input, ShardOptions};
 use tidewater::ring::layout::Layout;
 use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
@@ -19,10 +19,9 @@ use tidewater::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 
 use super::cluster::{Cluster, START, layout};
 
-/// Found by reading: one entry of the log tells with it what stands now where it removed something, which may be more than can be said at once.
-/// It was sent again and again, and never arrived.
+/// A log entry is sent with the current state of the rows that it touched, which can exceed the message limit.
 #[test]
-fn what_is_too_much_for_one_message_comes_by_another_way() {
+fn a_log_entry_too_large_for_a_message_arrives_by_full_sync() {
     const MESSAGE_BYTES: usize = 20_000;
     let layout = layout(&["n1", "n2", "n3"], 3);
     let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
@@ -33,83 +32,83 @@ fn what_is_too_much_for_one_message_comes_by_another_way() {
         absent_only: false,
     };
     for number in 0..60 {
-        assert_eq!(cluster.wait(ids[0], set(number, b"before")).result, Ok(Reply::Integer(1)));
+        assert_eq!(cluster.run(ids[0], set(number, b"before")).result, Ok(Reply::Integer(1)));
     }
-    cluster.rest(3);
-    cluster.behind = Some(ids[2]);
-    assert_eq!(cluster.wait(ids[0], Op::Delete).result, Ok(Reply::Bool(true)));
+    cluster.advance(3);
+    cluster.lagging = Some(ids[2]);
+    assert_eq!(cluster.run(ids[0], Op::Delete).result, Ok(Reply::Bool(true)));
     for number in 0..60 {
-        assert_eq!(cluster.wait(ids[0], set(number, &[b'x'; 1_000])).result, Ok(Reply::Integer(1)));
+        assert_eq!(cluster.run(ids[0], set(number, &[b'x'; 1_000])).result, Ok(Reply::Integer(1)));
     }
-    cluster.behind = None;
-    cluster.rest(20);
+    cluster.lagging = None;
+    cluster.advance(20);
     assert_eq!(cluster.read(ids[2], Level::Count(1), Op::HashLength), Some(Reply::Integer(60)));
-    let told = cluster.read(ids[2], Level::Count(1), Op::HashGet { fields: vec![field(7)] });
-    assert_eq!(told, Some(Reply::Values(vec![Some(Bytes::from_static(&[b'x'; 1_000]))])));
+    let actual = cluster.read(ids[2], Level::Count(1), Op::HashGet { fields: vec![field(7)] });
+    assert_eq!(actual, Some(Reply::Values(vec![Some(Bytes::from_static(&[b'x'; 1_000]))])));
 }
 
 fn set(value: &'static [u8], condition: Condition) -> Op {
     Op::Set { value: Bytes::from_static(value), expiry: SetExpiry::Never, condition, old: false }
 }
 
-/// One owner was away when a value was written, and another has lost its disk since. Both are asked, and neither has it.
+/// One owner missed a write and another has since lost its disk. A quorum of those two must not report the key absent.
 #[test]
-fn an_owner_that_lost_its_disk_does_not_vote_that_there_is_nothing() {
+fn a_wiped_owner_does_not_count_toward_a_read_quorum() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     for (lacks, loses, holds) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
         for asked in [lacks, loses] {
             let mut cluster = Cluster::new(&layout);
-            cluster.behind = Some(ids[lacks]);
-            assert_eq!(cluster.wait(ids[holds], set(b"v", Condition::Always)).result, Ok(Reply::Bool(true)));
-            cluster.behind = None;
-            cluster.empty(&layout, ids[loses]);
-            let told = cluster.wait(ids[asked], set(b"other", Condition::Absent)).result;
-            assert_eq!(told, Ok(Reply::Bool(false)), "{lacks}, {loses}, {asked}");
-            assert_eq!(cluster.wait(ids[asked], Op::Delete).result, Ok(Reply::Bool(true)));
-            // Whoever is the only one left answers as well as he can.
-            cluster.empty(&layout, ids[loses]);
+            cluster.lagging = Some(ids[lacks]);
+            assert_eq!(cluster.run(ids[holds], set(b"v", Condition::Always)).result, Ok(Reply::Bool(true)));
+            cluster.lagging = None;
+            cluster.wipe(&layout, ids[loses]);
+            let actual = cluster.run(ids[asked], set(b"other", Condition::Absent)).result;
+            assert_eq!(actual, Ok(Reply::Bool(false)), "{lacks}, {loses}, {asked}");
+            assert_eq!(cluster.run(ids[asked], Op::Delete).result, Ok(Reply::Bool(true)));
+            // A bootstrapping replica still answers when no other owner is reachable.
+            cluster.wipe(&layout, ids[loses]);
             cluster.cut_off(&layout, &[ids[loses]]);
             assert_eq!(cluster.read(ids[loses], Level::Count(1), Op::Get), Some(Reply::Value(None)));
-            // In the end it votes like everybody else.
+            // Once it has caught up, it counts like any other owner.
             cluster.heal(&layout);
-            cluster.rest(10);
-            cluster.wait(ids[holds], set(b"new", Condition::Always));
-            cluster.away = vec![ids[lacks], ids[holds]];
+            cluster.advance(10);
+            cluster.run(ids[holds], set(b"new", Condition::Always));
+            cluster.unreachable = vec![ids[lacks], ids[holds]];
             assert_eq!(cluster.read(ids[loses], Level::Count(1), Op::Get), Some(Reply::Value(Some("new".into()))));
         }
     }
 }
 
-/// The third owner is away, and its stand-in acknowledges first, who knows of no deadlines.
+/// The third owner is down. Its fallback node, which knows no expiry times, acknowledges first.
 #[test]
-fn a_value_that_a_stand_in_acknowledges_does_not_end_with_what_it_replaced() {
+fn a_value_acknowledged_by_a_fallback_node_does_not_inherit_the_old_expiry() {
     let layout = layout(&["n1", "n2", "n3", "n4"], 3);
     let partition = View::new(layout.clone()).partition_of(b"k");
     let owners: Vec<NodeId> = View::new(layout.clone()).owners(partition).collect();
     for (here, knows, away) in [(0, 1, 2), (1, 2, 0), (2, 0, 1), (0, 2, 1), (1, 0, 2), (2, 1, 0)] {
         let mut cluster = Cluster::new(&layout);
-        cluster.wait(owners[knows], set(b"old", Condition::Always));
-        cluster.rest(2);
-        cluster.behind = Some(owners[here]);
+        cluster.run(owners[knows], set(b"old", Condition::Always));
+        cluster.advance(2);
+        cluster.lagging = Some(owners[here]);
         let at_ms = Some(cluster.now.wall_ms + 30_000);
         let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-        assert_eq!(cluster.wait(owners[knows], ends).result, Ok(Reply::Bool(true)));
-        cluster.behind = None;
-        cluster.see(&layout, owners[here], owners[away], false);
-        cluster.wait(owners[here], set(b"new", Condition::Always));
-        cluster.see(&layout, owners[here], owners[away], true);
-        cluster.rest(40);
+        assert_eq!(cluster.run(owners[knows], ends).result, Ok(Reply::Bool(true)));
+        cluster.lagging = None;
+        cluster.set_liveness(&layout, owners[here], owners[away], false);
+        cluster.run(owners[here], set(b"new", Condition::Always));
+        cluster.set_liveness(&layout, owners[here], owners[away], true);
+        cluster.advance(40);
         for owner in &owners {
-            let told = cluster.read(*owner, Level::Quorum, Op::Get);
-            assert_eq!(told, Some(Reply::Value(Some("new".into()))), "{here}, {knows}, {away}");
+            let actual = cluster.read(*owner, Level::Quorum, Op::Get);
+            assert_eq!(actual, Some(Reply::Value(Some("new".into()))), "{here}, {knows}, {away}");
         }
     }
 }
 
-/// No owner is there to say that what it replaces is going to end.
+/// No reachable node knows that the overwritten value has an expiry time.
 #[test]
-fn a_value_put_without_its_owners_does_not_end_with_what_it_replaced() {
+fn a_value_written_in_a_partition_does_not_inherit_the_old_expiry() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let view = View::new(layout.clone());
     let partition = view.partition_of(b"k");
@@ -117,36 +116,36 @@ fn a_value_put_without_its_owners_does_not_end_with_what_it_replaced() {
     let others: Vec<NodeId> = view.stand_ins(partition).collect();
     for cut_off in [[others[0], others[1]], [owners[2], others[0]]] {
         let mut cluster = Cluster::new(&layout);
-        cluster.wait(owners[0], set(b"old", Condition::Always));
-        cluster.rest(2);
+        cluster.run(owners[0], set(b"old", Condition::Always));
+        cluster.advance(2);
         if cut_off.contains(&owners[2]) {
-            cluster.behind = Some(owners[2]);
+            cluster.lagging = Some(owners[2]);
         }
         let at_ms = Some(cluster.now.wall_ms + 30_000);
         let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-        assert_eq!(cluster.wait(owners[0], ends).result, Ok(Reply::Bool(true)));
+        assert_eq!(cluster.run(owners[0], ends).result, Ok(Reply::Bool(true)));
         cluster.cut_off(&layout, &cut_off);
-        cluster.behind = None;
-        assert_eq!(cluster.wait(cut_off[0], set(b"new", Condition::Always)).result, Ok(Reply::Bool(true)));
+        cluster.lagging = None;
+        assert_eq!(cluster.run(cut_off[0], set(b"new", Condition::Always)).result, Ok(Reply::Bool(true)));
         cluster.heal(&layout);
-        cluster.rest(40);
+        cluster.advance(40);
         for owner in &owners {
-            let told = cluster.read(*owner, Level::Quorum, Op::Get);
-            assert_eq!(told, Some(Reply::Value(Some("new".into()))), "{cut_off:?}");
+            let actual = cluster.read(*owner, Level::Quorum, Op::Get);
+            assert_eq!(actual, Some(Reply::Value(Some("new".into()))), "{cut_off:?}");
         }
     }
 }
 
-/// Found by reading: when hints had filled most of their room, those of every partition were read and sent in one turn. And where their
-/// owner was up but took nothing, as with a full disk, they stayed for good.
+/// Offloading must send a bounded amount per batch, and must also work when the intended owner is up but refuses
+/// writes, as with a full disk.
 #[test]
-fn hints_that_fill_their_room_go_to_the_other_owners_some_at_a_time() {
+fn full_hint_storage_is_offloaded_in_bounded_steps() {
     for is_up in [false, true] {
-        fills_its_room(is_up);
+        check_offloading(is_up);
     }
 }
 
-fn fills_its_room(is_up: bool) {
+fn check_offloading(is_up: bool) {
     const HINT_BYTES_MAX: u64 = 4 << 20;
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let layout = Arc::new(Layout { partitions: 64, ..Layout::clone(&layout) });
@@ -181,7 +180,7 @@ fn fills_its_room(is_up: bool) {
             break;
         }
     }
-    assert!(shard.status().hint_bytes > HINT_BYTES_MAX / 4 * 3, "there is no room for more");
+    assert!(shard.status().hint_bytes > HINT_BYTES_MAX / 4 * 3, "hint storage is nearly full");
 
     let (mut acks, mut handed_over) = (Vec::new(), BTreeSet::new());
     for _ in 0..10 {
@@ -205,13 +204,13 @@ fn fills_its_room(is_up: bool) {
         }
         assert!(keys.len() < 60, "{} hints of 20 kB at once", keys.len());
     }
-    assert!(handed_over.len() > 2, "each in its turn: {handed_over:?}");
-    assert!(shard.status().hint_bytes <= HINT_BYTES_MAX / 4 * 3, "there is room again");
+    assert!(handed_over.len() > 2, "partitions take turns: {handed_over:?}");
+    assert!(shard.status().hint_bytes <= HINT_BYTES_MAX / 4 * 3, "hint storage has free space again");
 }
 
-/// A node that was started while another was away told that the other lacked every mutation ever made.
+/// After a restart, a peer that has not reported must not be shown as lacking every write.
 #[test]
-fn what_a_peer_has_that_has_said_nothing_since_the_start_is_unknown() {
+fn the_lag_of_a_peer_that_has_not_reported_is_unknown() {
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
     let (store, view) = (MemoryStore::default(), Arc::new(View::new(layout.clone()).with_up(me, true)));
@@ -230,9 +229,10 @@ fn what_a_peer_has_that_has_said_nothing_since_the_start_is_unknown() {
     assert!(status.unheard > 0);
 }
 
-/// Found by reading: who is up and has a full disk takes nothing, and the logs of the others grew until their disks were full too.
+/// An owner with a full disk is up but accepts no writes. The other owners' logs must not grow until their disks fill
+/// too.
 #[test]
-fn the_log_is_not_kept_for_ever_for_an_owner_that_is_up_and_takes_nothing() {
+fn the_log_is_bounded_when_a_live_owner_accepts_no_writes() {
     const LOG_ENTRIES_MAX: u64 = 10;
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;

@@ -1,4 +1,4 @@
-//! What one key is, as a person thinks of it: one value at most, of one kind, with at most one deadline.
+//! A sequential reference model of one key: at most one value, of one type, with at most one expiry time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, RequestError, SetExpiry};
 
-/// No deadline.
+/// No expiry.
 const NEVER: Option<u64> = None;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -39,13 +39,13 @@ impl Value {
     }
 }
 
-pub type Told = Result<Reply, RequestError>;
+pub type Outcome = Result<Reply, RequestError>;
 
 #[derive(Default)]
 pub struct Model {
     held: Option<(Value, Option<u64>)>,
-    /// What the siblings were that the last answer told.
-    told: Vec<Bytes>,
+    /// The sibling values that the last reply returned.
+    siblings_read: Vec<Bytes>,
 }
 
 fn number(text: Option<&Bytes>, by: Decimal) -> Decimal {
@@ -54,31 +54,31 @@ fn number(text: Option<&Bytes>, by: Decimal) -> Decimal {
 }
 
 impl Model {
-    /// Does the operation, and judges what was answered: that it is right, and for a pick that it may be.
-    /// Else gives what it should have been.
-    pub fn judge(&mut self, op: &Op, wall_ms: u64, told: &Told) -> Result<(), (Told, String)> {
+    /// Applies an operation to the model and checks the store's reply. For a random pick, any valid choice passes. On a
+    /// mismatch, returns the expected reply and a description.
+    pub fn check(&mut self, op: &Op, wall_ms: u64, actual: &Outcome) -> Result<(), (Outcome, String)> {
         if self.held.as_ref().is_some_and(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms)) {
             self.held = None;
         }
-        let expected = self.done(op, told.as_ref().ok());
+        let expected = self.done(op, actual.as_ref().ok());
         if self.held.as_ref().is_some_and(|(value, _)| value.is_nothing()) {
             self.held = None;
         }
-        let sorted = |told: &Told| match told.clone() {
+        let sorted = |actual: &Outcome| match actual.clone() {
             Ok(Reply::Siblings { mut values, context }) => {
                 values.sort();
                 Ok(Reply::Siblings { values, context })
             }
-            told => told,
+            actual => actual,
         };
-        if sorted(told) == sorted(&expected) {
+        if sorted(actual) == sorted(&expected) {
             return Ok(());
         }
-        let message = format!("{told:?}, and should be {expected:?}");
+        let message = format!("{actual:?}, expected {expected:?}");
         Err((expected, message))
     }
 
-    fn done(&mut self, op: &Op, told: Option<&Reply>) -> Result<Reply, RequestError> {
+    fn done(&mut self, op: &Op, actual: Option<&Reply>) -> Result<Reply, RequestError> {
         let wanted = match op {
             Op::Get | Op::GetDelete | Op::GetExpire { .. } | Op::Append { .. } | Op::Increment { .. } => {
                 Some(Kind::String)
@@ -94,11 +94,11 @@ impl Model {
             Op::Kind | Op::Kinds | Op::Exists | Op::Deadline | Op::SetDeadline { .. } | Op::Set { .. } => None,
             Op::Delete | Op::DeleteRest => None,
         };
-        // A walk that is under way goes on.
+        // A paged operation that has already started continues without a type check.
         let goes_on = matches!(op, Op::SetPageRemove { from: 1.., .. } | Op::HashPageRemove { from: 1.., .. });
-        let under_way = goes_on || matches!(op, Op::SetPage { from: 1.., .. } | Op::HashPage { from: 1.., .. });
+        let in_progress = goes_on || matches!(op, Op::SetPage { from: 1.., .. } | Op::HashPage { from: 1.., .. });
         let kind = self.held.as_ref().map(|(value, _)| value.kind());
-        if !under_way && wanted.is_some() && kind.is_some_and(|kind| Some(kind) != wanted) {
+        if !in_progress && wanted.is_some() && kind.is_some_and(|kind| Some(kind) != wanted) {
             return Err(RequestError::WrongType);
         }
         let at_ms = self.held.as_ref().map_or(NEVER, |(_, at_ms)| *at_ms);
@@ -170,13 +170,13 @@ impl Model {
                 if *integer { Reply::Integer(sum.to_integer().unwrap()) } else { Reply::Decimal(sum) }
             }
 
-            Op::SetAdd { .. } | Op::SetRemove { .. } | Op::SetMembers | Op::SetPage { .. } => self.set(op, told),
+            Op::SetAdd { .. } | Op::SetRemove { .. } | Op::SetMembers | Op::SetPage { .. } => self.set(op, actual),
             Op::SetContains { .. } | Op::SetLength | Op::SetPick { .. } | Op::SetPageRemove { .. } => {
-                self.set(op, told)
+                self.set(op, actual)
             }
-            Op::HashSet { .. } | Op::HashGet { .. } | Op::HashAll | Op::HashPage { .. } => self.hash(op, told),
-            Op::HashRemove { .. } | Op::HashLength | Op::HashIncrement { .. } => self.hash(op, told),
-            Op::HashPageRemove { .. } => self.hash(op, told),
+            Op::HashSet { .. } | Op::HashGet { .. } | Op::HashAll | Op::HashPage { .. } => self.hash(op, actual),
+            Op::HashRemove { .. } | Op::HashLength | Op::HashIncrement { .. } => self.hash(op, actual),
+            Op::HashPageRemove { .. } => self.hash(op, actual),
 
             Op::SiblingsGet | Op::SiblingsPut { .. } => {
                 let mut values = match self.held.take() {
@@ -184,10 +184,10 @@ impl Model {
                     _ => Vec::new(),
                 };
                 if let Op::SiblingsPut { value, context } = op {
-                    values.retain(|value| context.is_none() || !self.told.contains(value));
+                    values.retain(|value| context.is_none() || !self.siblings_read.contains(value));
                     values.push(value.clone());
                 }
-                self.told.clone_from(&values);
+                self.siblings_read.clone_from(&values);
                 self.held = Some((Value::Siblings(values.clone()), at_ms));
                 Reply::Siblings { values, context: Bytes::new() }
             }
@@ -199,14 +199,15 @@ impl Model {
         })
     }
 
-    fn set(&mut self, op: &Op, told: Option<&Reply>) -> Reply {
+    fn set(&mut self, op: &Op, actual: Option<&Reply>) -> Reply {
         if !matches!(self.held, Some((Value::Set(_), _))) {
             if !matches!(op, Op::SetAdd { .. }) {
-                return Model { held: Some((Value::Set(BTreeSet::new()), NEVER)), told: Vec::new() }.set(op, told);
+                return Model { held: Some((Value::Set(BTreeSet::new()), NEVER)), siblings_read: Vec::new() }
+                    .set(op, actual);
             }
             self.held = Some((Value::Set(BTreeSet::new()), NEVER));
         }
-        let Some((Value::Set(held), _)) = &mut self.held else { unreachable!("put there above") };
+        let Some((Value::Set(held), _)) = &mut self.held else { unreachable!("inserted above") };
         let before = held.len() as i64;
         match op {
             Op::SetAdd { members } => {
@@ -220,18 +221,22 @@ impl Model {
             Op::SetMembers => Reply::Members(held.iter().cloned().collect()),
             Op::SetContains { members } => Reply::Bools(members.iter().map(|member| held.contains(member)).collect()),
             Op::SetLength => Reply::Integer(before),
-            // Whichever: as many as were asked for, of what is there.
+            // Accept any choice of existing members with the right count.
             Op::SetPick { count, remove, .. } => {
-                let picked = match told {
+                let picked = match actual {
                     Some(Reply::Members(picked)) => picked.clone(),
                     _ => Vec::new(),
                 };
                 let right =
                     picked.len() == held.len().min(*count as usize) && picked.iter().all(|one| held.contains(one));
                 held.retain(|member| !remove || !picked.contains(member));
-                Reply::Members(if right { picked } else { vec![Bytes::from_static(b"as many, of what is there")] })
+                Reply::Members(if right {
+                    picked
+                } else {
+                    vec![Bytes::from_static(b"the requested number of existing members")]
+                })
             }
-            _ => match told {
+            _ => match actual {
                 Some(Reply::MemberPage { members, next }) if members.iter().all(|member| held.contains(member)) => {
                     held.retain(|member| !matches!(op, Op::SetPageRemove { .. }) || !members.contains(member));
                     Reply::MemberPage { members: members.clone(), next: *next }
@@ -241,14 +246,15 @@ impl Model {
         }
     }
 
-    fn hash(&mut self, op: &Op, told: Option<&Reply>) -> Reply {
+    fn hash(&mut self, op: &Op, actual: Option<&Reply>) -> Reply {
         if !matches!(self.held, Some((Value::Hash(_), _))) {
             if !matches!(op, Op::HashSet { .. } | Op::HashIncrement { .. }) {
-                return Model { held: Some((Value::Hash(BTreeMap::new()), NEVER)), told: Vec::new() }.hash(op, told);
+                return Model { held: Some((Value::Hash(BTreeMap::new()), NEVER)), siblings_read: Vec::new() }
+                    .hash(op, actual);
             }
             self.held = Some((Value::Hash(BTreeMap::new()), NEVER));
         }
-        let Some((Value::Hash(held), _)) = &mut self.held else { unreachable!("put there above") };
+        let Some((Value::Hash(held), _)) = &mut self.held else { unreachable!("inserted above") };
         let before = held.len() as i64;
         match op {
             Op::HashSet { fields, absent_only } => {
@@ -270,11 +276,11 @@ impl Model {
                 held.insert(field.clone(), sum.to_string().into());
                 if *integer { Reply::Integer(sum.to_integer().unwrap()) } else { Reply::Decimal(sum) }
             }
-            _ => match told {
+            _ => match actual {
                 Some(Reply::PairPage { pairs, next })
                     if pairs.iter().all(|(field, value)| held.get(field) == Some(value)) =>
                 {
-                    let removed = |field: &Bytes| pairs.iter().any(|(told, _)| told == field);
+                    let removed = |field: &Bytes| pairs.iter().any(|(name, _)| name == field);
                     held.retain(|field, _| !matches!(op, Op::HashPageRemove { .. }) || !removed(field));
                     Reply::PairPage { pairs: pairs.clone(), next: *next }
                 }

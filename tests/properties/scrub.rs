@@ -1,4 +1,4 @@
-//! Owners find out that they do not hold the same, however large it is.
+//! A scrub detects lost rows, even in a very large collection.
 
 use bytes::Bytes;
 use tidewater::data::id::NodeId;
@@ -9,18 +9,18 @@ use super::cluster::{Cluster, layout};
 const MEMBERS: usize = 30_000;
 
 #[test]
-fn a_large_set_is_compared_piece_by_piece() {
-    // The last member; and nearly all, so that the others have much more in a piece than the one who asks.
+fn a_large_set_is_compared_in_bounded_ranges() {
+    // Lose the last member, or nearly all members so that the peers have far more rows in each range.
     for lost in [1, MEMBERS - 10] {
         let layout = layout(&["n1", "n2", "n3"], 3);
         let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
         let mut cluster = Cluster::new(&layout);
         let members: Vec<Bytes> = (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect();
         for some in members.chunks(1_000) {
-            let added = cluster.wait(ids[0], Op::SetAdd { members: some.to_vec() }).result;
+            let added = cluster.run(ids[0], Op::SetAdd { members: some.to_vec() }).result;
             assert_eq!(added, Ok(Reply::Integer(1_000)));
         }
-        cluster.rest(3);
+        cluster.advance(3);
         let (report, rows_at_once) = cluster.scrub(ids[1]);
         assert_eq!((report.findings, report.skipped), (0, 0));
         assert!(report.rows >= MEMBERS as u64 && rows_at_once < 3_000, "{rows_at_once} rows at once of {report:?}");

@@ -1,4 +1,5 @@
-//! What a coordinator makes of several answers: what was removed stays removed, whoever still tells of it.
+//! How a coordinator merges read replies: removed data stays removed even if a stale replica or hint still has it, and
+//! pages and random picks agree with a full read.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +9,15 @@ use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::NodeId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
+use tidewater::node::io::Input;
 use tidewater::node::shard::run_turn;
-use tidewater::node::turn::Input;
 use tidewater::ring::view::View;
 use tidewater::wire::message::{Body, PeerMessage, Reading, Refusal, Rows};
 
 use super::cluster::{Cluster, Node, START, layout, nodes};
 
 #[test]
-fn a_stand_ins_old_hint_brings_nothing_back() {
+fn a_stale_hint_does_not_resurrect_a_member() {
     let layout = layout(&["n1", "n2", "n3"], 2);
     let view = View::new(layout.clone());
     let partition = view.partition_of(b"k");
@@ -24,61 +25,65 @@ fn a_stand_ins_old_hint_brings_nothing_back() {
     let (here, other) = (owners[0], owners[1]);
     let mut cluster = Cluster::new(&layout);
 
-    // The stand-in keeps what was added for the owner that is away.
-    cluster.see(&layout, here, other, false);
-    let added = cluster.ask(here, Op::SetAdd { members: vec![Bytes::from_static(b"x")] });
+    // The fallback node stores the addition as a hint for the down owner.
+    cluster.set_liveness(&layout, here, other, false);
+    let added = cluster.run_now(here, Op::SetAdd { members: vec![Bytes::from_static(b"x")] });
     assert!(added.result.is_ok() && added.receipt.acks.len() == 2, "{added:?}");
-    // That owner is back and hears of the removal; the stand-in has handed over nothing and hears of nothing.
-    cluster.see(&layout, here, other, true);
-    let removed = cluster.ask(here, Op::SetRemove { members: vec![Bytes::from_static(b"x")] });
+    // The owner returns and applies the removal. The fallback node has not delivered its hint.
+    cluster.set_liveness(&layout, here, other, true);
+    let removed = cluster.run_now(here, Op::SetRemove { members: vec![Bytes::from_static(b"x")] });
     assert!(removed.result.is_ok() && removed.receipt.acks.len() == 2, "{removed:?}");
-    // It is away again: the stand-in's old hint is the second answer.
-    cluster.see(&layout, here, other, false);
-    let read = cluster.ask(here, Op::SetMembers);
-    assert_eq!(read.receipt.acks.len(), 2, "the stand-in has answered: {read:?}");
+    // The owner goes down again, so the stale hint is the second reply.
+    cluster.set_liveness(&layout, here, other, false);
+    let read = cluster.run_now(here, Op::SetMembers);
+    assert_eq!(read.receipt.acks.len(), 2, "the fallback node has answered: {read:?}");
     assert_eq!(read.result.unwrap(), Reply::Members(Vec::new()));
 }
 
-/// Found by the simulator: a removal named the last addition only, and an owner that had missed that one acknowledged it and told the member.
+/// A removal that listed only the latest addition would leave the member on an owner that missed that addition.
 #[test]
-fn a_removal_takes_what_an_owner_holds_who_missed_that_it_was_added_again() {
+fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     let view = View::new(layout.clone());
     let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
     let member = || vec![Bytes::from_static(b"x")];
-    // It is not asked, and the entry tells what it superseded; or it is, and tells itself what no entry does any more.
+    // First case: the stale owner is not read, and the latest entry lists the dot that it superseded. Second case: the
+    // stale owner is read and supplies a dot that no entry lists any more.
     for (coordinator, missed) in [(owners[0], 1), (owners[2], 2)] {
         let mut cluster = Cluster::new(&layout);
         for added in 0..=missed {
-            assert!(cluster.ask(owners[0], Op::SetAdd { members: member() }).result.is_ok());
-            cluster.behind = (added < missed).then_some(owners[2]);
+            assert!(cluster.run_now(owners[0], Op::SetAdd { members: member() }).result.is_ok());
+            cluster.lagging = (added < missed).then_some(owners[2]);
         }
-        assert_eq!(cluster.ask(coordinator, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
+        assert_eq!(
+            cluster.run_now(coordinator, Op::SetRemove { members: member() }).result.unwrap(),
+            Reply::Integer(1)
+        );
         let read = cluster.read(owners[2], Level::Count(1), Op::SetMembers);
         assert_eq!(read, Some(Reply::Members(Vec::new())), "it had missed {missed}");
     }
 }
 
-/// Found by reading: it waited until its deadline for nobody.
+/// The read must fail immediately instead of waiting for its deadline.
 #[test]
-fn where_no_stand_in_makes_up_for_an_owner_that_is_told_at_once() {
+fn a_read_fails_immediately_if_no_fallback_node_has_hints() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let view = View::new(layout.clone());
     let partition = view.partition_of(b"k");
     let owners: Vec<NodeId> = view.owners(partition).collect();
     let mut cluster = Cluster::new(&layout);
-    assert!(cluster.ask(owners[0], Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
+    assert!(cluster.run_now(owners[0], Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
     let left: Vec<NodeId> = view.stand_ins(partition).chain([owners[0]]).collect();
     cluster.cut_off(&layout, &left);
     for asked in left {
-        let read = cluster.ask(asked, Op::SetMembers).result;
+        let read = cluster.run_now(asked, Op::SetMembers).result;
         assert!(matches!(read, Err(RequestError::Unavailable { needed: 2, reachable: 1, .. })), "{read:?}");
     }
 }
 
-/// Found by reading: one refusal had the other answers thrown away.
+/// One refusal must not discard the replies of the other owners.
 #[test]
-fn whoever_was_asked_before_another_refused_is_still_heard() {
+fn replies_still_count_after_another_owner_refuses() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 5);
     let view = View::new(layout.clone());
     let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
@@ -97,35 +102,36 @@ fn whoever_was_asked_before_another_refused_is_still_heard() {
     let more = turn(reply(*refuses, first, Err(Refusal::Busy { cause: "its disk is full".into() }))).sends;
     let [(next, _, third)] = &more[..] else { panic!("one more is asked: {more:?}") };
     assert!(turn(reply(*answers, second, same())).replies.is_empty());
-    let told = turn(reply(*next, third, same())).replies;
-    assert_eq!(told.first().map(|(_, response)| &response.result), Some(&Ok(Reply::Value(None))));
+    let replies = turn(reply(*next, third, same())).replies;
+    assert_eq!(replies.first().map(|(_, response)| &response.result), Some(&Ok(Reply::Value(None))));
 }
 
 #[test]
-fn whoever_holds_the_same_is_asked_what_is_gone() {
+fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
     let layout = layout(&["n1", "n2", "n3", "n4"], 3);
     let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     let view = View::new(layout.clone());
     let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
-    let stand_in = *nodes.iter().find(|node| !owners.contains(node)).unwrap();
+    let fallback = *nodes.iter().find(|node| !owners.contains(node)).unwrap();
     let mut cluster = Cluster::new(&layout);
     let member = || vec![Bytes::from_static(b"x")];
 
-    // One owner misses both that x is added, which a stand-in keeps for it, and that it is removed.
+    // One owner misses both the addition of x, which a fallback node stores for it, and the removal.
     let (behind, first, second) = (owners[2], owners[0], owners[1]);
-    cluster.behind = Some(behind);
-    for node in [first, second, stand_in] {
-        cluster.see(&layout, node, behind, false);
+    cluster.lagging = Some(behind);
+    for node in [first, second, fallback] {
+        cluster.set_liveness(&layout, node, behind, false);
     }
-    cluster.away.clear();
-    assert_eq!(cluster.ask(first, Op::SetAdd { members: member() }).result.unwrap(), Reply::Integer(1));
-    for node in [first, second, stand_in] {
-        cluster.see(&layout, node, behind, true);
+    cluster.unreachable.clear();
+    assert_eq!(cluster.run_now(first, Op::SetAdd { members: member() }).result.unwrap(), Reply::Integer(1));
+    for node in [first, second, fallback] {
+        cluster.set_liveness(&layout, node, behind, true);
     }
-    assert_eq!(cluster.ask(second, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
+    assert_eq!(cluster.run_now(second, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
 
-    // It is asked while another owner is away: the third holds the same rows as itself, none, and the stand-in tells of x.
-    cluster.see(&layout, behind, first, false);
+    // That owner coordinates a read while another is down. The third owner's digest matches (no rows), and the hint
+    // contains x.
+    cluster.set_liveness(&layout, behind, first, false);
     for level in [Level::Quorum, Level::All] {
         let read = cluster.read(behind, level, Op::SetMembers);
         assert_eq!(read, Some(Reply::Members(Vec::new())), "at {level:?}");
@@ -133,46 +139,46 @@ fn whoever_holds_the_same_is_asked_what_is_gone() {
 }
 
 #[test]
-fn a_refused_write_tells_who_was_there() {
+fn the_receipt_of_a_refused_write_lists_the_reachable_nodes() {
     let layout = layout(&["n1", "n2"], 2);
     let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     let mut cluster = Cluster::new(&layout);
-    cluster.see(&layout, nodes[0], nodes[1], false);
+    cluster.set_liveness(&layout, nodes[0], nodes[1], false);
     let value = Bytes::from_static(b"x");
     let set = Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Always, old: false };
-    let refused = cluster.ask(nodes[0], set);
+    let refused = cluster.run_now(nodes[0], set);
     assert!(matches!(refused.result, Err(RequestError::Unavailable { needed: 2, reachable: 1, .. })), "{refused:?}");
     assert_eq!(refused.receipt.needed, 2);
     assert_eq!(refused.receipt.acks.iter().map(|ack| ack.node).collect::<Vec<_>>(), nodes[..1]);
     assert_eq!(refused.receipt.missing, nodes[1..]);
 }
 
-/// A full node that asked others about all that had waited in it would get still less done.
+/// An overloaded node would get even less done if every queued request needed a pre-read.
 #[test]
-fn what_only_one_node_was_given_is_looked_for_nowhere_however_late() {
+fn a_request_sent_to_one_node_only_needs_no_pre_read_however_late() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     let mut cluster = Cluster::new(&layout);
-    cluster.away = nodes[1..].to_vec();
+    cluster.unreachable = nodes[1..].to_vec();
     let add = || Op::SetAdd { members: vec![Bytes::from_static(b"x")] };
     assert_eq!(
-        cluster.ask_late(nodes[0], add(), false).len(),
+        cluster.submit_late(nodes[0], add(), false).len(),
         0,
-        "somebody else may have done it: the others are asked"
+        "another node may have run it, so the coordinator does a pre-read"
     );
-    // The first holds the key until it is answered.
+    // Use a new cluster, because the unanswered request still holds the key's lock.
     let mut cluster = Cluster::new(&layout);
-    cluster.away = nodes[1..].to_vec();
-    let answers = cluster.ask_late(nodes[0], add(), true);
+    cluster.unreachable = nodes[1..].to_vec();
+    let answers = cluster.submit_late(nodes[0], add(), true);
     assert_eq!(answers.first().expect("answered at once").result, Ok(Reply::Integer(1)));
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Ask(usize, Op),
-    /// Nothing reaches a node any more, and nobody knows; or everybody is reached again.
+    /// Makes a node unreachable without changing any view, or makes all nodes reachable again.
     Cut(Option<usize>),
-    /// All take a node for away, or nobody any more. More than one are never away: then nobody could be asked.
+    /// Marks a node as down in all views, or all nodes as up. At most one node is down, so that reads remain possible.
     See(usize, bool),
 }
 
@@ -208,10 +214,10 @@ fn steps() -> impl Strategy<Value = (bool, Vec<Step>)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// The law of pages: whatever the owners hold and whoever of them is away, a walk tells just what a read of the whole tells, each
-    /// member and field once, for pages of any size.
+    /// For any replica states, outage and page size, a paged read returns the same members or fields as a full read,
+    /// each once.
     #[test]
-    fn the_pages_of_a_collection_are_the_collection(
+    fn paged_reads_equal_a_full_read(
         (of_set, steps) in steps(),
         limit in 1..9_u32,
         asked in 0..4_usize,
@@ -221,43 +227,43 @@ proptest! {
         let mut cluster = Cluster::new(&layout);
         for step in steps {
             match step {
-                Step::Ask(node, op) => drop(cluster.ask_of(nodes[node], op)),
-                Step::Cut(node) => cluster.away = node.map(|node| nodes[node]).into_iter().collect(),
+                Step::Ask(node, op) => drop(cluster.submit(nodes[node], op)),
+                Step::Cut(node) => cluster.unreachable = node.map(|node| nodes[node]).into_iter().collect(),
                 Step::See(node, up) => {
-                    let back = cluster.away.clone().into_iter().map(|node| (node, true));
+                    let back = cluster.unreachable.clone().into_iter().map(|node| (node, true));
                     for (other, up) in back.chain((!up).then_some((nodes[node], false))) {
-                        nodes.iter().filter(|of| **of != other).for_each(|of| cluster.see(&layout, *of, other, up));
+                        nodes.iter().filter(|of| **of != other).for_each(|of| cluster.set_liveness(&layout, *of, other, up));
                     }
                 }
             }
         }
-        cluster.away.clear();
+        cluster.unreachable.clear();
         let asked = nodes[asked];
-        // No time goes by: nothing ends while it is read.
+        // Time does not advance here, so nothing expires between pages.
         let whole = if of_set { Op::SetMembers } else { Op::HashAll };
         let levels = [Level::All, Level::Quorum, Level::Count(1)];
         let read = levels.iter().find_map(|level| Some((*level, cluster.read(asked, *level, whole.clone())?)));
-        let (level, whole) = read.expect("one that is up");
+        let (level, whole) = read.expect("some level can be read");
         let (mut members, mut pairs) = (Vec::new(), Vec::new());
         let mut from = Some(0);
         while let Some(place) = from {
             let op = if of_set { Op::SetPage { from: place, limit } } else { Op::HashPage { from: place, limit } };
-            let (told, next) = match cluster.read(asked, level, op).expect("as the whole was") {
+            let (length, next) = match cluster.read(asked, level, op).expect("the same level can be read again") {
                 Reply::MemberPage { members: page, next } => {
-                    let told = page.len();
+                    let length = page.len();
                     members.extend(page);
-                    (told, next)
+                    (length, next)
                 }
                 Reply::PairPage { pairs: page, next } => {
-                    let told = page.len();
+                    let length = page.len();
                     pairs.extend(page);
-                    (told, next)
+                    (length, next)
                 }
                 other => panic!("not a page: {other:?}"),
             };
-            prop_assert!(next.is_none_or(|next| next > place), "it goes on");
-            // Each of three owners may hold what the others do not.
-            prop_assert!(told <= 3 * limit as usize);
+            prop_assert!(next.is_none_or(|next| next > place), "the cursor advances");
+            // Each of the three owners may contribute different entries.
+            prop_assert!(length <= 3 * limit as usize);
             from = next;
         }
         members.sort();
@@ -265,9 +271,10 @@ proptest! {
         prop_assert_eq!(if of_set { Reply::Members(members) } else { Reply::Pairs(pairs) }, whole);
     }
 
-    /// A pick gives as many as it is asked for, as far as there are so many, each once, of what is there, and takes just those away.
+    /// A pick returns the requested number of distinct existing members, or all if there are fewer, and a pop removes
+    /// exactly those.
     #[test]
-    fn a_pick_gives_what_is_there(
+    fn a_pick_returns_distinct_existing_members(
         size in prop_oneof![0..10_usize, 50..400_usize],
         removed in 0..400_usize,
         count in prop_oneof![1..4_u32, 30..500_u32],
@@ -279,14 +286,14 @@ proptest! {
         let mut cluster = Cluster::new(&layout);
         let name = |number: usize| Bytes::from(format!("m{number}"));
         if size > 0 {
-            cluster.ask(asked, Op::SetAdd { members: (0..size).map(name).collect() });
+            cluster.run_now(asked, Op::SetAdd { members: (0..size).map(name).collect() });
         }
         if removed > 0 {
-            cluster.ask(asked, Op::SetRemove { members: (0..removed).map(name).collect() });
+            cluster.run_now(asked, Op::SetRemove { members: (0..removed).map(name).collect() });
         }
         let there = size.saturating_sub(removed);
         let op = Op::SetPick { count, repeat: false, remove, seed };
-        let Reply::Members(mut picked) = cluster.ask(asked, op).result.unwrap() else { panic!("members") };
+        let Reply::Members(mut picked) = cluster.run_now(asked, op).result.unwrap() else { panic!("members") };
         prop_assert_eq!(picked.len(), there.min(count as usize));
         picked.sort();
         let Reply::Members(left) = cluster.read(asked, Level::All, Op::SetMembers).unwrap() else { panic!("members") };
@@ -304,7 +311,8 @@ proptest! {
     }
 }
 
-/// A large set is picked from by stretches, which go round at the end: whoever stands first or last there is picked like the others.
+/// Picks from a large set read a range that wraps around at the end, so the first and last members must not be favoured
+/// or missed.
 #[test]
 fn every_member_is_picked_about_as_often() {
     const MEMBERS: usize = 100;
@@ -312,7 +320,8 @@ fn every_member_is_picked_about_as_often() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     let asked = layout.members[0].id;
     let mut cluster = Cluster::new(&layout);
-    cluster.ask(asked, Op::SetAdd { members: (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect() });
+    cluster
+        .run_now(asked, Op::SetAdd { members: (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect() });
     let mut picked: BTreeMap<Bytes, u64> = BTreeMap::new();
     for seed in 0..PICKS {
         let op = Op::SetPick { count: 1, repeat: false, remove: false, seed };

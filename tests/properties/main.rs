@@ -1,0 +1,24 @@
+//! Property and scenario tests that run real shards in memory, without a network or a real clock.
+//!
+//! `cluster` and `network` are the two harnesses, and `model` is a reference model of one key. Every other file tests
+//! one topic.
+
+mod bounded_probe;
+mod catch_up;
+mod clocks;
+mod cluster;
+mod fencing;
+mod gc;
+mod model;
+mod network;
+mod paged_delete;
+mod placement;
+mod provisional;
+mod read_merge;
+mod relocation;
+mod retries;
+mod scans;
+mod scrub;
+mod stale_coordinator;
+mod type_check;
+mod zones;

@@ -1,0 +1,121 @@
+//! A collection that is too large to delete in one request can be deleted completely, page by page.
+
+use bytes::Bytes;
+use tidewater::data::decimal::Decimal;
+use tidewater::data::id::{NodeId, OpId};
+use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
+
+use super::cluster::{Cluster, layout};
+
+/// More entries than one request may delete.
+const LARGE: usize = 20_500;
+
+fn name(number: usize) -> Bytes {
+    format!("m{number}").into()
+}
+
+fn text() -> Op {
+    Op::Set { value: Bytes::new(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
+}
+
+/// Removes all members or fields page by page, and returns their number.
+fn remove_all(cluster: &mut Cluster, node: NodeId, is_set: bool) -> usize {
+    let (mut from, mut removed) = (Some(0), 0);
+    while let Some(start) = from {
+        let op = match is_set {
+            true => Op::SetPageRemove { from: start, limit: 10_000 },
+            false => Op::HashPageRemove { from: start, limit: 10_000 },
+        };
+        from = match cluster.run(node, op).result {
+            Ok(Reply::MemberPage { members, next }) => {
+                removed += members.len();
+                next
+            }
+            Ok(Reply::PairPage { pairs, next }) => {
+                removed += pairs.len();
+                next
+            }
+            other => panic!("{other:?}"),
+        };
+    }
+    removed
+}
+
+#[test]
+fn a_large_collection_is_deleted_in_pages_while_an_owner_lags() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    for is_set in [true, false] {
+        let mut cluster = Cluster::new(&layout);
+        let add = |numbers: std::ops::Range<usize>| match is_set {
+            true => Op::SetAdd { members: numbers.map(name).collect() },
+            false => Op::HashSet { fields: numbers.map(|at| (name(at), name(at))).collect(), absent_only: false },
+        };
+        cluster.run(ids[0], add(0..LARGE));
+        cluster.lagging = Some(ids[2]);
+        cluster.run(ids[0], add(LARGE..LARGE + 500));
+        let refused = RequestError::CollectionTooLarge { entries: 20_000, bytes: 0 };
+        assert_eq!(cluster.run(ids[0], Op::Delete).result, Err(refused.clone()));
+        assert_eq!(cluster.run(ids[0], text()).result, Err(refused), "an overwrite is refused too");
+        assert_eq!(remove_all(&mut cluster, ids[2], is_set), LARGE + 500);
+        cluster.lagging = None;
+        cluster.advance(5);
+        for at in &ids {
+            assert_eq!(cluster.run(*at, Op::Exists).result, Ok(Reply::Bool(false)));
+        }
+        assert_eq!(cluster.run(ids[1], Op::Delete).result, Ok(Reply::Bool(false)), "the key is no longer too large");
+    }
+}
+
+/// Counter reset baselines remain until garbage collection and must not count as entries.
+#[test]
+fn an_emptied_hash_of_counters_can_be_overwritten() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    let count = |field| Op::HashIncrement { field: name(field), by: Decimal::from_integer(1), integer: true };
+    for number in 0..LARGE {
+        assert!(cluster.run(ids[number % 3], count(number / 3)).result.is_ok());
+    }
+    assert!(cluster.run(ids[0], Op::Delete).result.is_err());
+    assert_eq!(remove_all(&mut cluster, ids[0], false), LARGE.div_ceil(3));
+    assert_eq!(cluster.run(ids[1], Op::DeleteRest).result, Ok(Reply::Bool(false)));
+    assert_eq!(cluster.run(ids[1], Op::Exists).result, Ok(Reply::Bool(false)));
+    assert_eq!(cluster.run(ids[2], text()).result, Ok(Reply::Bool(true)));
+    assert_eq!(cluster.run(ids[0], Op::Get).result, Ok(Reply::Value(Some(Bytes::new()))));
+}
+
+/// Expired entries must not count against the size limit of a delete or overwrite.
+#[test]
+fn a_large_expired_set_can_be_overwritten() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    cluster.run(ids[0], Op::SetAdd { members: (0..LARGE).map(name).collect() });
+    let absent = Op::Set { value: Bytes::new(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
+    assert_eq!(cluster.run(ids[1], absent).result, Ok(Reply::Bool(false)), "the condition is still evaluated");
+    let ends = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 500), condition: DeadlineCondition::Always };
+    assert_eq!(cluster.run(ids[0], ends).result, Ok(Reply::Bool(true)));
+    cluster.advance(1);
+    assert_eq!(cluster.run(ids[1], text()).result, Ok(Reply::Bool(true)));
+    assert_eq!(cluster.run(ids[2], Op::Get).result, Ok(Reply::Value(Some(Bytes::new()))));
+}
+
+/// Deduplication must come before the size check, or a retry would delete the members added since.
+#[test]
+fn a_retried_delete_is_not_repeated_after_the_key_has_grown_again() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    let fill = || Op::SetAdd { members: (0..LARGE).map(name).collect() };
+    cluster.run(ids[0], fill());
+    let op_id = OpId::new(cluster.now.wall_ms, [201; 10]);
+    assert!(cluster.retry(ids[0], Op::Delete, op_id).result.is_err(), "the key is too large");
+    remove_all(&mut cluster, ids[0], true);
+    assert_eq!(cluster.retry(ids[0], Op::DeleteRest, op_id).result, Ok(Reply::Bool(false)));
+    cluster.run(ids[1], fill());
+    for at in &ids {
+        assert_eq!(cluster.retry(*at, Op::Delete, op_id).result, Ok(Reply::Bool(true)), "the retry is recognised");
+    }
+    assert_eq!(cluster.run(ids[2], Op::SetLength).result, Ok(Reply::Integer(LARGE as i64)));
+}

@@ -1,0 +1,238 @@
+//! Retried operations take effect once, even if two coordinators ran them without knowing of each other.
+
+use tidewater::data::consistency::Level;
+use tidewater::data::decimal::Decimal;
+use tidewater::data::id::{NodeId, OpId};
+use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
+use tidewater::node::io::Input;
+
+use super::cluster::{Cluster, layout};
+use super::network::{Network, set};
+
+fn increment() -> Op {
+    Op::Increment { by: Decimal::from_integer(1), integer: true }
+}
+
+/// Runs one increment on two coordinators: the first applies it only locally, and the second answers the retry.
+fn count_twice(cluster: &mut Cluster, ids: &[NodeId]) {
+    let op_id = OpId::new(cluster.now.wall_ms, [200; 10]);
+    cluster.unreachable = ids[1..].to_vec();
+    assert!(
+        cluster.submit_attempt(ids[0], increment(), op_id, true).is_empty(),
+        "no other owner receives the first attempt"
+    );
+    cluster.unreachable = vec![ids[0]];
+    assert_eq!(cluster.retry(ids[1], increment(), op_id).result, Ok(Reply::Integer(1)));
+}
+
+/// After an expiry, each attempt starts its own TTL generation. Deduplication must work across generations.
+#[test]
+fn an_increment_retried_after_an_expiry_counts_once() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    assert_eq!(cluster.run(ids[0], increment()).result, Ok(Reply::Integer(1)));
+    let at_ms = Some(cluster.now.wall_ms + 1_000);
+    let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
+    assert_eq!(cluster.run(ids[0], ends).result, Ok(Reply::Bool(true)));
+    cluster.advance(2);
+    count_twice(&mut cluster, &ids);
+    cluster.unreachable.clear();
+    cluster.advance(5);
+    for at in &ids {
+        assert_eq!(cluster.run(*at, Op::Get).result, Ok(Reply::Value(Some("1".into()))), "at {at}");
+    }
+}
+
+/// One attempt missed a value with an expiry time, so the two attempts are in different TTL generations.
+#[test]
+fn attempts_that_saw_different_values_count_once() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let set =
+        |value: &'static str, expiry| Op::Set { value: value.into(), condition: Condition::Always, expiry, old: false };
+    for (first, again) in [(0, 1), (1, 0)] {
+        let mut cluster = Cluster::new(&layout);
+        assert!(cluster.run(ids[0], set("0", SetExpiry::Never)).result.is_ok());
+        cluster.advance(2);
+        cluster.unreachable = vec![ids[0]];
+        let at_ms = cluster.now.wall_ms + 600_000;
+        assert!(cluster.run(ids[1], set("5", SetExpiry::At(at_ms))).result.is_ok());
+        let op_id = OpId::new(cluster.now.wall_ms, [200; 10]);
+        for (at, is_retry) in [(first, false), (again, true)] {
+            cluster.unreachable = ids.iter().copied().filter(|id| *id != ids[at]).collect();
+            cluster.submit_attempt(ids[at], increment(), op_id, !is_retry);
+        }
+        cluster.unreachable.clear();
+        for _ in 0..2 {
+            cluster.advance(5);
+            for at in &ids {
+                assert_eq!(cluster.run(*at, Op::Get).result, Ok(Reply::Value(Some("6".into()))), "{first} at {at}");
+            }
+            // The count stays right after a later running total includes the increment.
+            let more = cluster.run(ids[first], increment()).result;
+            assert_eq!(more, Ok(Reply::Integer(7)));
+            let less = Op::Increment { by: Decimal::from_integer(-1), integer: true };
+            assert_eq!(cluster.run(ids[first], less).result, Ok(Reply::Integer(6)));
+        }
+        assert!(cluster.run(ids[2], set("1", SetExpiry::Never)).result.is_ok());
+        cluster.advance(5);
+        assert_eq!(cluster.run(ids[0], Op::Get).result, Ok(Reply::Value(Some("1".into()))));
+    }
+}
+
+/// The duplicate and its removal sum to 0, which must read as an absent key and not as the value 0.
+#[test]
+fn a_retried_increment_that_was_deleted_leaves_no_value() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    count_twice(&mut cluster, &ids);
+    assert_eq!(cluster.run(ids[1], Op::Delete).result, Ok(Reply::Bool(true)));
+    cluster.unreachable.clear();
+    cluster.advance(5);
+    for at in &ids {
+        assert_eq!(cluster.run(*at, Op::Get).result, Ok(Reply::Value(None)), "at {at}");
+        assert_eq!(cluster.run(*at, Op::Exists).result, Ok(Reply::Bool(false)), "at {at}");
+    }
+    assert_eq!(cluster.run(ids[0], increment()).result, Ok(Reply::Integer(1)));
+}
+
+/// Increments with client-chosen operation IDs must not each keep a row that every later increment reads.
+#[test]
+fn increments_with_operation_ids_count_once_and_use_few_rows() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let mut cluster = Cluster::new(&layout);
+    cluster.run(ids[0], Op::Exists);
+    for number in 0..50_u8 {
+        cluster.advance(1);
+        let op_id = OpId::new(cluster.now.wall_ms, [number; 10]);
+        let away = ids[usize::from(number) % 3];
+        for at in &ids {
+            // Every fifth increment misses one owner and is retried too.
+            cluster.unreachable = if number % 5 == 0 { vec![away] } else { Vec::new() };
+            if !cluster.unreachable.contains(at) {
+                assert!(cluster.run_with_id(*at, increment(), op_id).result.is_ok(), "{number} at {at}");
+            }
+        }
+        cluster.unreachable.clear();
+    }
+    cluster.advance(5);
+    for at in &ids {
+        assert_eq!(cluster.run(*at, Op::Get).result, Ok(Reply::Value(Some("50".into()))), "at {at}");
+        assert!(cluster.rows(*at) < 12, "{} rows at {at}", cluster.rows(*at));
+    }
+}
+
+/// A client whose reply was lost must not get a retry reply claiming that it acquired a lock that another client holds.
+#[test]
+fn a_retry_gets_the_first_reply_or_an_unknown_outcome() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let set =
+        |value: &'static str, condition, old| Op::Set { value: value.into(), expiry: SetExpiry::Never, condition, old };
+    let add = Op::SetAdd { members: vec!["a".into(), "b".into()] };
+    let pick = Op::SetPick { count: 1, repeat: false, remove: true, seed: 7 };
+    let absent = Op::HashSet { fields: vec![("f".into(), "v".into())], absent_only: true };
+    for (value_held, op) in [
+        (Some(set("other", Condition::Always, false)), set("mine", Condition::Absent, false)),
+        (None, set("mine", Condition::Absent, false)),
+        (None, set("mine", Condition::Present, false)),
+        (Some(set("other", Condition::Always, false)), set("mine", Condition::Present, false)),
+        (Some(set("other", Condition::Always, false)), Op::GetDelete),
+        (Some(set("other", Condition::Always, false)), set("mine", Condition::Always, true)),
+        (Some(set("other", Condition::Always, false)), Op::GetExpire { at_ms: None }),
+        (None, Op::GetDelete),
+        (Some(add), pick.clone()),
+        (None, pick),
+        (None, absent.clone()),
+        (Some(absent.clone()), absent),
+    ] {
+        let mut cluster = Cluster::new(&layout);
+        if let Some(value_held) = value_held {
+            cluster.run(ids[0], value_held);
+        }
+        let op_id = OpId::new(cluster.now.wall_ms, [9; 10]);
+        let first = cluster.retry(ids[0], op.clone(), op_id).result;
+        for node in &ids {
+            let actual = cluster.retry(*node, op.clone(), op_id).result;
+            let is_unknown = matches!(actual, Err(RequestError::Timeout { .. }));
+            assert!(
+                actual == first || is_unknown && matches!(op, Op::GetDelete | Op::Set { old: true, .. }),
+                "{op:?}: {first:?}, then {actual:?}"
+            );
+        }
+    }
+}
+
+/// As in Redis, only the sum matters: 10.5 + 0.5 is an integer.
+#[test]
+fn a_decimal_that_became_an_integer_can_be_incremented() {
+    let layout = layout(&["n1"], 1);
+    let id = layout.members[0].id;
+    let mut cluster = Cluster::new(&layout);
+    let expiry = SetExpiry::Never;
+    cluster.run(id, Op::Set { value: "10.5".into(), expiry, condition: Condition::Always, old: false });
+    assert!(cluster.run(id, increment()).result.is_err());
+    let half = Decimal::parse(b"0.5").expect("a number");
+    assert!(cluster.run(id, Op::Increment { by: half, integer: false }).result.is_ok());
+    assert_eq!(cluster.run(id, increment()).result, Ok(Reply::Integer(12)));
+}
+
+/// A pop that finds the set empty propagates an earlier removal. Its retry must not report the removed member as
+/// popped.
+#[test]
+fn a_retried_pop_does_not_return_a_member_that_another_client_removed() {
+    let layout = layout(&["n1", "n2", "n3"], 3);
+    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let members = || vec!["job".into()];
+    for behind in &ids {
+        for at in &ids {
+            let mut cluster = Cluster::new(&layout);
+            cluster.run(ids[0], Op::SetAdd { members: members() });
+            cluster.advance(3);
+            cluster.lagging = Some(*behind);
+            let other = ids.iter().find(|id| *id != behind).unwrap();
+            assert_eq!(cluster.run(*other, Op::SetRemove { members: members() }).result, Ok(Reply::Integer(1)));
+            cluster.lagging = None;
+            let pick = Op::SetPick { count: 1, repeat: false, remove: true, seed: 7 };
+            let op_id = OpId::new(cluster.now.wall_ms, [9; 10]);
+            for _ in 0..3 {
+                let actual = cluster.retry(*at, pick.clone(), op_id).result;
+                let is_none = matches!(&actual, Ok(Reply::Members(members)) if members.is_empty());
+                assert!(is_none || matches!(actual, Err(RequestError::Timeout { .. })), "{actual:?}");
+            }
+        }
+    }
+}
+
+/// A Redis client times out and retries on another node with a new operation ID. Its first attempt arrives late.
+#[test]
+fn a_cancelled_write_does_not_overwrite_the_clients_next_write() {
+    for (op, has_hung_up, value_held) in [
+        (set("old"), false, Some("old")),
+        (set("old"), true, Some("new")),
+        (Op::Delete, false, None),
+        (Op::Delete, true, Some("new")),
+    ] {
+        let mut net = Network::new();
+        net.run(0, set("first"), None).unwrap();
+        let late = net.submit_sole(0, op.clone());
+        let in_flight = std::mem::take(&mut net.in_flight);
+        net.advance_ms(1_000);
+        if has_hung_up {
+            net.turn(0, Some(Input::Left([late].into())));
+        }
+        for next in [op, set("new")] {
+            let ticket = net.start(1, Level::Quorum, next);
+            net.deliver_between(1, 2);
+            assert!(net.answer(ticket).is_ok());
+        }
+        let since = std::mem::replace(&mut net.in_flight, in_flight);
+        net.deliver_except(|_| false);
+        net.in_flight.extend(since);
+        net.deliver_except(|_| false);
+        net.assert_reads_everywhere(&Op::Get, &Reply::Value(value_held.map(Into::into)));
+    }
+}
