@@ -18,7 +18,7 @@ use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Space, Storage};
 use tidewater::wire::codec;
 use tidewater::wire::message::{Body, Fence, PeerMessage};
-use tidewater::wire::status::ScrubStatus;
+use tidewater::wire::status::{KeyStatus, ScrubStatus};
 
 /// The time at which every test starts.
 pub const START: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };
@@ -236,10 +236,15 @@ impl Cluster {
 
     /// Like [`Self::run`], with the given consistency.
     pub fn run_with(&mut self, node: NodeId, consistency: Consistency, op: Op) -> Response {
+        self.run_on_key(node, "k", consistency, op)
+    }
+
+    /// Like [`Self::run_with`], on the given key.
+    pub fn run_on_key(&mut self, node: NodeId, key: &str, consistency: Consistency, op: Op) -> Response {
         self.next += 1;
         self.now.mono_us += 1_000;
         self.now.wall_ms += 1;
-        let fresh = Request::new(Key::new(Bytes::from_static(b"k")), op);
+        let fresh = Request::new(Key::new(key.to_string()), op);
         let op_id = Some(OpId::new(self.now.wall_ms, [self.next as u8; 10]));
         let request = Request { op_id, consistency, fresh: true, ..fresh };
         let answers = self.deliver(node, Input::Request { ticket: self.next, request, sole: false });
@@ -254,9 +259,14 @@ impl Cluster {
 
     /// Returns the number of rows that a node stores for the key, up to the limit of `Shard::explain`.
     pub fn rows(&mut self, node: NodeId) -> usize {
+        self.explain(node, "k").rows.len()
+    }
+
+    /// Returns a node's local state for a key.
+    pub fn explain(&mut self, node: NodeId, key: &str) -> KeyStatus {
         let Node { shard, store } = self.nodes.get_mut(&node).unwrap();
-        let turn = Turn::new(store as &dyn tidewater::storage::Storage);
-        shard.explain(self.now, &Key::new(Bytes::from_static(b"k")), &turn).unwrap().rows.len()
+        let turn = Turn::new(store as &dyn Storage);
+        shard.explain(self.now, &Key::new(key.to_string()), &turn).unwrap()
     }
 
     /// Runs a scrub on a node. Returns its result and the largest number of rows compared in one tick.
