@@ -59,6 +59,10 @@ pub enum InjectedBug {
     MixedForgotten,
     CountsNotTold,
     PagesOfOne,
+    ExpiredRequestsRun,
+    GenerationsUnordered,
+    BootstrappingOwnersCount,
+    EmptyFallbacksIgnored,
 }
 
 impl InjectedBug {
@@ -120,6 +124,10 @@ impl InjectedBug {
     pub fn name(self) -> &'static str {
         match self {
             InjectedBug::None => "none",
+            InjectedBug::ExpiredRequestsRun => "expired_requests_run",
+            InjectedBug::GenerationsUnordered => "generations_unordered",
+            InjectedBug::BootstrappingOwnersCount => "bootstrapping_owners_count",
+            InjectedBug::EmptyFallbacksIgnored => "empty_fallbacks_ignored",
             InjectedBug::PagesOfOne => "pages_of_one",
             InjectedBug::CountsNotTold => "counts_not_told",
             InjectedBug::OldRowsHeld => "old_rows_held",
@@ -177,6 +185,10 @@ impl InjectedBug {
     pub fn breaks(self) -> &'static str {
         match self {
             InjectedBug::None => "nothing",
+            InjectedBug::ExpiredRequestsRun => "a request creates no write after its deadline",
+            InjectedBug::GenerationsUnordered => "a TTL reaches every generation that a client started",
+            InjectedBug::BootstrappingOwnersCount => "an owner that has not caught up does not count as an owner",
+            InjectedBug::EmptyFallbacksIgnored => "a fallback node without hints completes a sloppy quorum",
             InjectedBug::PagesOfOne => "a key scan asks a majority of the owners",
             InjectedBug::CountsNotTold => "overwriting a counter discards the increments made before the write",
             InjectedBug::IncarnationResumed => "a node uses a new incarnation after a crash",
