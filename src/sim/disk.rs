@@ -1,8 +1,8 @@
-//! A disk that forgets what was not synced.
+//! A simulated disk that loses unsynced writes in a power cut.
 //!
-//! What is committed is readable at once. A killed process loses nothing; a power cut keeps everything synced and a prefix of the
-//! batches after it, whole ones, which is what RocksDB gives with point-in-time recovery (`storage::Storage`, promises 2 and 3).
-//! One thread: nothing here is shared.
+//! A commit is readable immediately, and killing the process loses nothing. A power cut keeps all synced batches and a
+//! prefix of the later ones, as RocksDB does with point-in-time recovery (see `storage::Storage`). The disk is not
+//! thread-safe.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,20 +14,21 @@ use crate::storage::{Batch, Op, Space, Storage, StoreError};
 
 type Spaces = [BTreeMap<Bytes, Bytes>; Space::ALL.len()];
 
+/// An in-memory store that can simulate power cuts, I/O errors, corruption and restores from a backup.
 #[derive(Default)]
 pub struct SimDisk {
     live: RefCell<Spaces>,
     durable: RefCell<Spaces>,
     unsynced: RefCell<Vec<Batch>>,
     broken: Cell<Broken>,
-    /// Planted: a read that fails finds nothing instead.
+    /// An injected bug: if true, a failed read returns "not found" instead of an error.
     pub hides_errors: Cell<bool>,
-    /// What was durable at an earlier moment, and how many commits there had been.
+    /// A copy of the durable state at an earlier time, with the number of commits that it contains.
     backup: RefCell<Option<(Box<Spaces>, u64)>>,
     commits: Cell<u64>,
 }
 
-/// Which calls fail.
+/// Selects which operations of a simulated disk fail with an I/O error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Broken {
     #[default]
@@ -37,12 +38,12 @@ pub enum Broken {
 }
 
 impl SimDisk {
-    /// How many batches a power cut could take.
+    /// Returns the number of committed batches that a power cut could lose.
     pub fn unsynced(&self) -> usize {
         self.unsynced.borrow().len()
     }
 
-    /// A power cut that keeps the first `keep` of the batches that were not synced.
+    /// Simulates a power cut that keeps only the first `keep` unsynced batches.
     pub fn cut_power(&self, keep: usize) {
         let mut durable = self.durable.borrow_mut();
         for batch in self.unsynced.borrow_mut().drain(..).take(keep) {
@@ -51,19 +52,19 @@ impl SimDisk {
         *self.live.borrow_mut() = durable.clone();
     }
 
-    /// An empty disk in its place.
+    /// Erases the disk, as if it had been replaced.
     pub fn wipe(&self) {
         *self.live.borrow_mut() = Spaces::default();
         *self.durable.borrow_mut() = Spaces::default();
         self.unsynced.borrow_mut().clear();
     }
 
-    /// From now on these calls fail. Gives which did before.
+    /// Sets which operations fail from now on, and returns the previous setting.
     pub fn set_broken(&self, broken: Broken) -> Broken {
         self.broken.replace(broken)
     }
 
-    /// A row is another from now on, or gone, as if it had always been so.
+    /// Silently corrupts a row: overwrites it, or deletes it if `value` is `None`.
     pub fn damage(&self, key: Bytes, value: Option<Bytes>) {
         for spaces in [&self.live, &self.durable] {
             let rows = &mut spaces.borrow_mut()[Space::Rows.index()];
@@ -74,13 +75,13 @@ impl SimDisk {
         }
     }
 
-    /// Keeps what is durable now, to be restored one day.
+    /// Saves a copy of the durable state for [`SimDisk::restore`].
     pub fn back_up(&self) {
         let unsynced = self.unsynced() as u64;
         *self.backup.borrow_mut() = Some((Box::new(self.durable.borrow().clone()), self.commits.get() - unsynced));
     }
 
-    /// Restores what was kept. Gives how many commits that loses; `None`: nothing was kept.
+    /// Restores the saved copy. Returns the number of commits lost, or `None` if there is no copy.
     pub fn restore(&self) -> Option<u64> {
         let (spaces, commits) = self.backup.borrow_mut().take()?;
         *self.live.borrow_mut() = (*spaces).clone();
@@ -206,26 +207,26 @@ mod tests {
         assert!(has(&disk, "a") && has(&disk, "b") && !has(&disk, "c"));
         put(&disk, "d");
         disk.cut_power(0);
-        assert!(has(&disk, "b") && !has(&disk, "d"), "what survived one cut survives the next");
+        assert!(has(&disk, "b") && !has(&disk, "d"), "a batch that survived one power cut survives the next");
         disk.wipe();
         assert!(!has(&disk, "a"));
     }
 
     #[test]
-    fn an_old_disk_has_what_it_had() {
+    fn a_restore_returns_to_the_durable_state_at_backup_time() {
         let disk = SimDisk::default();
         put(&disk, "a");
         disk.sync().unwrap();
         put(&disk, "b");
         disk.back_up();
         put(&disk, "c");
-        assert_eq!(disk.restore(), Some(2), "what was not synced is in no copy");
+        assert_eq!(disk.restore(), Some(2), "unsynced batches are not in the backup");
         assert!(has(&disk, "a") && !has(&disk, "b") && !has(&disk, "c"));
         assert_eq!(disk.restore(), None);
     }
 
     #[test]
-    fn a_broken_disk_never_says_absent() {
+    fn a_broken_disk_returns_errors_instead_of_not_found() {
         let disk = SimDisk::default();
         disk.set_broken(Broken::Everything);
         assert!(disk.get(Space::Rows, b"a").is_err());

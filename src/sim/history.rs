@@ -1,4 +1,5 @@
-//! What clients asked and were told: the only thing that the end-to-end checkers believe.
+//! The client history: every operation that the simulated clients issued, and its outcome. The end-to-end checkers
+//! compare it with the final state.
 
 use bytes::Bytes;
 
@@ -6,44 +7,45 @@ use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
 use crate::data::op::{Op, Reply, Request, RequestError};
 
-/// How a call ended, all its tries together.
+/// The outcome of a client operation, over all its attempts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// Still waited for.
+    /// The client is still waiting.
     Open,
     Acked,
-    /// Every try was told that nothing happened.
+    /// Every attempt was refused without taking effect.
     NotApplied,
-    /// It may have happened, once or never, then or later.
+    /// The operation may take effect at most once, possibly after the client stopped waiting.
     Unknown,
 }
 
-/// One thing that a client wanted, however many tries it took.
+/// One client operation, including all its attempts.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub client: usize,
     pub request: Request,
     pub begun_us: u64,
-    /// `u64::MAX` while it is open or its outcome is unknown: it may yet happen.
+    /// Simulated time at which the operation ended. `u64::MAX` while it is open or its outcome is unknown, because it
+    /// may still take effect.
     pub ended_us: u64,
     pub end: End,
     pub tries: u32,
-    /// Nobody listens for an answer to the last try any more, and none has been sent since.
+    /// True if the client has abandoned its latest attempt and not sent another yet.
     pub given_up: bool,
-    /// Sent to one node and never again.
+    /// True if the operation is sent to one node and never retried.
     pub sole: bool,
-    /// Some try may have happened.
+    /// True if some attempt may have taken effect.
     pub maybe: bool,
-    /// What the last try that was refused was told.
+    /// The error of the most recent refused attempt.
     pub refused: Option<RequestError>,
     pub reply: Option<Reply>,
     pub receipt: Option<Receipt>,
-    /// Siblings that the context given with a put had read.
+    /// For a sibling write, the values that the client had read and that the write therefore replaces.
     pub read: Vec<Bytes>,
 }
 
 impl Call {
-    /// One that has just begun, and has not been sent yet.
+    /// Creates an operation that has started but has not been sent yet.
     pub fn new(client: usize, request: Request, begun_us: u64) -> Self {
         Self {
             client,
@@ -70,17 +72,17 @@ impl Call {
         self.request.op_id.expect("every call of the simulator has an operation id")
     }
 
-    /// Has any node been given it?
+    /// Returns true if the operation has been sent to any node.
     pub fn was_sent(&self) -> bool {
         !self.request.fresh
     }
 
-    /// May this call have left an effect?
+    /// Returns true unless the operation is known to have had no effect.
     pub fn may_have_happened(&self) -> bool {
         self.end != End::NotApplied
     }
 
-    /// Owners that acknowledged, stand-ins not counted.
+    /// Returns the number of owners that acknowledged the operation, not counting fallback nodes.
     pub fn owner_acks(&self) -> usize {
         self.receipt.as_ref().map_or(0, Receipt::owners)
     }
@@ -92,7 +94,7 @@ pub struct History {
 }
 
 impl History {
-    /// Mutations of keys whose name begins with `kind`, with their numbers.
+    /// Returns the writes to keys whose first byte is `kind`, each with its index in the history.
     pub fn mutations(&self, kind: u8) -> impl Iterator<Item = (usize, &Call)> {
         self.calls
             .iter()
@@ -100,7 +102,7 @@ impl History {
             .filter(move |(_, call)| !call.op().is_read() && call.request.key.bytes.first() == Some(&kind))
     }
 
-    /// Reads, answered, of keys whose name begins with `kind`.
+    /// Returns the successful reads of keys whose first byte is `kind`.
     pub fn reads(&self, kind: u8) -> impl Iterator<Item = &Call> {
         self.calls.iter().filter(move |call| {
             call.op().is_read() && call.end == End::Acked && call.request.key.bytes.first() == Some(&kind)

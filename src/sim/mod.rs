@@ -1,65 +1,79 @@
-//! WHETHER it holds: the real node code of a whole cluster in one thread, driven by one seed, in a world that tries to break it.
+//! The deterministic simulator: runs the real node code of a whole cluster in one thread, injects faults drawn from a
+//! seed, and checks the store's guarantees.
 //!
 //! ```text
-//!   seed ──> plan (cluster, load, every fault with its moment)
-//!               │
-//!   heap of events ──> world ──┬── node: real Shard + simulated disk + two clocks
-//!               ^              ├── network: loss, delay, doubles, cuts
-//!               └──────────────┴── clients: operations, retries ──> history
-//!                                        every batch ──> ghost (which disk held what, when)
-//!   phase one hurts; phase two heals ──> roll call: everybody answers ──> check/*: one file for each promise
-//!   many seeds ──> summary: what was met, what broke      a failing one ──> shrink: a smaller world that still fails
-//! ```
-//! Same seed, same trace, on every machine: nothing here reads a clock, the environment or the order of a hash map. The checkers
-//! believe the history and the disks, never a node's word.
+//! seed ──> plan (cluster, workload, timed faults)
+//!             │
+//! event queue ──> world ──┬── nodes: real shards, each with a simulated disk and clocks
+//!             ^           ├── network: loss, delay, duplication, partitions
+//!             └───────────┴── clients: operations and retries ──> history
+//!                             every commit ──> oracle (which disk held which write, and when)
 //!
-//! It does not simulate threads, QUIC, RocksDB or membership: those have tests of their own.
+//! fault phase ──> healing ──> final reads ──> check/* (one file per guarantee)
+//! many seeds ──> summary (coverage and failures)      a failing seed ──> shrink
+//! ```
+//! The same seed gives the same trace on every machine, because this module never depends on a real clock, the
+//! environment or hash-map order. The checkers rely on the client history and the disk contents.
+//!
+//! Threads, QUIC, RocksDB and the membership protocol are not simulated; they have their own tests. See
+//! `docs/design/simulator.md`.
 
 pub mod check;
 pub mod disk;
-pub mod ghost;
+pub mod final_reads;
 pub mod history;
 pub mod load;
+pub mod oracle;
 pub mod plan;
 pub mod random;
-pub mod roll_call;
 pub mod shrink;
 pub mod summary;
 pub mod trace;
 pub mod world;
 
+// Former module names, kept so that existing programs still compile.
+#[doc(hidden)]
+pub mod ghost {
+    pub use super::oracle::*;
+}
+#[doc(hidden)]
+pub mod roll_call {
+    pub use super::final_reads::*;
+}
+
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use check::{Violation, convergence};
 use plan::{Aim, Plan};
 use random::Random;
 use trace::Trace;
 use world::{Node, World};
 
-/// All partitions of a small cluster, compared three times where they differ.
+/// Time limit for a scrub of all partitions, including the repeated comparisons of a mismatch.
 const SCRUBBED_WITHIN_US: u64 = 120_000_000;
-/// A partition taken anew.
-const MENDED_WITHIN_US: u64 = 60_000_000;
+/// Time limit for restoring a corrupted partition by full sync.
+const REPAIRED_WITHIN_US: u64 = 60_000_000;
 
-/// How a run is made. The defaults are what the tests run.
+/// The settings of one simulator run. The test suite uses the defaults.
 #[derive(Clone, Debug)]
 pub struct SimOptions {
-    /// How long phase one lasts, in microseconds of simulated time. A plan may take three times as long.
+    /// Length of the fault phase, in microseconds of simulated time. Some plans triple it.
     pub hurt_us: u64,
-    /// Within this much simulated time after healing all owners must hold the same.
+    /// Simulated time after healing within which all replicas must converge.
     pub level_within_us: u64,
-    /// Within this much nothing may be left in hints and logs, and nothing wait to be dropped.
+    /// Simulated time after healing within which all hints must be delivered, logs trimmed and garbage collected.
     pub idle_within_us: u64,
-    /// Keep a readable line for each event: the last ones, or all.
+    /// Which events to keep as readable trace lines.
     pub lines: Lines,
-    /// Which worlds are drawn.
+    /// The scenario family from which the plan is drawn.
     pub aim: Aim,
-    /// A rule that the nodes break, to see whether it is seen.
-    pub planted: Planted,
+    /// A bug to inject into the nodes, to test that a checker detects it.
+    pub planted: InjectedBug,
 }
 
+/// Which trace lines a run keeps: none, the most recent ones, or all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lines {
     None,
@@ -75,38 +89,38 @@ impl Default for SimOptions {
             idle_within_us: 240_000_000,
             lines: Lines::None,
             aim: Aim::Usual,
-            planted: Planted::None,
+            planted: InjectedBug::None,
         }
     }
 }
 
-/// What came of one seed.
+/// The result of one simulator run.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     pub seed: u64,
     pub violation: Option<Violation>,
-    /// Equal for equal seeds, on every machine.
+    /// A hash of all events. Equal seeds and settings give equal hashes on every machine.
     pub trace_hash: u64,
-    /// How often each fault and each rare path was met.
+    /// How often each kind of fault and each rare code path occurred.
     pub coverage: BTreeMap<String, u64>,
     pub events: u64,
     pub simulated_us: u64,
-    /// Simulated time from healing until all owners held the same.
+    /// Simulated time from healing until all replicas had converged.
     pub level_after_us: u64,
     pub lines: Vec<String>,
 }
 
-/// Runs one seed.
+/// Draws a plan from the seed and runs it.
 pub fn run(seed: u64, options: &SimOptions) -> Verdict {
     run_plan(seed, Plan::draw(&Random::new(seed), options.hurt_us, options.aim), options)
 }
 
-/// Runs a plan. The seed draws what the plan leaves open: delays, clients' choices, identities. A panic of a node is a broken promise
-/// like any other.
+/// Runs a given plan. The seed determines the rest: message delays, client operations and IDs. A panic in a node is
+/// reported as a violation.
 pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     catch_unwind(|| run_world(seed, plan, options)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("with nothing said");
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message");
         let violation = Violation { checker: "panic", at_us: 0, message: text.to_string() };
         Verdict {
             seed,
@@ -140,7 +154,7 @@ fn run_world(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     }
 }
 
-/// Phase two. Gives the time until all was equal.
+/// Ends all faults, waits for convergence and runs the final checks. Returns the time that convergence took.
 fn heal(world: &mut World, options: &SimOptions) -> u64 {
     if world.violation.is_some() {
         return 0;
@@ -153,17 +167,18 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
         world.violate(checker, message);
     }
     if world.violation.is_none()
-        && let Err(message) = roll_call::hold(world)
+        && let Err(message) = final_reads::hold(world)
     {
         world.violate("roll_call", message);
     }
-    // What it left is a few notes. That logs and the like come to nothing was seen just before, and takes long.
+    // The final reads wrote a few no-op entries, so wait for convergence again. Skip the slow wait for idleness, which
+    // was just checked.
     let until_us = world.now_us + options.level_within_us;
     while world.violation.is_none()
         && let Err(message) = convergence::equal(world)
     {
         if world.now_us > until_us {
-            world.violate("convergence", format!("what was asked last has not reached everybody: {message}"));
+            world.violate("convergence", format!("the replicas did not converge after the final reads: {message}"));
         }
         world.run_until(world.now_us + 100_000);
     }
@@ -176,7 +191,7 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
     level_after_us
 }
 
-/// Waits until all owners hold the same and nothing is left to be done. Gives the time until all was equal.
+/// Waits until the replicas have converged and all background work is done. Returns the time that convergence took.
 fn settle(world: &mut World, options: &SimOptions) -> u64 {
     let begun_us = world.now_us;
     let mut level_after_us = None;
@@ -201,26 +216,27 @@ fn settle(world: &mut World, options: &SimOptions) -> u64 {
     if world.violation.is_none()
         && let Err(message) = convergence::equal(world)
     {
-        world.violate("convergence", format!("level before and not any more: {message}"));
+        world.violate("convergence", format!("the replicas diverged after converging: {message}"));
     }
     level_after_us.unwrap_or(0)
 }
 
-/// All is level: a scrub must find nothing, and then what was damaged under everybody's eyes; and it is mended.
+/// Checks scrubbing on the converged cluster: a scrub must find nothing at first, and must then detect and repair a
+/// corrupted row.
 fn scrub(world: &mut World) {
     if !run_scrub(world) {
         return;
     }
-    // Later an owner may have just forgotten what was damaged.
+    // Check for skipped partitions only now. After the corruption an owner may be resyncing and cannot be compared.
     if world.nodes.iter().flat_map(Node::statuses).any(|status| status.scrub.skipped > 0) {
-        return world.violate("scrub", "a scrub of owners that are level could not compare them".into());
+        return world.violate("scrub", "a scrub skipped a partition of a converged cluster".into());
     }
     let findings = |world: &World, of: &dyn Fn(usize) -> bool| -> u64 {
         let shards = world.nodes.iter().enumerate().filter(|(node, _)| of(*node)).flat_map(|(_, node)| node.statuses());
         shards.map(|status| status.scrub.findings).sum()
     };
     if findings(world, &|_| true) > 0 {
-        return world.violate("scrub", "a scrub of owners that are level found that they differ".into());
+        return world.violate("scrub", "a scrub found a mismatch in a converged cluster".into());
     }
     let Some(victim) = world.damage() else { return };
     if !run_scrub(world) {
@@ -230,19 +246,19 @@ fn scrub(world: &mut World) {
         let scrubs: Vec<_> = world.nodes.iter().flat_map(Node::statuses).map(|status| status.scrub).collect();
         return world.violate("scrub", format!("node {victim} did not find its damaged row: {scrubs:?}"));
     }
-    let mut until_us = world.now_us + MENDED_WITHIN_US;
+    let mut until_us = world.now_us + REPAIRED_WITHIN_US;
     let mut again = true;
     while let Err(message) = convergence::equal(world) {
         if world.now_us > until_us && std::mem::take(&mut again) {
-            // A node that minted something while it compared does not drop that with the rest, and says that it is to be scrubbed again.
+            // A node that wrote to the partition during the comparison keeps its copy and asks for another scrub.
             if !run_scrub(world) {
                 return;
             }
-            until_us = world.now_us + MENDED_WITHIN_US;
+            until_us = world.now_us + REPAIRED_WITHIN_US;
             continue;
         }
         if world.now_us > until_us {
-            world.violate("scrub", format!("what a scrub found was not mended: {message}"));
+            world.violate("scrub", format!("the corruption that a scrub found was not repaired: {message}"));
         }
         if world.violation.is_some() {
             return;
@@ -250,11 +266,11 @@ fn scrub(world: &mut World) {
         world.run_until(world.now_us + 500_000);
     }
     if let Err((_, message)) = check::final_state(world) {
-        world.violate("scrub", format!("mended, and not what it was: {message}"));
+        world.violate("scrub", format!("the state is wrong after a scrub repair: {message}"));
     }
 }
 
-/// Scrubs everywhere. False: a promise was broken.
+/// Runs a scrub on every node. Returns false if a violation has occurred.
 fn run_scrub(world: &mut World) -> bool {
     if world.violation.is_some() {
         return false;
@@ -264,7 +280,7 @@ fn run_scrub(world: &mut World) -> bool {
     world.run_until(world.now_us + 100_000);
     while world.violation.is_none() && world.is_scrubbing() {
         if world.now_us > until_us {
-            world.violate("scrub", "a scrub does not come to its end".into());
+            world.violate("scrub", "a scrub did not finish".into());
         }
         world.run_until(world.now_us + 100_000);
     }

@@ -1,7 +1,8 @@
-//! The only source of chance: a small generator of our own, so that a seed means the same on every machine and for ever.
+//! The simulator's only source of randomness. It is implemented here so that a seed gives the same numbers on every
+//! machine and with every dependency version.
 //!
-//! splitmix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014). Every component has a stream of its
-//! own, so that one more draw in one does not shift the others.
+//! The algorithm is splitmix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014). Each
+//! component has its own stream, so an extra draw in one does not shift the others.
 
 use crate::data::id::{hash64, mix64};
 
@@ -15,7 +16,7 @@ impl Random {
         Self { state: mix64(seed ^ 0x5851_f42d_4c95_7f2d) }
     }
 
-    /// A stream of its own, named. Drawing from it does not change this one.
+    /// Derives an independent stream from this one and `name`, without advancing this one.
     pub fn fork(&self, name: &str) -> Self {
         Self { state: mix64(self.state ^ hash64(name.as_bytes())) }
     }
@@ -25,27 +26,27 @@ impl Random {
         mix64(self.state)
     }
 
-    /// A number below `bound`; 0 for a bound of 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { ((u128::from(self.draw()) * u128::from(bound)) >> 64) as u64 }
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
-    /// True in `ppm` of a million cases.
+    /// Returns true with a probability of `ppm` parts per million.
     pub fn chance(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// One of a list that is not empty.
+    /// Returns a random element of a non-empty list.
     pub fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
         &list[self.below(list.len() as u64) as usize]
     }
 
-    /// An index below `count`, small ones far more often than large ones.
+    /// Returns an index below `count`, with small indices much more likely than large ones.
     pub fn skewed(&mut self, count: u64) -> u64 {
         let first = self.below(count);
         if self.chance(500_000) { self.below(first + 1) } else { first }
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_pinned_and_apart() {
+    fn streams_are_reproducible_and_independent() {
         let mut one = Random::new(1);
         assert_eq!(one.fork("net").draw(), Random::new(1).fork("net").draw());
         assert_ne!(one.fork("net").draw(), one.fork("disk").draw());

@@ -1,21 +1,23 @@
-//! From a world that fails to a smaller one that still does: fewer faults, fairer weather, fewer clients, nodes and keys, less time.
+//! Shrinks a failing simulator plan: fewer faults, a more reliable network, fewer clients, nodes and keys, and a
+//! shorter run.
 //!
-//! Any smaller plan is a world of its own, in which the failure may or may not come about: what is looked for is one in which it does,
-//! by the same checker. Faults go by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
-//! 2002), everything else by trying what is smaller.
+//! A smaller plan produces a different execution, so each candidate is run and kept only if the same checker fails.
+//! Faults are removed by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
+//! 2002); the other settings are reduced one at a time.
 
 use super::plan::{Plan, Weather};
 use super::{SimOptions, Verdict, run_plan};
 
-/// What was found.
+/// The smallest failing plan found so far, with its verdict.
 pub struct Shrunk {
     pub plan: Plan,
     pub verdict: Verdict,
-    /// Worlds that were run for it.
+    /// Number of plans run during the search.
     pub tried: u64,
 }
 
-/// Looks for a smaller plan that fails by the same checker, in at most `tries_max` runs. `None`: the seed does not fail.
+/// Searches for a smaller plan that fails in the same checker, using at most `tries_max` runs. Returns `None` if the
+/// given plan does not fail.
 pub fn shrink(
     seed: u64,
     plan: Plan,
@@ -50,7 +52,7 @@ pub fn shrink(
     }
 }
 
-/// Nothing after the failure matters.
+/// Tries to shorten the fault phase to a fraction of the time at which the failure occurred.
 fn cut_short(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bool) -> bool {
     let failed_us = best.verdict.violation.as_ref().map_or(0, |violation| violation.at_us);
     let mut any = false;

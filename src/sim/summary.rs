@@ -1,4 +1,4 @@
-//! What a range of seeds came to: how much was simulated, what was met, what broke.
+//! Aggregates the results of many simulator runs: totals, coverage and failures.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use super::Verdict;
 use super::plan::Kind;
 use crate::wire::counters::meaning;
 
-/// Failures that are kept whole; of more only the count and the seeds are.
+/// Maximum number of failures whose full verdict is kept. Further failures record only their seed.
 const FAILURES_MAX: usize = 100;
-/// A range of so many seeds must have met everything that [`rare`] names and every kind of fault.
+/// A run of at least this many seeds must cover every path in [`rare`] and every kind of fault.
 pub const SEEDS_THAT_MEET_ALL: u64 = 1_000;
 
-/// Paths that a run of many seeds must have been through, by the name of their count, or it has proved less than it seems: what nodes count ...
+/// The node counters of rarely taken code paths that a large run must cover.
 const RARE_IN_NODES: &[&str] = &[
     "clock_ahead_refused_total",
     "counter_rows_dropped_total",
@@ -47,57 +47,57 @@ const RARE_IN_NODES: &[&str] = &[
     "syncing_refused_total",
 ];
 
-/// ... and what the simulator does, with what it means.
+/// The rare simulator events that a large run must cover, with their descriptions.
 const RARE_IN_WORLDS: &[(&str, &str)] = &[
-    ("calls_acked", "calls answered as done"),
-    ("calls_unknown", "calls of unknown outcome"),
-    ("crash_between_commit_and_send", "a crash between the commit and the sending"),
+    ("calls_acked", "operations acknowledged"),
+    ("calls_unknown", "operations with an unknown outcome"),
+    ("crash_between_commit_and_send", "a crash between a commit and its messages"),
     ("dots_lost_with_disks", "a write lost with the only disk that had it"),
-    ("members_fenced_out", "a member that was away beyond the horizon, emptied and taken back"),
-    ("power_cut_batches_lost", "batches lost with the power"),
-    ("refused_timeout", "a call told that too few answered in time"),
-    ("refused_noreplicas", "a call told that too few are up"),
-    ("sim_incarnations_minted", "an incarnation minted at a start"),
-    ("sim_messages_cut", "messages that met a cut"),
-    ("sim_messages_doubled", "messages that came twice"),
+    ("members_fenced_out", "a member that was fenced, wiped and rejoined"),
+    ("power_cut_batches_lost", "batches lost in a power cut"),
+    ("refused_timeout", "an operation that timed out"),
+    ("refused_noreplicas", "an operation refused because too few replicas were up"),
+    ("sim_incarnations_minted", "a new incarnation after an unclean shutdown"),
+    ("sim_messages_cut", "messages dropped by a network partition"),
+    ("sim_messages_doubled", "messages duplicated"),
     ("sim_messages_lost", "messages lost"),
-    ("sim_messages_not_taken", "messages not taken for sending"),
-    ("sim_rows_damaged", "a row damaged and nobody told"),
+    ("sim_messages_not_taken", "messages refused by a full send queue"),
+    ("sim_rows_damaged", "a row silently corrupted"),
     ("sim_disks_restored", "an old copy of a disk restored"),
-    ("sim_inputs_without_room", "a write met a disk that was nearly full"),
-    ("stores_failed", "a store that failed and was fenced"),
+    ("sim_inputs_without_room", "a write to a nearly full disk"),
+    ("stores_failed", "a store that stopped after an I/O error"),
 ];
 
-/// All of them, and what they mean.
+/// Returns the name and description of every rare path and event that a large run must cover.
 pub fn rare() -> impl Iterator<Item = (&'static str, &'static str)> {
     let in_nodes = RARE_IN_NODES.iter().map(|name| (*name, meaning(name).unwrap_or_default()));
     in_nodes.chain(RARE_IN_WORLDS.iter().copied())
 }
 
-/// One kind of fault over a range.
+/// Statistics for one kind of fault over a range of seeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCount {
-    /// How often it struck.
+    /// Number of times the fault was injected.
     pub times: u64,
-    /// In how many seeds.
+    /// Number of seeds in which the fault was injected.
     pub seeds: u64,
-    /// How many of these broke a promise.
+    /// Number of those seeds that ended in a violation.
     pub failed: u64,
 }
 
-/// Verdicts added up.
+/// The combined results of a range of simulator seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     pub seeds: u64,
     pub events: u64,
     pub simulated_us: u64,
-    /// The longest that owners took to hold the same after all had healed.
+    /// The longest time that the replicas took to converge after healing.
     pub level_after_max_us: u64,
     pub coverage: BTreeMap<String, u64>,
     pub faults: BTreeMap<&'static str, FaultCount>,
-    /// The seeds that failed, by the checker that found it.
+    /// The failing seeds, grouped by the checker that reported the violation.
     pub failed: BTreeMap<&'static str, Vec<u64>>,
-    /// The first failures, by seed.
+    /// The verdicts of the lowest failing seeds.
     pub failures: BTreeMap<u64, Verdict>,
 }
 
@@ -132,13 +132,14 @@ impl Summary {
         self.failed.values().map(|seeds| seeds.len() as u64).sum()
     }
 
-    /// What was never met, though so many seeds were run that it should have been: names and what they mean.
+    /// Returns the rare paths and faults that never occurred, with descriptions. It is empty if fewer than
+    /// [`SEEDS_THAT_MEET_ALL`] seeds ran.
     pub fn unmet(&self) -> Vec<(String, &'static str)> {
         if self.seeds < SEEDS_THAT_MEET_ALL {
             return Vec::new();
         }
         let faults = Kind::ALL.map(|kind| (format!("fault_{}", kind.name()), "this kind of fault"));
-        let rare = rare().map(|(name, what)| (name.to_string(), what));
+        let rare = rare().map(|(name, description)| (name.to_string(), description));
         rare.chain(faults).filter(|(name, _)| self.coverage.get(name).copied().unwrap_or(0) == 0).collect()
     }
 }
@@ -173,10 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_met_is_told_once_there_were_seeds_enough() {
+    fn missing_coverage_is_reported_only_for_large_runs() {
         let mut summary = Summary::default();
         for seed in 0..SEEDS_THAT_MEET_ALL {
-            assert!(summary.unmet().is_empty(), "too few seeds to tell");
+            assert!(summary.unmet().is_empty(), "too few seeds to report coverage");
             summary.add(verdict(seed, &[("hedges_total", 1)], false));
         }
         let unmet: Vec<String> = summary.unmet().into_iter().map(|(name, _)| name).collect();

@@ -1,10 +1,10 @@
-//! What happened, as one number and, if asked, one line for each event.
+//! The trace of a simulator run: a hash of all events and, optionally, one readable line per event.
 
 use std::collections::VecDeque;
 
 use crate::data::id::mix64;
 
-/// Lines kept when only the end of a failing run is of interest.
+/// Number of lines kept when only the end of the trace is wanted.
 const TAIL_LINES: usize = 400;
 
 #[derive(Default)]
@@ -16,12 +16,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// `keep`: lines are written. `whole`: all of them stay.
+    /// Creates a trace. It records lines if `keep` is set: all of them if `whole` is set, otherwise the most recent
+    /// ones.
     pub fn new(keep: bool, whole: bool) -> Self {
         Self { lines: keep.then(VecDeque::new), whole, ..Self::default() }
     }
 
-    /// Enters an event into the hash: never addresses, never text.
+    /// Mixes an event into the trace hash. Pass only deterministic numbers, never addresses or message text.
     pub fn mark(&mut self, words: &[u64]) {
         self.events += 1;
         for word in words {

@@ -1,13 +1,13 @@
-//! Answers: what a node says to another is true when it says it, and is taken for an answer to nothing else.
+//! Checks that replies between nodes are true when they are sent, and cannot be mistaken for replies to other requests.
 //!
-//! 1. A member that keeps a hint of a partition promises no floor in it, and does not say that it keeps none.
-//! 2. An owner that holds a newer write says so when it acknowledges an older one. (That the life of a value has another deadline there is
-//!    told by other means.)
-//! 3. A ticket names one question over all processes of a node: an answer to an earlier process is not one to this.
+//! 1. A member that stores a hint for a partition neither promises a GC watermark for it nor claims to store no hints.
+//! 2. An owner that holds a newer write reports it when acknowledging an older one. A differing expiry is reported
+//!    separately and not checked here.
+//! 3. A ticket identifies one request across all processes of a node.
 //!
-//! Judged is what stood on the disk before the turn and stands after it, since a turn takes several inputs in a row; of the second only
-//! writes that came alone. Not judged: a write that somebody saw and overwrote before it came, which has no order to lose, what a node
-//! says of itself to itself, and answers that were never sent.
+//! A batch handles several inputs, so only state that is on disk both before and after the batch is checked, and rule 2
+//! applies only to a write that is alone in its batch. Also unchecked: writes whose removal arrived first, a node's
+//! answers to itself, and replies that were never sent.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,24 @@ use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Register, Row};
+use crate::node::io::{Input, Outbox};
 use crate::node::replica::inspect;
-use crate::node::turn::{Input, Outbox};
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{Answer, Body, Kept, PeerMessage, Question, Role, Ticket};
 
-/// Everything is stamped above it.
+/// The lowest possible timestamp.
 const FIRST: Stamp = Stamp { hlc: Hlc(0), incarnation: Incarnation(0) };
 
-/// What a turn's answers will be judged by.
+/// The disk state before a batch, against which the batch's replies are checked.
 #[derive(Default)]
 pub struct Facts {
-    /// Keys of the hints of partitions that are asked about.
+    /// The storage keys of the hints in each partition that a GC question in the batch asks about.
     hints: BTreeMap<Partition, Vec<Vec<u8>>>,
     newer: Vec<Newer>,
 }
 
-/// A row that stands above a write that is being brought.
+/// A stored row whose timestamp is later than that of an incoming write.
 struct Newer {
     asker: NodeId,
     ticket: Ticket,
@@ -41,7 +41,7 @@ struct Newer {
 }
 
 impl Facts {
-    /// Before the turn.
+    /// Reads the disk state that the replies to these inputs must reflect. Call it before the batch runs.
     pub fn gather(disk: &dyn Storage, inputs: &[Input]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
         for input in inputs {
@@ -51,7 +51,7 @@ impl Facts {
                     facts.hints.insert(message.partition, hints(disk, message.partition)?);
                 }
                 Body::Replicate { ticket, delta, role: Role::Owner | Role::OwnerOfHint, .. } => {
-                    if inputs.iter().filter(|other| brings(other, message.partition)).count() > 1 {
+                    if inputs.iter().filter(|other| may_change_rows(other, message.partition)).count() > 1 {
                         continue;
                     }
                     let prefix = key_prefix(message.partition, &delta.key);
@@ -76,15 +76,15 @@ impl Facts {
         Ok(facts)
     }
 
-    /// After its commit.
+    /// Checks the batch's replies against the recorded state. Call it after the commit.
     pub fn judge(&self, disk: &dyn Storage, out: &Outbox) -> Result<(), String> {
-        let unread = |error: StoreError| format!("a disk that works is not read: {error}");
+        let unread = |error: StoreError| format!("cannot read a working disk: {error}");
         for (to, _, PeerMessage { partition, body }) in &out.sends {
             match body {
                 Body::Answered { answer: answer @ (Answer::Floor(Some(_)) | Answer::Hints(false)), .. } => {
                     let kept = hints(disk, *partition).map_err(unread)?;
                     if self.hints.get(partition).is_some_and(|hints| hints.iter().any(|hint| kept.contains(hint))) {
-                        return Err(format!("{answer:?} of {partition:?} is said by a node that keeps hints there"));
+                        return Err(format!("{answer:?} of {partition:?} was sent by a node that stores hints for it"));
                     }
                 }
                 Body::ReplicateAck { ticket, result: Ok(Kept { newer: None, .. }) } => {
@@ -92,7 +92,7 @@ impl Facts {
                         let above = dots_above(disk, &newer.row, FIRST).map_err(unread)?;
                         if let Some(dot) = newer.dots.iter().find(|dot| above.contains(dot)) {
                             return Err(format!(
-                                "a write was acknowledged as the newest, and {dot:?} of {partition:?} stood above it"
+                                "a write was acknowledged as the newest, but {dot:?} of {partition:?} is newer"
                             ));
                         }
                     }
@@ -104,8 +104,8 @@ impl Facts {
     }
 }
 
-/// May an input change rows of this partition?
-fn brings(input: &Input, partition: Partition) -> bool {
+/// Returns true if the input may change rows of this partition.
+fn may_change_rows(input: &Input, partition: Partition) -> bool {
     match input {
         Input::Message { message, .. } if message.partition == partition => matches!(
             message.body,
@@ -132,7 +132,7 @@ fn hints(disk: &dyn Storage, partition: Partition) -> Result<Vec<Vec<u8>>, Store
     Ok(hints)
 }
 
-/// The dots of what stands in a row above a stamp.
+/// Returns the dots of a row's entries whose timestamps are later than `stamp`.
 fn dots_above(disk: &dyn Storage, row: &[u8], stamp: Stamp) -> Result<Vec<Dot>, StoreError> {
     let Some(value) = disk.get(Space::Rows, row)? else { return Ok(Vec::new()) };
     let above = |register: &Register| (register.stamp > stamp).then_some(register.dot);
@@ -144,12 +144,12 @@ fn dots_above(disk: &dyn Storage, row: &[u8], stamp: Stamp) -> Result<Vec<Dot>, 
     })
 }
 
-/// Which process of a node asked what first.
+/// Records which process of each node first used each ticket.
 #[derive(Default)]
 pub struct Tickets(BTreeMap<(usize, Ticket), u64>);
 
 impl Tickets {
-    /// A process of a node sends this.
+    /// Records an outgoing request. Fails if an earlier process of the node used the same ticket.
     pub fn sent(&mut self, node: usize, process: u64, body: &Body) -> Result<(), String> {
         let ticket = match body {
             Body::Replicate { ticket, .. }

@@ -1,7 +1,8 @@
-//! Level again: owners hold equal rows and have seen the same; no hint is left, no peer lags, logs are trimmed, nothing waits to be
-//! dropped. Equal is byte for byte, but for what each owner drops in its own time and nobody can see: delete rows, ended lives, floors.
+//! Checks convergence after healing: all owners have equal rows and causal contexts, and no background work remains.
 //!
-//! Of how little was sent for it one thing is checked: no partition goes whole to anybody who lost nothing.
+//! Rows are compared exactly, except for garbage that each owner collects on its own schedule: tombstones, expired TTL
+//! generations and counter reset baselines. One efficiency property is checked too: a node that lost no data needs no
+//! full sync.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::data::row::Row;
 use crate::node::shard::Shard;
 use crate::wire::codec;
 
-/// Do all owners hold the same?
+/// Checks that the owners of every partition have equal causal contexts and equal live rows.
 pub fn equal(world: &World) -> Result<(), String> {
     let view = world.view_of(0);
     let wall_ms = world.true_ms();
@@ -46,7 +47,7 @@ pub fn equal(world: &World) -> Result<(), String> {
             let keys = mine.keys().chain(theirs.keys());
             if let Some(key) = keys.into_iter().find(|key| mine.get(*key) != theirs.get(*key)) {
                 return Err(format!(
-                    "{key:?}: node {first} holds {:?}, node {other} {:?}, and both have seen the same",
+                    "{key:?}: node {first} holds {:?}, node {other} {:?}, although their causal contexts are equal",
                     mine.get(key),
                     theirs.get(key),
                 ));
@@ -56,7 +57,7 @@ pub fn equal(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// The rows of a node that will not be waiting to be dropped by then, of partitions that it owns.
+/// Returns the rows of a node's own partitions that will not be garbage at wall-clock time `at_ms`.
 pub fn standing(world: &World, node: usize, at_ms: u64) -> Vec<(Bytes, Row)> {
     let view = world.view_of(0);
     let mut standing = Vec::new();
@@ -69,7 +70,7 @@ pub fn standing(world: &World, node: usize, at_ms: u64) -> Vec<(Bytes, Row)> {
     standing
 }
 
-/// What of the rows is not waiting to be dropped.
+/// Decodes rows and groups them by key, leaving out all garbage as of `wall_ms`.
 pub(super) fn essence(rows: &BTreeMap<Bytes, Bytes>, wall_ms: u64) -> BTreeMap<Key, BTreeMap<Path, Row>> {
     let mut objects: BTreeMap<Key, Object> = BTreeMap::new();
     for (at, value) in rows {
@@ -84,10 +85,10 @@ pub(super) fn essence(rows: &BTreeMap<Bytes, Bytes>, wall_ms: u64) -> BTreeMap<K
     objects.into_iter().map(|(key, object)| (key, essence(object))).filter(|(_, rows)| !rows.is_empty()).collect()
 }
 
-/// What is kept for so long in the log is there when a question comes that was delayed.
+/// If log entries are kept at least this long, even a delayed pull finds them.
 const KEPT_LONG_US: u64 = 1_000_000;
 
-/// Faults after which a node may lack what it had said that it has seen.
+/// Faults after which a node may lack writes that it had reported as applied.
 const LOSING: [Kind; 8] = [
     Kind::PowerCut,
     Kind::Blackout,
@@ -99,10 +100,10 @@ const LOSING: [Kind; 8] = [
     Kind::OldDisk,
 ];
 
-/// Is nothing left to be done?
+/// Checks that no background work remains: hints are delivered, logs are trimmed and garbage is collected.
 pub fn idle(world: &World) -> Result<(), String> {
     let suffered = |kind: &Kind| world.coverage.contains_key(&format!("fault_{}", kind.name()));
-    // Whoever is fenced comes back with an empty disk.
+    // A fenced member rejoins with an empty disk.
     const FENCED: &str = "members_fenced_total";
     let fences = |shard: &Shard| shard.status().stats.get(FENCED) > 0;
     let fenced = || world.coverage.contains_key(FENCED) || world.nodes.iter().flat_map(Node::shards).any(fences);
@@ -118,10 +119,10 @@ pub fn idle(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Is nothing left to be done in one lane of a node?
+/// Checks that one shard of a node has no background work left.
 fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<(), String> {
     let (view, node, status) = (world.view_of(0), &world.nodes[at], shard.status());
-    // A log entry above a hole stays: the hole may be filled by somebody's late hint.
+    // Log entries above a gap in the causal context are kept, because a late hint may fill the gap.
     let above_holes: usize = (0..world.plan.partitions)
         .map(Partition)
         .filter(|partition| view.is_owner(*partition, node.id))
@@ -135,31 +136,31 @@ fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<()
         return Err(format!("node {at} is {} behind, its peers lag {:?}", status.behind, status.peer_lag));
     }
     if status.unheard > 0 {
-        return Err(format!("node {at} has not heard what others have of {} partitions", status.unheard));
+        return Err(format!("node {at} has no peer report for {} partitions", status.unheard));
     }
     let whole = status.stats.get("full_syncs_total");
-    // A copy of a question that comes late asks for what the log has dropped since. Whoever takes a partition whole for it has no log of that to
-    // give to others either.
+    // A late duplicate of a pull can ask for trimmed entries and trigger a full sync. Its receiver then has no log for
+    // that range either, so count the duplicates of all nodes.
     let doubled: u64 = world.nodes.iter().map(|node| node.pulls_doubled).sum();
     let is_kept = world.plan.log_entries_max == u64::MAX;
-    // So does one that was under way for longer than the log is kept.
+    // A pull that was in flight for longer than the log is kept has the same effect.
     let late = u64::from(world.plan.log_keep_us < KEPT_LONG_US);
     if whole > doubled + late && is_kept && !may_lack {
-        return Err(format!("node {at} took {whole} partitions whole, and nobody has lost anything"));
+        return Err(format!("node {at} ran {whole} full syncs although no node lost data"));
     }
     if status.log_entries > above_holes as u64 {
         return Err(format!("node {at} keeps {} log entries, {above_holes} above holes", status.log_entries));
     }
-    // What a clock that was an hour ahead has stamped is dropped when that hour has passed.
+    // Garbage timestamped by a clock that was an hour ahead is collected only after that hour.
     if status.due > 0 && !world.coverage.contains_key("fault_clock_leap") {
         let (due, garbage, held) = (status.due, status.garbage, status.held);
-        return Err(format!("node {at} has {garbage} rows to drop in {due} partitions; held: {held:?}"));
+        return Err(format!("node {at} has {garbage} uncollected rows in {due} partitions; blocked by: {held:?}"));
     }
     if status.unsure > 0 {
-        return Err(format!("node {at} still enters rows of {} partitions", status.unsure));
+        return Err(format!("node {at} still has leftover full-sync rows in {} partitions", status.unsure));
     }
     if status.under_way > 0 {
-        return Err(format!("node {at} has {} requests under way", status.under_way));
+        return Err(format!("node {at} has {} requests in flight", status.under_way));
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
-//! Counters are exact under retries: what was acknowledged is in, once; what is unknown is in once or not at all; nothing else is.
+//! Checks that counters are exact under retries: an acknowledged increment counts once, one with an unknown outcome at
+//! most once, and a refused one never.
 //!
-//! One limit is known and allowed for: when the only disk that could name an increment within its total was lost after the total had
-//! reached others, a retry of that increment counts again.
+//! One known limit is tolerated. If the only disk that knew an increment's operation ID is lost after the running total
+//! reached other nodes, a retry counts the increment again.
 //!
-//! So is every read while things are under way: at whatever level, it is told nothing that was not asked for, and nothing twice unless its
-//! receipt says that it may be. What it is told at least is checked where the levels meet.
+//! Reads during the fault phase must stay within the same bounds, widened by the increments that their receipt reports
+//! as possible duplicates. A read must include an increment only if their quorums intersect.
 //!
-//! Of keys that are deleted too only the upper bound is checked, and that nothing is below zero: which increments a deletion saw is
-//! not known from outside.
+//! For keys that are also deleted, the value must only lie between zero and the upper bound, because the history does
+//! not show which increments a delete observed.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::data::decimal::Decimal;
 use crate::data::op::{Key, Op, Reply};
 use crate::node::coordinator::AWAITED_US;
 
-/// What the load adds or takes at once, at most.
+/// The largest absolute amount of one increment in the workload.
 const LARGEST: i64 = 9;
 
 #[derive(Default)]
@@ -27,7 +28,7 @@ struct Bounds {
     high: i64,
 }
 
-/// What was done to a counter that is set to 0.
+/// The increments and resets of a counter that the workload also sets to 0.
 #[derive(Default)]
 struct Counted<'a> {
     adds: Vec<(&'a Call, i64)>,
@@ -46,7 +47,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
             let by = by.to_integer().expect("the load counts in integers");
             let bounds = plain.entry((call.request.key.clone(), field)).or_default();
             let sure = call.end == End::Acked && !world.ghost.is_lost(call.op_id());
-            // Named by nobody any more, and done again.
+            // An increment whose operation ID was lost may count twice.
             let times = 1 + i64::from(world.ghost.may_be_nameless(call.op_id()));
             if sure || by < 0 && call.may_have_happened() {
                 bounds.low += by * if by < 0 { times } else { 1 };
@@ -86,8 +87,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Of counters that are set to 0: what had surely been counted before a value was put does not count any more, and what was counted
-/// after the last of them does.
+/// Checks counters that are set to 0: increments that certainly preceded a reset are gone, and increments after the
+/// last reset count.
 fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     let mut counted: BTreeMap<(Key, Option<bytes::Bytes>), Counted<'_>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b't').chain(world.history.mutations(b'u')) {
@@ -115,7 +116,7 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     for ((key, field), Counted { adds, resets }) in counted {
         let mut bounds = Bounds::default();
         for (add, by) in adds {
-            // One that waited for long for its first answer puts nothing once more: its caller may have gone on.
+            // A slow reset is exempt: it sends no follow-up write, because its client may have issued a later write.
             let is_reset = |reset: &&Call| {
                 let took_us = reset.receipt.as_ref().map_or(u64::MAX, |receipt| receipt.took_us);
                 must_have_seen(world, reset, add)
@@ -125,8 +126,8 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
             if !resets.iter().any(is_reset) {
                 bounds.high += by * (1 + i64::from(world.ghost.may_be_nameless(add.op_id())));
             }
-            let stands = add.end == End::Acked && !world.ghost.is_lost(add.op_id());
-            if stands && !resets.iter().any(|reset| reset.ended_us >= add.begun_us) {
+            let survives = add.end == End::Acked && !world.ghost.is_lost(add.op_id());
+            if survives && !resets.iter().any(|reset| reset.ended_us >= add.begun_us) {
                 bounds.low += by;
             }
         }
@@ -143,9 +144,9 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// What reads of counters that are never deleted were told.
+/// Checks the values that reads returned for counters that are never deleted.
 pub fn reads(world: &World) -> Result<(), String> {
-    let told = |call: &Call| -> Vec<(Option<bytes::Bytes>, bytes::Bytes)> {
+    let values_read = |call: &Call| -> Vec<(Option<bytes::Bytes>, bytes::Bytes)> {
         match &call.reply {
             Some(Reply::Value(value)) => value.iter().map(|value| (None, value.clone())).collect(),
             Some(Reply::Pairs(pairs) | Reply::PairPage { pairs, .. }) => {
@@ -157,9 +158,9 @@ pub fn reads(world: &World) -> Result<(), String> {
     for (kind, read) in
         [b'c', b'i'].into_iter().flat_map(|kind| world.history.reads(kind).map(move |read| (kind, read)))
     {
-        for (field, value) in told(read) {
+        for (field, value) in values_read(read) {
             let sum = Decimal::parse(&value).and_then(|sum| sum.to_integer());
-            let sum = sum.ok_or_else(|| format!("{read:?} was told {value:?}, which is no number"))?;
+            let sum = sum.ok_or_else(|| format!("{read:?} returned {value:?}, which is not a number"))?;
             let mut bounds = Bounds::default();
             for (_, call) in world.history.mutations(kind) {
                 let by = match call.op() {
@@ -194,6 +195,6 @@ pub fn reads(world: &World) -> Result<(), String> {
 
 fn value(world: &World, objects: &Objects, key: &Key, field: Option<&[u8]>) -> Result<i64, String> {
     let Some(object) = objects.get(key) else { return Ok(0) };
-    let sum = object.number(field, true, world.wall_ms(0)).map_err(|_| format!("{key:?} is no number"))?;
+    let sum = object.number(field, true, world.wall_ms(0)).map_err(|_| format!("{key:?} is not a number"))?;
     Ok(sum.to_integer().expect("integer was asked for"))
 }

@@ -1,8 +1,9 @@
-//! Strings that are given deadlines, and others that are put where a set stood: what was set stands unless somebody may have ended or
-//! replaced it since, and what was surely ended or replaced is gone.
+//! Checks strings with expiry times, and strings that replace a set: a value stays unless it may have expired or been
+//! replaced, and a value that certainly expired or was replaced is gone.
 //!
-//! Judged are the last state and what reads were told (`reads`), by operations whose order is certain: acknowledged by so many owners that
-//! they have one in common. Whatever else might have come last excuses what is there, and what is not.
+//! The rules apply to the final state and, through `reads`, to earlier reads. They use only operations with a certain
+//! order, meaning that their acknowledging owners intersect. Any other operation may have come last and can explain
+//! either outcome.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use super::{Look, Objects, must_have_seen};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, SetExpiry};
 
-/// What ends so shortly before the end may be seen by some and not by others.
+/// A value that expires within this many milliseconds of an observation may be reported either way.
 const SLACK_MS: u64 = 1_000;
 
 type Stories<'a> = BTreeMap<&'a Key, Vec<&'a Call>>;
@@ -46,22 +47,22 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// May a string that is given deadlines be this?
+/// Checks that the history allows this value, or its absence, for a string with expiry times.
 pub(super) fn may_be(look: &Look, story: &[&Call], value: Option<&Bytes>) -> Result<(), String> {
     let Some(value) = value else { return may_be_gone(look, story) };
     let is_writer = |call: &&&Call| matches!(call.op(), Op::Set { value: written, .. } if written == value);
     match story.iter().filter(|call| look.may_meet(call)).find(is_writer) {
-        Some(writer) => may_stand(look, story, writer),
-        None => Err(format!("it is {value:?}, which nobody wrote")),
+        Some(writer) => may_be_live(look, story, writer),
+        None => Err(format!("the value is {value:?}, which was never written")),
     }
 }
 
-/// May a member be there, where strings are put in the set's place?
+/// Checks that the history allows this member in a set that the workload also overwrites with strings.
 pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Result<(), String> {
     let met = || story.iter().filter(|call| look.may_meet(call));
     let adds = |call: &&&Call| matches!(call.op(), Op::SetAdd { members } if members.contains(member));
     let replaces = |call: &&&Call| matches!(call.op(), Op::Set { .. });
-    // Where a later value has come first, one that was set beside it takes out nothing: what is there may have been added after that.
+    // A `SET` that loses to a concurrent one removes no members, because they may have been added after the winner.
     let is_alone = |set: &Call| {
         let beside = |other: &&&Call| other.begun_us <= set.ended_us && set.begun_us <= other.ended_us;
         met().filter(replaces).filter(beside).count() == 1
@@ -70,15 +71,15 @@ pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Res
         let takers = met().copied().filter(|call| matches!(call.op(), Op::Delete | Op::Set { .. }));
         add.ended_us < set.begun_us && overwrites(look.world, set, add) && look.missed_none(set, add, takers)
     };
-    // One that mixes leaves what is of another kind.
+    // A request that may mix types leaves the set in place.
     let replaced = met()
         .filter(replaces)
         .filter(|set| !set.request.mixes && look.must_meet(set) && is_alone(set))
         .find(|set| met().filter(adds).all(|add| took(set, add)));
-    replaced.map_or(Ok(()), |set| Err(format!("has {member:?} still, in whose place {set:?} came")))
+    replaced.map_or(Ok(()), |set| Err(format!("still has {member:?}, which {set:?} replaced")))
 }
 
-/// There is nothing: may it have ended?
+/// Checks that an absent string can be explained by a delete or an expiry.
 fn may_be_gone(look: &Look, story: &[&Call]) -> Result<(), String> {
     let (_, now_ms) = look.wall_ms();
     let ends = |call: &&&Call| match call.op() {
@@ -92,11 +93,13 @@ fn may_be_gone(look: &Look, story: &[&Call]) -> Result<(), String> {
         let may_end = |end: &&Call| end.ended_us >= call.begun_us || !overwrites(look.world, call, end);
         look.must_meet(call) && !met().filter(ends).any(may_end)
     });
-    kept.map_or(Ok(()), |kept| Err(format!("nothing is there, and nobody ended what {kept:?} wrote, or a later value")))
+    kept.map_or(Ok(()), |kept| {
+        Err(format!("the key is absent, but the value of {kept:?} was neither deleted nor expired"))
+    })
 }
 
-/// What `writer` wrote is there: has it surely been ended?
-fn may_stand(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String> {
+/// Checks that the visible value, which `writer` wrote, has not certainly expired or been replaced.
+fn may_be_live(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String> {
     let (now_ms, _) = look.wall_ms();
     let prolongs = |call: &&&Call| match call.op() {
         Op::SetDeadline { at_ms, .. } => look.may_meet(call) && at_ms.is_none_or(|at_ms| at_ms + SLACK_MS > now_ms),
@@ -106,7 +109,7 @@ fn may_stand(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String> 
         && at_ms + SLACK_MS <= now_ms
         && !story.iter().filter(prolongs).any(|other| other.ended_us >= writer.begun_us)
     {
-        return Err(format!("what {writer:?} wrote is there, and was to end before"));
+        return Err(format!("the value of {writer:?} is visible after its expiry"));
     }
     let ended = story.iter().filter(|call| look.must_meet(call)).find(|call| match call.op() {
         Op::Delete | Op::Set { .. } => overwrites(look.world, call, writer),
@@ -118,5 +121,5 @@ fn may_stand(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String> 
         }
         _ => false,
     });
-    ended.map_or(Ok(()), |ended| Err(format!("what {writer:?} wrote is there, and {ended:?} ended it")))
+    ended.map_or(Ok(()), |ended| Err(format!("the value of {writer:?} is visible, although {ended:?} ended it")))
 }

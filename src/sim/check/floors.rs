@@ -1,13 +1,14 @@
-//! Floors: nothing is dropped that somebody still needs. Judged when an owner begins to drop below a cut, by what lies on the disks then.
+//! Checks that garbage collection is safe, by inspecting all disks when an owner starts collecting.
 //!
-//! 1. Every member has promised at least the floor, or every other member has fenced it.
-//! 2. What was minted below the floor and is not lost is in the cut: no hint, no row of a single owner is left out of it.
-//! 3. Every owner has seen all of the cut.
-//! 4. Life 0 begins again when no owner shows any more what whoever reopens it knows to be removed.
+//! 1. Every member has promised at least the GC watermark, or all other members have fenced it.
+//! 2. Every write below the watermark that is not lost is in the stable frontier, including writes held only in a hint
+//!    or by one owner.
+//! 3. Every owner has applied the whole frontier.
+//! 4. TTL generation 0 is reused only when no owner still holds an entry whose removal the reusing node has applied.
 //!
-//! That nothing is minted below a promise is judged with every batch ([`super::super::ghost`]). Not judged: members whose disks forgot
-//! something since the asking began (and then the second not at all: what they had seen may be in nobody's answer), what members have of
-//! which a store was ever fenced, and whether more could have been dropped.
+//! The oracle checks in every batch that no write falls below a promise. Not checked: members that lost data during the
+//! GC round (which disables rule 2 entirely), members that were ever fenced, and whether more could have been
+//! collected.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +17,17 @@ use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Life, Row};
 use crate::node::fence;
-use crate::node::floor::Cut;
+use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::collect::content_of;
 use crate::node::replica::{inspect, inspect_log};
 use crate::sim::disk::Broken;
-use crate::sim::ghost::Knowledge;
+use crate::sim::oracle::Knowledge;
 use crate::sim::world::World;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
 
-/// An owner begins to drop what lies below this cut. `since_us`: when it began to ask.
-pub fn cut(world: &World, at: usize, partition: Partition, cut: &Cut, since_us: u64) -> Result<(), String> {
+/// Checks rules 1 to 3 when node `at` starts collecting with these bounds. `since_us` is when its GC round started.
+pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since_us: u64) -> Result<(), String> {
     let ghost = &world.ghost;
     let forgot = |node: usize| ghost.forgot_since(node, since_us);
     let all = 0..world.nodes.len();
@@ -40,7 +41,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &Cut, since_us: 
         let mut others = all.clone().filter(|other| !fenced.contains(&world.nodes[*other].id) && !forgot(*other));
         if let Some(other) = others.find(|other| *other != member && !fences_of(*other).contains(&id)) {
             return Err(format!(
-                "node {at} drops below {:?} of {partition:?}; node {member} has promised {:?} and is not fenced by node {other}",
+                "node {at} collects below {:?} of {partition:?}; node {member} has promised {:?} and is not fenced by node {other}",
                 cut.floor,
                 ghost.promised(member, partition)
             ));
@@ -57,7 +58,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &Cut, since_us: 
             let knowledge = read(world, *node, |disk| Knowledge::read(disk, world.plan.partitions));
             if let Some((dot, _)) = missing.iter().find(|(dot, _)| knowledge.has((partition, *dot))) {
                 return Err(format!(
-                    "node {at} drops below {:?} of {partition:?}; {dot:?} was made below it, node {node} has it, and not all have seen it",
+                    "node {at} collects below {:?} of {partition:?}; {dot:?} is older and held by node {node}, but is not in the frontier",
                     cut.floor
                 ));
             }
@@ -67,7 +68,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &Cut, since_us: 
         let seen = read(world, owner, |disk| inspect(disk, partition)).seen;
         if asked.contains(&owner) && !forgot(owner) && !seen.covers(&cut.target) {
             return Err(format!(
-                "node {at} drops what {:?} of {partition:?} covers, and node {owner} has seen no more than {seen:?}",
+                "node {at} collects up to {:?} of {partition:?}, but node {owner} has applied only {seen:?}",
                 cut.target
             ));
         }
@@ -75,7 +76,8 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &Cut, since_us: 
     Ok(())
 }
 
-/// Has a batch begun life 0 of a key anew, while some owner still shows what its maker has seen the removal of?
+/// Fails if the batch reuses a key's TTL generation 0 while another owner still holds an entry whose removal this node
+/// has applied.
 pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batch) -> Result<(), String> {
     for op in batch {
         let Op::Put { space: Space::Log, key, value } = op else { continue };
@@ -103,7 +105,7 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
                 dots.retain(|dot| seen.contains(*dot));
                 if !dots.is_empty() {
                     return Err(format!(
-                        "node {at} begins life 0 of {:?} again, and node {owner} still has {path:?} {row:?} of it",
+                        "node {at} reuses TTL generation 0 of {:?}, but node {owner} still has {path:?} {row:?}",
                         entry.key
                     ));
                 }
@@ -136,11 +138,11 @@ fn rows_of(world: &World, node: usize, prefix: &[u8]) -> Vec<(Path, Row)> {
     rows
 }
 
-/// Reads a disk as it is, whether it works for its node or not.
-pub fn read<T>(world: &World, node: usize, what: impl FnOnce(&dyn Storage) -> Result<T, StoreError>) -> T {
+/// Reads a node's disk, bypassing any injected I/O errors.
+pub fn read<T>(world: &World, node: usize, inspect_disk: impl FnOnce(&dyn Storage) -> Result<T, StoreError>) -> T {
     let disk = &world.nodes[node].disk;
     let broken = disk.set_broken(Broken::Nothing);
-    let found = what(disk).expect("the disk works for now");
+    let found = inspect_disk(disk).expect("injected errors are disabled");
     disk.set_broken(broken);
     found
 }

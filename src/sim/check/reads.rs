@@ -1,12 +1,11 @@
-//! Reads while things are under way: what a client was told is what may have stood there just then.
+//! Checks the reads made during the fault phase: each reply must be a state that the history allows at that time.
 //!
-//! A read must know of a mutation when some owner that answered it had acknowledged that before it began, and no disk forgot anything
-//! since. So it is told no value that such a write had surely overwritten, no member or field that such a removal had surely taken, and not
-//! nothing where such a write stands. What surely follows what is judged as for the last state, by the same functions: see there for
-//! what each lets pass.
+//! A read must reflect a write if an owner that answered the read had acknowledged the write before the read started,
+//! and the write was not lost. The reply must then contain no value that the write certainly overwrote or removed, and
+//! must not omit the write. The ordering rules are those of the final-state checkers for each data type.
 //!
-//! Not judged: what mutations answer besides (`GETDEL`, `SET` with `GET`), lengths, and what a page of a walk leaves out. Counters have
-//! bounds of their own (`counters::reads`).
+//! Not checked: values returned by writes (`GETDEL`, `SET ... GET`), lengths, and omissions from a page of a
+//! collection. Counters have their own bounds (`counters::reads`).
 
 use bytes::Bytes;
 
@@ -17,13 +16,13 @@ use crate::data::op::{Op, Reply};
 pub fn check(world: &World) -> Result<(), String> {
     strings_and_fields(world)?;
     members_and_flags(world)?;
-    strings_that_end(world)?;
+    expiring_strings(world)?;
     let stories = siblings::stories(world);
     for read in world.history.reads(b'm') {
         if let Some(Reply::Siblings { values, .. }) = &read.reply {
             let story = stories.get(&read.request.key).map_or(&[][..], |story| story);
             siblings::may_be(&Look::of(world, read), story, values)
-                .map_err(|message| format!("{:?} {message}, says {read:?}", read.request.key))?;
+                .map_err(|message| format!("{:?} {message}; read: {read:?}", read.request.key))?;
         }
     }
     Ok(())
@@ -37,7 +36,7 @@ fn strings_and_fields(world: &World) -> Result<(), String> {
         let judge = |field: Option<&Bytes>, value: Option<&Bytes>| {
             let story = stories.get(&(key, field)).map_or(&[][..], |story| story);
             registers::may_show(&look, field.is_some(), story, value)
-                .map_err(|message| format!("{key:?} {field:?} {message}, says {read:?}"))
+                .map_err(|message| format!("{key:?} {field:?} {message}; read: {read:?}"))
         };
         match (read.op(), &read.reply) {
             (Op::Get, Some(Reply::Value(value))) => judge(None, value.as_ref())?,
@@ -66,7 +65,7 @@ fn members_and_flags(world: &World) -> Result<(), String> {
         let look = Look::of(world, read);
         let judge = |member: Option<&Bytes>, present: bool| {
             sets::may_show(&look, stories.get(&(key, member)).unwrap_or(&nothing), present)
-                .map_err(|message| format!("{key:?} {member:?} {message}, says {read:?}"))
+                .map_err(|message| format!("{key:?} {member:?} {message}; read: {read:?}"))
         };
         match (read.op(), &read.reply) {
             (Op::FlagGet, Some(Reply::Bool(on))) => judge(None, *on)?,
@@ -88,7 +87,7 @@ fn members_and_flags(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-fn strings_that_end(world: &World) -> Result<(), String> {
+fn expiring_strings(world: &World) -> Result<(), String> {
     for (kind, stories) in [b'e', b'k'].map(|kind| (kind, endings::stories(world, kind))) {
         for read in world.history.reads(kind) {
             let look = Look::of(world, read);
@@ -100,7 +99,7 @@ fn strings_that_end(world: &World) -> Result<(), String> {
                 }
                 _ => Ok(()),
             }
-            .map_err(|message| format!("{:?}: {message}, says {read:?}", read.request.key))?;
+            .map_err(|message| format!("{:?}: {message}; read: {read:?}", read.request.key))?;
         }
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! Receipts do not lie: at the moment of an `Ok`, every node named has held the write, and durably where that is claimed; and the
-//! acknowledgements meet the level that was asked for.
+//! Checks write receipts: every node that a receipt lists has stored the write, fsynced it if claimed, and the
+//! acknowledgements satisfy the requested consistency level.
 //!
-//! Counts are recomputed here from the receipt and the request alone. Of repeated operations only the count is checked: their effect
-//! was brought as rows.
+//! The required counts are recomputed here from the request. For a deduplicated retry only the counts are checked,
+//! because its effect was transferred as rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::data::consistency::{Ack, Level};
 use crate::data::id::NodeId;
 use crate::data::op::Response;
 
-/// `at`: the node that took the request and answers it.
+/// Checks the receipt of a response that node `at` is sending to a client.
 pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Result<(), String> {
     let receipt = &response.receipt;
     if response.result.is_err() || call.op().is_read() {
@@ -20,7 +20,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     }
     let op_id = call.op_id();
     if receipt.unchanged || world.ghost.minted(op_id).next().is_none() {
-        // It found nothing to do.
+        // The operation wrote nothing.
         return Ok(());
     }
     let consistency = call.request.consistency;
@@ -32,7 +32,8 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     meets(world, at, call, consistency.write, &counted)?;
     if let Some(level) = consistency.durable {
         let fsynced: Vec<&Ack> = counted.iter().copied().filter(|ack| ack.fsynced).collect();
-        meets(world, at, call, level, &fsynced).map_err(|message| format!("of what was fsynced: {message}"))?;
+        meets(world, at, call, level, &fsynced)
+            .map_err(|message| format!("counting only fsynced copies: {message}"))?;
     }
     let zones = counted.iter().map(|ack| ack.zone).collect::<BTreeSet<_>>().len();
     if zones < usize::from(consistency.zones) {
@@ -42,7 +43,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         return Ok(());
     }
     for ack in &receipt.acks {
-        let Some(node) = world.number_of(ack.node) else { return Err(format!("{:?} is nobody", ack.node)) };
+        let Some(node) = world.number_of(ack.node) else { return Err(format!("{:?} is not a member", ack.node)) };
         let has_seen = || {
             world.ghost.minted(op_id).any(|((partition, dot), _)| {
                 let shard = world.nodes[node].shard(partition);
@@ -50,16 +51,17 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
             })
         };
         if !world.ghost.ever_held(node, op_id, ack.stand_in_for) && !has_seen() {
-            return Err(format!("node {node} never held {op_id} of {call:?}, and {receipt:?} says it did"));
+            return Err(format!("node {node} never held {op_id} of {call:?}, but {receipt:?} says it did"));
         }
         if ack.fsynced && !world.ghost.was_durable(node, op_id) && !has_seen() {
-            return Err(format!("node {node} had not synced {op_id}, and {receipt:?} says it had"));
+            return Err(format!("node {node} had not synced {op_id}, but {receipt:?} says it had"));
         }
     }
     Ok(())
 }
 
-/// Do these acknowledgements meet a level? Every node counts once, and so does every owner's place.
+/// Checks that the acknowledgements satisfy a consistency level. Each node, and each owner that is represented, counts
+/// once.
 fn meets(world: &World, at: usize, call: &Call, level: Level, acks: &[&Ack]) -> Result<(), String> {
     let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
     if !matches!(level, Level::LocalQuorum | Level::EachQuorum) {
@@ -83,7 +85,7 @@ fn meets(world: &World, at: usize, call: &Call, level: Level, acks: &[&Ack]) -> 
         zones.retain(|zone, _| *zone == local);
     }
     for (zone, owners) in zones {
-        // Who asks for each zone wants a copy there.
+        // `EachQuorum` requires the copies to be inside each zone.
         let counts = |ack: &Ack| level == Level::LocalQuorum || view.zone_name(ack.node) == zone;
         let is_filled = |owner: &&NodeId| acks.iter().any(|ack| place(ack) == **owner && counts(ack));
         let majority = owners.len() / 2 + 1;

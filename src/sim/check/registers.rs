@@ -1,10 +1,12 @@
-//! Registers and map fields: what stands was written, and was not overwritten by a write that began after it was acknowledged.
+//! Checks strings and hash fields: the visible value was written by a client and not overwritten by a write that
+//! started after it was acknowledged.
 //!
-//! The order of two writes is known when both were acknowledged by so many owners that they have one in common, and no disk forgot
-//! anything in between: then the later one has been stamped above the earlier. What two nodes did, for a caller who had gone elsewhere, has
-//! an order if both had to ask those who must know of what came next, and no clock is ahead of another. A register that is
-//! empty must have been deleted by somebody who may have come last. All writes are checked for their order, the last ones for what
-//! stands; what reads in between were told is judged likewise (`reads`).
+//! Two writes have a known order if the owners that acknowledged them intersect and no disk lost data in between. The
+//! later write must then have the later timestamp. A write that two coordinators executed has a known order only if its
+//! read and write quorums intersect and all clocks agree. An absent value must be explained by a delete that may have
+//! come last.
+//!
+//! This module checks the order of all writes and the final state; `reads` applies the same rules to earlier reads.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +18,13 @@ use super::{Look, Objects, must_have_seen};
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
 
-/// Each write's order is checked against so many before it.
+/// Each write's timestamp is compared with those of this many preceding writes.
 const NEIGHBOURS: usize = 16;
 
-/// What was written to a register or field; `None`: it was deleted.
+/// A write to a string or hash field, with its value. `None` is a delete.
 pub(super) type Write<'a> = (&'a Call, Option<&'a Bytes>);
 
-/// Who wrote what, by key and field.
+/// Groups the writes by key and field.
 pub(super) fn stories(world: &World) -> BTreeMap<(&Key, Option<&Bytes>), Vec<Write<'_>>> {
     let mut stories: BTreeMap<_, Vec<Write<'_>>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b'r').chain(world.history.mutations(b'h')) {
@@ -54,30 +56,31 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// May this be what stands there?
+/// Checks that the history allows this value, or its absence, at this observation.
 pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Option<&Bytes>) -> Result<(), String> {
     let world = look.world;
     let met = || story.iter().filter(|(call, _)| look.may_meet(call));
     let removals = || met().filter(|(_, written)| written.is_none()).map(|(call, _)| *call);
     if let Some(value) = value {
         let Some((writer, _)) = met().find(|(_, written)| *written == Some(value)) else {
-            return Err(format!("is {value:?}, which nobody wrote"));
+            return Err(format!("is {value:?}, which was never written"));
         };
-        // A field's removal takes what it saw and is no write: what it did not see was perhaps hidden by what it took. An owner may also have
-        // missed an earlier removal, which this one did not repeat.
-        let bares = |removal: &Call| !look.is_last() || !must_have_seen(world, removal, writer);
-        let is_bared =
-            |later: &Call| is_field && removals().any(|removal| removal.ended_us >= later.begun_us && bares(removal));
+        // A field removal deletes only the entries that it observed, so it can uncover an older entry that they hid. An
+        // owner may also have missed an earlier removal that this one did not repeat.
+        let uncovers = |removal: &Call| !look.is_last() || !must_have_seen(world, removal, writer);
+        let is_uncovered = |later: &Call| {
+            is_field && removals().any(|removal| removal.ended_us >= later.begun_us && uncovers(removal))
+        };
         let overwritten = story.iter().find(|(call, written)| {
             (!is_field || written.is_some())
                 && look.must_meet(call)
                 && overwrites(world, call, writer)
-                && !is_bared(call)
+                && !is_uncovered(call)
         });
         if let Some((later, _)) = overwritten {
             return Err(format!("is {value:?} by {writer:?}, which was overwritten by {later:?}"));
         }
-        // A write takes from a field what it saw as well.
+        // A write to a field also removes the entries that it observed.
         let takers = || met().map(|(call, _)| *call).filter(|call| call.op_id() != writer.op_id());
         let removed = removals()
             .filter(|call| is_field && look.must_meet(call))
@@ -86,16 +89,16 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
             .map_or(Ok(()), |removal| Err(format!("is {value:?} by {writer:?}, which was removed by {removal:?}")));
     }
     let kept = story.iter().find(|(call, written)| {
-        // A register's deletion is a write like any other, and a clock that ran ahead may have stamped it last.
+        // A string delete is a timestamped write, so a fast clock can make an earlier delete win.
         let may_be_gone =
             |removal: &Call| removal.ended_us >= call.begun_us || !is_field && !overwrites(world, call, removal);
         written.is_some() && look.must_meet(call) && !removals().any(may_be_gone)
     });
-    kept.map_or(Ok(()), |(kept, _)| Err(format!("is empty and should hold what {kept:?} wrote or a later value")))
+    kept.map_or(Ok(()), |(kept, _)| Err(format!("is absent but should hold the value of {kept:?} or a later one")))
 }
 
-/// A write that began after another was acknowledged is stamped above it, whatever the clocks said. Not so for a field whose earlier value
-/// was removed by name in between: it competes with nothing.
+/// Checks that a write that started after another was acknowledged has a later timestamp, even with skewed clocks. A
+/// field is exempt if its earlier value was removed in between.
 fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Result<(), String> {
     let mut writes: Vec<&Call> = story.iter().map(|(call, _)| *call).filter(|call| call.end == End::Acked).collect();
     writes.sort_by_key(|call| call.begun_us);
@@ -115,23 +118,23 @@ fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Re
         if let Some(earlier) = wrong {
             let other = world.ghost.stamp(earlier.op_id());
             return Err(format!(
-                "{key:?} {field:?}: {later:?} is stamped {stamp:?}, below {other:?} of {earlier:?}, which was acknowledged before"
+                "{key:?} {field:?}: {later:?} has timestamp {stamp:?}, below {other:?} of {earlier:?}, which was acknowledged before"
             ));
         }
     }
     Ok(())
 }
 
-/// Did `later` surely overwrite `earlier`?
+/// Returns true if `later` certainly overwrote `earlier`.
 pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
-    // A deletion of nothing writes nothing.
+    // Deleting an absent key writes nothing.
     let wrote = || world.ghost.minted(later.op_id()).next().is_some();
-    // A coordinator that was paused in between does an operation once more, long after its client was answered.
+    // A stalled coordinator can execute an operation again long after its client got a reply.
     let settled_us = || later.ended_us.max(world.ghost.last_minted_us(earlier.op_id()));
-    // What is taken away is what is told: it is not stamped above anything newer that was not seen.
+    // `GETDEL` removes only the value that it returns, not a newer one that it did not see.
     let took_another = || match (later.op(), &later.reply) {
-        (Op::GetDelete, Some(Reply::Value(told))) => {
-            !matches!(earlier.op(), Op::Set { value, .. } if told.as_ref() == Some(value))
+        (Op::GetDelete, Some(Reply::Value(returned))) => {
+            !matches!(earlier.op(), Op::Set { value, .. } if returned.as_ref() == Some(value))
         }
         _ => false,
     };
@@ -148,7 +151,7 @@ pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
         && !world.ghost.forgot_between(earlier.begun_us, settled_us())
 }
 
-/// Can its place among others be told?
+/// Returns true if the write's order relative to other writes is guaranteed.
 fn is_ordered(world: &World, call: &Call) -> bool {
     let asks = call.request.consistency;
     let replicas = world.plan.replicas;

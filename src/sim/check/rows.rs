@@ -1,12 +1,13 @@
-//! Rows and what has been seen say the same, also while everything is under way.
+//! Checks that rows and causal contexts agree, even during the fault phase.
 //!
-//! 1. Owners that have seen the same hold the same rows. Judged whenever one of them has written, by what does not expire soon.
-//! 2. What stands in a row has been seen, once a full sync is over and what it left has been entered: what nobody has seen never reaches
-//!    an owner that lacks it.
+//! 1. Owners with equal causal contexts hold equal rows. This is checked after writes, ignoring values that expire
+//!    soon.
+//! 2. Once a full sync and its leftover rows are finished, every dot in a row is in the causal context. Anti-entropy
+//!    would never spread a dot outside it.
 //!
-//! Not judged: owners in the middle of a full sync, or that have such rows left; nor, for the first law, those that have not seen yet what the
-//! source of a sync had when it sent its last pages. What a removal took there meanwhile is missing in them, and the removal itself is still
-//! under way. `convergence` judges whether it came.
+//! Owners in the middle of a full sync are skipped. Rule 1 also skips an owner that has not yet applied everything that
+//! its sync source had at the last page: the owner may lack a row whose removal is still in flight. `convergence`
+//! checks that the removal arrives.
 
 use super::super::world::World;
 use super::convergence::essence;
@@ -15,10 +16,11 @@ use crate::data::id::Partition;
 use crate::data::row::Row;
 use crate::wire::codec;
 
-/// What expires within this is not compared: clocks may be an hour ahead, and each owner drops in its own time.
+/// Values that expire within this time are not compared, because clocks may be an hour ahead and each owner collects on
+/// its own schedule.
 const LATER_MS: u64 = 2 * 3_600_000;
 
-/// Does this owner hold what the others do that have seen the same?
+/// Checks that this owner's live rows equal those of every other owner with the same causal context.
 pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), String> {
     let settled = |node: usize| {
         let shard = world.nodes[node].shard(partition)?;
@@ -45,7 +47,7 @@ pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), Strin
         let (mine, theirs) = (essence(&mine, wall_ms), essence(&theirs, wall_ms));
         if let Some(key) = mine.keys().chain(theirs.keys()).find(|key| mine.get(*key) != theirs.get(*key)) {
             return Err(format!(
-                "{key:?}: node {at} holds {:?}, node {other} {:?}, and both have seen {seen:?}",
+                "{key:?}: node {at} holds {:?}, node {other} {:?}, although both have the context {seen:?}",
                 mine.get(key),
                 theirs.get(key),
             ));
@@ -54,13 +56,15 @@ pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), Strin
     Ok(())
 }
 
-/// Has a node seen all that stands in its rows?
+/// Checks that every dot in a node's rows is in its causal context.
 pub fn seen(world: &World, at: usize, partition: Partition) -> Result<(), String> {
     let Some(seen) = world.nodes[at].shard(partition).and_then(|shard| shard.seen(partition)) else { return Ok(()) };
     for (key, value) in floors::read(world, at, |disk| rows_on(disk, partition)) {
         let Ok(row) = codec::decode::<Row>(&value, 1 << 20) else { continue };
         if let Some(dot) = row.dots().into_iter().find(|dot| !seen.contains(*dot)) {
-            return Err(format!("{dot:?} stands at node {at} in {key:?} and was not seen: {row:?}; seen {seen:?}"));
+            return Err(format!(
+                "{dot:?} is in {key:?} on node {at} but not in its context: {row:?}; context {seen:?}"
+            ));
         }
     }
     Ok(())

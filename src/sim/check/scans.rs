@@ -1,15 +1,15 @@
-//! Scans: a page leaves out no key that stood all the while, and tells none that nobody wrote.
+//! Checks key scans: a page omits no key that certainly existed, and lists no key that was never written.
 //!
-//! A key stands when some write of it was acknowledged before the page was asked for, by so many owners that a majority has one of them, no disk
-//! has forgotten anything since, and nothing that might take it away was ever asked for. Once all is healed a walk must find just what
-//! stands (`roll_call`).
+//! A key certainly exists if a write to it was acknowledged before the scan by enough owners to intersect any majority,
+//! no disk has lost data since, and no client ever sent an operation that could remove it. After healing, `final_reads`
+//! checks scans exactly.
 
 use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
 use crate::data::op::{Op, SetExpiry};
 use crate::data::path::key_hash;
 
-/// May this page be what was told?
+/// Checks that the history allows the page that a scan returned.
 pub fn judge(world: &World, scan: &Scan) -> Result<(), String> {
     let Some(Ok(page)) = &scan.answer else { return Ok(()) };
     let request = &scan.request;
@@ -21,20 +21,21 @@ pub fn judge(world: &World, scan: &Scan) -> Result<(), String> {
     };
     let calls = || world.history.calls.iter().filter(|call| !call.op().is_read());
     if let Some((key, _)) = page.keys.iter().find(|(key, _)| !calls().any(|call| call.request.key == *key)) {
-        return Err(format!("tells of {key:?}, which nobody wrote, in {page:?} for {request:?}"));
+        return Err(format!("lists {key:?}, which was never written, in {page:?} for {request:?}"));
     }
-    for call in calls().filter(is_in_page).filter(|call| stands(world, call, scan.begun_us)) {
+    for call in calls().filter(is_in_page).filter(|call| is_in_every_majority(world, call, scan.begun_us)) {
         let key = &call.request.key;
         let takes = |other: &Call| other.request.key == *key && !other.op().is_read() && !only_adds(other.op());
-        if !page.keys.iter().any(|(told, _)| told == key) && !calls().any(takes) {
-            return Err(format!("leaves out {key:?} of {call:?}, in {page:?} for {request:?}"));
+        if !page.keys.iter().any(|(listed, _)| listed == key) && !calls().any(takes) {
+            return Err(format!("omits {key:?} of {call:?}, in {page:?} for {request:?}"));
         }
     }
     Ok(())
 }
 
-/// Had so many owners acknowledged the write by then that any majority of them has one?
-fn stands(world: &World, call: &Call, by_us: u64) -> bool {
+/// Returns true if, before `by_us`, enough owners acknowledged the write to intersect any majority, and none has lost
+/// data since.
+fn is_in_every_majority(world: &World, call: &Call, by_us: u64) -> bool {
     let replicas = usize::from(world.plan.replicas);
     call.end == End::Acked
         && call.ended_us < by_us
@@ -44,7 +45,7 @@ fn stands(world: &World, call: &Call, by_us: u64) -> bool {
         && !world.ghost.forgot_between(call.begun_us, world.now_us)
 }
 
-/// Does a key certainly exist once this has been done, and go on to exist?
+/// Returns true if the operation makes its key exist and sets no expiry.
 fn only_adds(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,

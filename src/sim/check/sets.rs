@@ -1,9 +1,13 @@
-//! Sets and flags: an acknowledged addition stands unless a removal may have seen it; what was removed does not return.
+//! Checks sets and flags: an acknowledged addition stays unless a removal may have observed it, and a removed member
+//! does not return.
 //!
-//! A removal may have seen every addition that began before the removal ended, or before a copy of it was done once more: at levels whose
-//! quorums need not meet, an owner that knows of the first may be out of reach of who takes the second. It must have seen an addition that was acknowledged by
-//! so many owners that they meet the removal's strict read quorum, before the removal began, and that was minted just once. Nothing
-//! is said of additions that a disk lost, nor of removals around the time of such a loss.
+//! A removal *may* have observed any addition that started before the removal ended. If its quorums need not intersect,
+//! the removal can be executed twice, and the second execution counts too.
+//!
+//! A removal *must* have observed an addition that was executed once and acknowledged, before the removal started, by
+//! enough owners to intersect the removal's strict read quorum.
+//!
+//! Additions lost with a disk, and removals near such a loss, are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +25,7 @@ pub(super) struct Story<'a> {
     removes: Vec<&'a Call>,
 }
 
-/// Who added and removed what, by key and member; a flag has none.
+/// Groups the additions and removals by key and member. A flag has no member.
 pub(super) fn stories(world: &World) -> BTreeMap<(&Key, Option<&Bytes>), Story<'_>> {
     let mut stories: BTreeMap<_, Story> = BTreeMap::new();
     for (_, call) in world.history.mutations(b's').chain(world.history.mutations(b'f')) {
@@ -59,7 +63,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// May the member be there, or not be there?
+/// Checks that the history allows the member's presence, or its absence, at this observation.
 pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Result<(), String> {
     let met =
         |calls: &[&'a Call]| -> Vec<&'a Call> { calls.iter().copied().filter(|call| look.may_meet(call)).collect() };
@@ -67,8 +71,12 @@ pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Res
     if !present {
         let may_have_seen =
             |remove: &Call, add: &Call| remove.ended_us >= add.begun_us || may_repeat(look.world, remove, add);
-        let stands = |add: &&&Call| look.must_meet(add) && !removes.iter().any(|remove| may_have_seen(remove, add));
-        return adds.iter().find(stands).map_or(Ok(()), |add| Err(format!("was added and is gone: {add:?}")));
+        let must_be_present =
+            |add: &&&Call| look.must_meet(add) && !removes.iter().any(|remove| may_have_seen(remove, add));
+        return adds
+            .iter()
+            .find(must_be_present)
+            .map_or(Ok(()), |add| Err(format!("was added but is missing: {add:?}")));
     }
     let took = |remove: &Call, add: &Call| {
         must_have_seen(look.world, remove, add)
@@ -77,15 +85,16 @@ pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Res
     };
     let removed = |add: &&Call| removes.iter().any(|remove| took(remove, add));
     if adds.is_empty() {
-        return Err("is there and nobody added it".into());
+        return Err("is present but was never added".into());
     }
     if adds.iter().all(removed) {
-        return Err(format!("was removed and is back; adds {adds:?}; removes {removes:?}"));
+        return Err(format!("was removed but is present; adds {adds:?}; removes {removes:?}"));
     }
     Ok(())
 }
 
-/// Was the removal done once more after the addition began, at levels that could not make sure of doing it once?
+/// Returns true if the removal was executed again after the addition started, at consistency levels that cannot
+/// guarantee deduplication.
 fn may_repeat(world: &World, remove: &Call, add: &Call) -> bool {
     let consistency = &remove.request.consistency;
     let needed = |level: Level| usize::from(level.needed(world.plan.replicas));

@@ -1,7 +1,7 @@
-//! Siblings: an acknowledged value stands until a write whose context had read it; a value so replaced is gone for good.
+//! Checks siblings: an acknowledged value stays until a write that had read it replaces it, and a replaced value never
+//! returns.
 //!
-//! So there are never more siblings than writes that had not read each other. Values minted more than once (retries through several
-//! coordinators) may have been replaced in part; of those only the presence is judged.
+//! A value that several coordinators wrote (after retries) may be replaced only in part, so only its loss is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::super::world::World;
 use super::{Look, Objects};
 use crate::data::op::{Key, Op};
 
-/// Who put what.
+/// Groups the sibling writes by key.
 pub(super) fn stories(world: &World) -> BTreeMap<&Key, Vec<(&Call, &Bytes)>> {
     let mut stories: BTreeMap<&Key, Vec<(&Call, &Bytes)>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b'm') {
@@ -36,7 +36,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// May these be the siblings that stand there?
+/// Checks that the history allows these siblings at this observation.
 pub(super) fn may_be(look: &Look, story: &[(&Call, &Bytes)], values: &[Bytes]) -> Result<(), String> {
     let held: BTreeSet<&Bytes> = values.iter().collect();
     let met = || story.iter().filter(|(call, _)| look.may_meet(call));
@@ -53,7 +53,7 @@ pub(super) fn may_be(look: &Look, story: &[(&Call, &Bytes)], values: &[Bytes]) -
         }
     }
     match held.iter().find(|value| !met().any(|(_, written)| written == *value)) {
-        Some(value) => Err(format!("holds {value:?}, which nobody wrote")),
+        Some(value) => Err(format!("holds {value:?}, which was never written")),
         None => Ok(()),
     }
 }

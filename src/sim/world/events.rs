@@ -1,10 +1,11 @@
-//! What can happen, and the order in which it does: by time, then by a draw, so that no order is the only one tried.
+//! Simulator events and their order: by time, with ties broken randomly so that different seeds explore different
+//! orders.
 
 use std::cmp::Ordering;
 
 use crate::data::id::StoreId;
 use crate::data::op::Response;
-use crate::node::turn::Input;
+use crate::node::io::Input;
 use crate::wire::message::PeerMessage;
 
 pub(super) enum Event {
@@ -41,29 +42,29 @@ pub(super) enum Event {
     Start {
         node: usize,
     },
-    /// A node learns whether another is up; `forced` whatever the truth.
+    /// Node `at` learns whether node `of` is up. If `forced` is set, it gets that value instead of the truth.
     Notice {
         at: usize,
         of: usize,
         forced: Option<bool>,
     },
     Fault(usize),
-    /// One more of a loop of crashes.
+    /// One crash of a crash loop.
     Crash {
         node: usize,
         down_us: u64,
     },
-    /// A disk works again; a node that had failed by it is restarted.
+    /// A failing disk starts working again, and its node restarts if the failure stopped it.
     Mend {
         node: usize,
         down_us: u64,
     },
-    /// An old copy is put in place of a node's disk.
+    /// A node's disk is replaced by an old backup.
     Restore {
         node: usize,
         down_us: u64,
     },
-    /// A clock that leapt is set right.
+    /// A clock that jumped is corrected.
     SetClock {
         node: usize,
         skew_ms: i64,
@@ -75,7 +76,7 @@ pub(super) enum Event {
     Client {
         client: usize,
     },
-    /// Somebody asks for a page of keys.
+    /// The next key-scan request is due.
     Scan,
     Try {
         call: usize,

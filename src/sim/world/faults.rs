@@ -1,10 +1,10 @@
-//! What each kind of fault does.
+//! Applies each kind of planned fault to the simulated cluster.
 
 use super::events::Event;
 use super::{HOUR_MS, World};
 use crate::node::coordinator::HEARS_US;
+use crate::node::io::Input;
 use crate::node::shard::Shard;
-use crate::node::turn::Input;
 use crate::sim::disk::Broken;
 use crate::sim::plan::{Fault, Kind, Weather};
 use crate::storage::Storage;
@@ -35,7 +35,7 @@ impl World {
                     let may_lack = self.nodes[node].shards().any(Shard::may_lack_its_tail);
                     let is_whole = !may_lack && !self.nodes[node].amnesia;
                     self.stop(node);
-                    // A node whose store has failed leaves no mark of a clean end.
+                    // A node whose store has failed cannot record a clean shutdown.
                     if self.nodes[node].disk.sync().is_ok() {
                         self.ghost.synced(node);
                         self.nodes[node].clean = is_whole;
@@ -44,7 +44,7 @@ impl World {
                 }
             }
             Kind::Wipe => {
-                // Within the budget: everybody else is there.
+                // Wipe a disk only while all nodes are running, to stay within the tolerated failures.
                 if self.nodes.iter().all(|node| node.is_running()) {
                     self.kill(node, false, down_us);
                     self.wipe(node);
@@ -132,7 +132,7 @@ impl World {
             self.cut[two][one] = self.cut[two][one].max(until);
         }
         for (at, of) in [(one, two), (two, one)] {
-            // Membership may or may not find out: others may vouch for the one that is cut off.
+            // The failure detector may not notice the cut, because indirect probes can succeed.
             if self.chaos.chance(500_000) {
                 let wait = self.chaos.between(100_000, 2_000_000);
                 self.after(wait, Event::Notice { at, of, forced: None });

@@ -1,21 +1,22 @@
-//! Lanes: a node's partitions are divided among some, as a host divides them, and each takes its turns for itself.
+//! The lanes of a simulated node. As on a real host, the partitions are divided among lanes, and each lane runs its own
+//! shard and its own batches.
 
 use std::collections::VecDeque;
 
 use super::Node;
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
+use crate::node::io::Input;
 use crate::node::shard::{Shard, ShardStatus};
-use crate::node::turn::Input;
 
 pub struct Lane {
     pub shard: Shard,
-    /// What its writes are counted under: the node's, until it has found that its disk lacks some of them.
+    /// The incarnation under which this lane allocates dots: the node's, until the lane detects data loss.
     pub(super) incarnation: Incarnation,
     pub(super) inbox: VecDeque<Input>,
     pub(super) turn_due: bool,
     pub(super) wake_at: u64,
-    /// The cut below which it drops, by partition and the time at which the asking began: judged once.
+    /// The partition and start time of the last GC round that was checked, so that each round is checked once.
     pub(super) cut: Option<(Partition, Hlc)>,
 }
 
@@ -26,7 +27,7 @@ impl Lane {
 }
 
 impl Node {
-    /// Does a process run?
+    /// Returns true if the node's process is running.
     pub fn is_running(&self) -> bool {
         !self.lanes.is_empty()
     }
@@ -35,7 +36,7 @@ impl Node {
         self.lanes.iter().map(|lane| &lane.shard)
     }
 
-    /// Who keeps a partition. `None`: no process runs.
+    /// Returns the shard that serves a partition, or `None` if the node is not running.
     pub fn shard(&self, partition: Partition) -> Option<&Shard> {
         self.lane_of(partition).map(|lane| &self.lanes[lane].shard)
     }
@@ -44,7 +45,7 @@ impl Node {
         self.shards().map(Shard::status)
     }
 
-    /// Has any lane fenced what a member's data lay in?
+    /// Returns true if any lane of this node has fenced the given store of the given member.
     pub fn has_fenced(&self, member: NodeId, store: StoreId) -> bool {
         self.shards().any(|shard| shard.has_fenced(member, store))
     }

@@ -1,18 +1,18 @@
-//! What each turn promises, judged as it is made: see the checkers of the same names.
+//! Runs the checkers that apply while the simulation is in progress: after every commit and for every message sent.
 
 use super::World;
 use crate::data::id::{Incarnation, Partition};
-use crate::node::turn::Outbox;
+use crate::node::io::Outbox;
 use crate::sim::check::answers::Facts;
 use crate::sim::check::{floors, rows};
 use crate::storage::{Batch, Op, Space};
 use crate::wire::message::{Body, PeerMessage};
 
-/// Between two comparisons of one partition's owners.
+/// Minimum simulated time between two comparisons of one partition's replicas.
 const COMPARE_US: u64 = 20_000;
 
 impl World {
-    /// A turn was committed, and is about to speak.
+    /// Checks a batch that has been committed and whose messages are about to be sent.
     pub(super) fn judge_turn(
         &mut self,
         (at, lane): (usize, usize),
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// A node sends this.
+    /// Checks a message that a node is sending, and records the start of each GC round.
     pub(super) fn judge_sent(&mut self, from: usize, message: &PeerMessage) {
         let PeerMessage { partition, body } = message;
         if let Body::Ask { number, .. } = body {

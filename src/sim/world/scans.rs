@@ -1,4 +1,4 @@
-//! Walks over the keys: pages of partitions, asked of any node at any time.
+//! The key-scan workload: requests random pages from random nodes during the fault phase.
 
 use std::collections::BTreeMap;
 
@@ -7,24 +7,25 @@ use super::events::Event;
 use crate::data::id::Partition;
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
-use crate::node::turn::Input;
+use crate::node::io::Input;
 use crate::sim::check::scans;
 use crate::sim::random::Random;
 
+/// Maximum pause between two scan requests.
 const REST_US: u64 = 300_000;
-/// What a page that nobody waits for any more may take.
+/// The timeout of each scan request.
 const TIMEOUT_US: u64 = 500_000;
-/// Above every ticket of a call.
+/// Scan tickets start here, above those of all other client requests.
 const FIRST_TICKET: u64 = 1 << 63;
 
-/// Pages that were asked for.
+/// The scan requests that the simulator has sent.
 pub struct Scans {
     pub(super) random: Random,
     next: u64,
     asked: BTreeMap<u64, Scan>,
 }
 
-/// A page that was asked for, and what came.
+/// One request for a page of keys, with its reply once that has arrived.
 pub struct Scan {
     pub request: ScanRequest,
     pub begun_us: u64,
@@ -38,7 +39,8 @@ impl Scans {
 }
 
 impl World {
-    /// Asks some node for some page of what was ever written, and again soon.
+    /// Requests a page from a random node, in the partition of a key that the workload has used, and schedules the next
+    /// scan.
     pub(super) fn begin_scan(&mut self) {
         if self.healed || self.now_us >= self.plan.hurt_us {
             return;
@@ -55,7 +57,7 @@ impl World {
         self.ask_page(node, self.base.partition_of(&key.bytes), after, limit);
     }
 
-    /// Asks a node for a page that a majority of the owners must tell. Gives its number.
+    /// Requests a page of keys that needs a majority of the owners. Returns the request's ticket.
     pub fn ask_page(&mut self, node: usize, partition: Partition, after: Option<u64>, limit: u32) -> u64 {
         let request = ScanRequest { partition, after, limit, timeout_us: TIMEOUT_US, majority: true };
         let ticket = self.scans.next;
@@ -67,13 +69,14 @@ impl World {
         ticket
     }
 
-    /// A node tells a page.
+    /// Records a node's reply to a scan request and checks it.
     pub(super) fn take_page(&mut self, at: usize, ticket: u64, answer: Result<ScanPage, RequestError>) {
-        self.trace.line(|| format!("{:>10} {at} tells of page {ticket:x}: {answer:?}", self.now_us));
+        self.trace.line(|| format!("{:>10} {at} returns page {ticket:x}: {answer:?}", self.now_us));
         let name = if answer.is_ok() { "sim_pages_told" } else { "sim_pages_refused" };
         self.count(name, 1);
         let Some(scan) = self.scans.asked.get_mut(&ticket).filter(|scan| scan.answer.is_none()) else {
-            return self.violate("scans", format!("node {at} answers {ticket:x}, which nobody waits for: twice?"));
+            return self
+                .violate("scans", format!("node {at} answered scan {ticket:x}, which is unknown or already answered"));
         };
         scan.answer = Some(answer);
         if let Err(message) = scans::judge(self, &self.scans.asked[&ticket]) {
@@ -81,7 +84,7 @@ impl World {
         }
     }
 
-    /// What came of a page that was asked for. `None`: nothing yet.
+    /// Returns the reply to a scan request, or `None` if it has not arrived.
     pub fn page(&self, ticket: u64) -> Option<&Result<ScanPage, RequestError>> {
         self.scans.asked.get(&ticket)?.answer.as_ref()
     }

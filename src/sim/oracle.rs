@@ -1,6 +1,7 @@
-//! What no node knows: every dot, the operation behind it, which disk held it when, and what was lost with a disk.
+//! The oracle: global knowledge that no node has. It records every dot, the operation behind it, which disk held it
+//! when, and which dots were lost with a disk.
 //!
-//! The simulator sees each batch as it is committed, so it can judge a promise at the moment at which it is made.
+//! The oracle sees each batch as it is committed, so checkers can verify a node's claim at the moment it is made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +17,17 @@ use crate::node::replica::{LogEntry, inspect, inspect_checkpoint, inspect_log};
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
 
-/// A dot with the partition that it counts in.
+/// A dot together with its partition. Dots are unique only within a partition.
 pub type GlobalDot = (Partition, Dot);
 
-/// One operation on one node's disk.
+/// Records how one node's disk holds one operation: as an owner, as a hint, and how durably.
 #[derive(Default)]
-struct Held {
+struct Holding {
     owner: bool,
     hints_for: BTreeSet<NodeId>,
-    /// Number of the first commit that had it, as an owner and as a hint; `None` when a power cut took it.
+    /// The number of the first commit that contained the operation, or `None` if the node has since lost it.
     commit: Option<u64>,
-    /// It was synced once; a wiped disk may have lost it since.
+    /// True if the operation was fsynced before the node lost it, for example in a wipe.
     was_durable: bool,
 }
 
@@ -36,46 +37,52 @@ struct Disk {
     synced: u64,
 }
 
-/// Where a row stands, wherever it does.
-type Place = (Partition, Key, Path);
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use Oracle as Ghost;
 
+/// Identifies a row independently of the node that stores it.
+type RowId = (Partition, Key, Path);
+
+/// Observes every commit of every simulated node, for use by the checkers.
 #[derive(Default)]
-pub struct Ghost {
+pub struct Oracle {
     disks: BTreeMap<usize, Disk>,
-    held: BTreeMap<(usize, OpId), Held>,
-    /// Dots that a node's log had once, with or without the name of their operation.
+    held: BTreeMap<(usize, OpId), Holding>,
+    /// The dots that each node's log has ever contained, with or without their operation ID.
     logged: BTreeSet<(usize, GlobalDot)>,
-    /// Which dots an operation became, on which node, and when.
+    /// The dots allocated for each operation, each with the allocating node and the simulated time.
     minted: BTreeMap<OpId, BTreeMap<GlobalDot, (usize, u64)>>,
-    /// The world's time, for what is committed.
+    /// The current simulated time, recorded with each newly allocated dot.
     pub now_us: u64,
     operation: BTreeMap<GlobalDot, Option<OpId>>,
-    /// Where each dot was minted, and with which time.
+    /// The node that allocated each dot, and the timestamp of its write.
     made: BTreeMap<GlobalDot, (usize, Hlc)>,
-    /// What each dot did, as it was written down where it was minted: the key and the rows.
-    did: BTreeMap<GlobalDot, (Key, Vec<Path>)>,
-    /// Below which time each node has promised to mint nothing more, as its disk says it.
+    /// The key and rows that each dot changed, according to the node that allocated it.
+    changed_rows: BTreeMap<GlobalDot, (Key, Vec<Path>)>,
+    /// The GC watermark that each node has promised for each partition, according to its disk.
     promised: BTreeMap<(usize, Partition), Hlc>,
-    /// Where a node's disk says that there are rows that are not entered as seen yet.
+    /// The (node, partition) pairs whose checkpoint says that a full sync left rows outside the causal context.
     unsure: BTreeSet<(usize, Partition)>,
-    /// Where it said so until the last batch, and not any more.
+    /// The partitions whose leftover full-sync rows the most recent commit finished adding to the causal context.
     pub sure: Vec<Partition>,
-    /// What a node's sources had seen when they sent it pages of full syncs.
-    shown: BTreeMap<(usize, Partition), Context>,
-    /// The last mutation that each total was written with and the last that added to it, and what of each has been removed, wherever that
-    /// was known.
-    totals: BTreeMap<Place, (u64, u64)>,
-    floors: BTreeMap<Place, u64>,
-    /// Of registers and fields.
+    /// The join of the causal contexts that came with the full-sync pages each node received.
+    sync_contexts: BTreeMap<(usize, Partition), Context>,
+    /// For each counter row, the dot counters of the last mutation that wrote its total and of the last that added to
+    /// it.
+    totals: BTreeMap<RowId, (u64, u64)>,
+    /// For each counter row, the highest dot counter that any node has reset.
+    floors: BTreeMap<RowId, u64>,
+    /// The timestamp of each write to a register or hash field.
     stamps: BTreeMap<GlobalDot, Stamp>,
     lost: BTreeSet<GlobalDot>,
-    /// When a node forgot something: everything before is no longer sure to be there.
+    /// Every data loss, as (simulated time, node). Writes that the node held before may be gone.
     pub losses: Vec<(u64, usize)>,
 }
 
-impl Ghost {
-    /// A batch was committed by `node` under `incarnation`. An error is a broken law: a dot was bound twice, or minted below what had
-    /// been promised before.
+impl Oracle {
+    /// Records a batch that `node` committed under `incarnation`. Returns an error if the batch violates an invariant,
+    /// such as using one dot for two operations or writing below a promised GC watermark.
     pub fn committed(
         &mut self,
         node: usize,
@@ -89,7 +96,7 @@ impl Ghost {
         if synced {
             disk.synced = commit;
         }
-        let mut born = BTreeMap::new();
+        let mut allocated = BTreeMap::new();
         for op in batch {
             let Op::Put { space, key, value } = op else { continue };
             match space {
@@ -98,8 +105,8 @@ impl Ghost {
                     let op_id = entry.op_id;
                     self.saw(node, incarnation, (partition, dot), op_id)?;
                     if self.mints(node, incarnation, (partition, dot), entry.made)? {
-                        self.did.insert((partition, dot), (entry.key.clone(), sorted(entry.paths.iter())));
-                        born.insert((partition, dot), entry);
+                        self.changed_rows.insert((partition, dot), (entry.key.clone(), sorted(entry.paths.iter())));
+                        allocated.insert((partition, dot), entry);
                     }
                     self.logged.insert((node, (partition, dot)));
                     if let Some(op_id) = op_id {
@@ -112,7 +119,7 @@ impl Ghost {
                     let Some((partition, owner, delta)) = inspect_hint(key, value) else { continue };
                     for mutation in &delta.mutations {
                         for effect in &mutation.effects {
-                            // Whoever counts on is told of it by those who keep it for others.
+                            // A reset that exists only in a hint counts too, because reads see hints.
                             if let Some(Put::Floor { upto, .. }) = effect.put {
                                 self.removed((partition, delta.key.clone(), effect.path.clone()), upto);
                             }
@@ -120,7 +127,7 @@ impl Ghost {
                         self.saw(node, incarnation, (partition, mutation.dot), delta.op_id)?;
                         let at = (partition, mutation.dot);
                         if self.mints(node, incarnation, at, delta.made)? {
-                            self.did.insert(at, (delta.key.clone(), paths_of(mutation)));
+                            self.changed_rows.insert(at, (delta.key.clone(), paths_of(mutation)));
                             for effect in &mutation.effects {
                                 if let Some(Put::Tally { run, added, .. }) = effect.put {
                                     let place = (partition, delta.key.clone(), effect.path.clone());
@@ -141,35 +148,36 @@ impl Ghost {
             }
         }
         self.saw_checkpoints(node, batch);
-        self.saw_totals(&born, batch)?;
-        stand_where_named(&born, batch)
+        self.saw_totals(&allocated, batch)?;
+        check_dots_match_log(&allocated, batch)
     }
 
-    /// A total is counted on by its incarnation: it begins anew only where all of the earlier one has been removed.
-    fn counts(&mut self, place: Place, run: u64, last: (u64, u64)) -> Result<(), String> {
+    /// Records a write of a counter's running total. Fails if it starts a new total although the previous one was not
+    /// completely reset.
+    fn counts(&mut self, place: RowId, run: u64, last: (u64, u64)) -> Result<(), String> {
         let Some((before, added)) = self.totals.insert(place.clone(), last) else { return Ok(()) };
         let removed = self.floors.get(&place).copied().unwrap_or(0);
         if run >= before && removed < added {
             return Err(format!(
-                "a total at {place:?} begins at {run}: the one that {added} added to last, of which no more than {removed} \
-                 was removed, is gone where this one comes"
+                "the total at {place:?} restarts at {run}, which discards increments: the previous total reached \
+                 {added} and was reset only up to {removed}"
             ));
         }
         Ok(())
     }
 
-    fn removed(&mut self, place: Place, upto: u64) {
+    fn removed(&mut self, place: RowId, upto: u64) {
         let known = self.floors.entry(place).or_default();
         *known = upto.max(*known);
     }
 
-    fn saw_totals(&mut self, born: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch) -> Result<(), String> {
+    fn saw_totals(&mut self, allocated: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch) -> Result<(), String> {
         for op in batch {
             if let Op::Delete { space: Space::Rows, key } = op
                 && let Some((partition, _, of, path)) = parse_row_key(key)
-                && born.values().any(|entry| entry.key == of && entry.paths.contains(&path))
+                && allocated.values().any(|entry| entry.key == of && entry.paths.contains(&path))
             {
-                // Where there is but one owner, a row may be dropped with the floor that it has just been given.
+                // With a single owner, a counter row can be garbage-collected in the same batch that resets it.
                 let place = (partition, of, path);
                 if let Some((_, added)) = self.totals.get(&place) {
                     self.floors.insert(place, *added);
@@ -186,14 +194,15 @@ impl Ghost {
             if let Some(floor) = floor {
                 self.removed(place.clone(), floor.upto);
             }
-            if let Some(tally) = tally.filter(|tally| born.contains_key(&(partition, tally.dot))) {
+            if let Some(tally) = tally.filter(|tally| allocated.contains_key(&(partition, tally.dot))) {
                 self.counts(place, tally.run, (tally.dot.counter, tally.added))?;
             }
         }
         Ok(())
     }
 
-    /// Was the dot minted just now? Nothing is, below what the node had promised before.
+    /// Returns true if this commit allocated the dot. Fails if its timestamp is not later than the node's promised GC
+    /// watermark.
     fn mints(&mut self, node: usize, incarnation: Incarnation, at: GlobalDot, made: Hlc) -> Result<bool, String> {
         if at.1.incarnation != incarnation || self.made.contains_key(&at) {
             return Ok(false);
@@ -203,19 +212,19 @@ impl Ghost {
         if made <= promised {
             let (partition, dot) = at;
             return Err(format!(
-                "node {node} minted {dot:?} of {partition:?} at {made:?}, and had promised nothing below {promised:?}"
+                "node {node} allocated {dot:?} of {partition:?} at {made:?}, below its promise of {promised:?}"
             ));
         }
         Ok(true)
     }
 
-    /// A delta is told to somebody: each of its dots names what it named where it was minted.
+    /// Checks an outgoing delta: each of its dots must change the same key and rows as when it was allocated.
     pub fn told(&self, partition: Partition, delta: &Delta) -> Result<(), String> {
         for mutation in &delta.mutations {
-            let Some((key, paths)) = self.did.get(&(partition, mutation.dot)) else { continue };
+            let Some((key, paths)) = self.changed_rows.get(&(partition, mutation.dot)) else { continue };
             if *key != delta.key || *paths != paths_of(mutation) {
                 return Err(format!(
-                    "{:?} of {partition:?} was minted for {key:?} {paths:?}, and is told as {mutation:?} of {:?}",
+                    "{:?} of {partition:?} was allocated for {key:?} {paths:?}, but is sent as {mutation:?} of {:?}",
                     mutation.dot, delta.key
                 ));
             }
@@ -237,28 +246,30 @@ impl Ghost {
         }
     }
 
-    /// What a node's disk says that it has promised.
+    /// Returns the GC watermark that a node has promised for a partition, according to its disk.
     pub fn promised(&self, node: usize, partition: Partition) -> Hlc {
         self.promised.get(&(node, partition)).copied().unwrap_or(Hlc(0))
     }
 
-    /// Are all rows of a node's disk entered as seen, by what the disk says?
+    /// Returns true if the node's checkpoint says that the dots of all its rows in this partition are in its causal
+    /// context.
     pub fn is_sure(&self, node: usize, partition: Partition) -> bool {
         !self.unsure.contains(&(node, partition))
     }
 
-    /// A page of a full sync came to a node.
+    /// Records the causal context that came with a full-sync page delivered to `node`.
     pub fn saw_page(&mut self, node: usize, partition: Partition, seen: &Context) {
-        self.shown.entry((node, partition)).or_default().join(seen);
+        self.sync_contexts.entry((node, partition)).or_default().join(seen);
     }
 
-    /// Has a node that has seen this seen all that its sources had when they sent it their rows? Until then it may lack what a removal took
-    /// that it does not know of.
+    /// Returns true if `seen` covers the contexts of all full-sync pages that the node received. Until then the node
+    /// may lack a row without knowing of the removal that deleted it.
     pub fn has_caught_up(&self, node: usize, partition: Partition, seen: &Context) -> bool {
-        self.shown.get(&(node, partition)).is_none_or(|shown| seen.covers(shown))
+        self.sync_contexts.get(&(node, partition)).is_none_or(|sync_contexts| seen.covers(sync_contexts))
     }
 
-    /// The dots that were minted below a time and are not lost, and where.
+    /// Returns the dots of a partition with timestamps below `floor` that are not lost, each with the node that
+    /// allocated it.
     pub fn made_below(&self, partition: Partition, floor: Hlc) -> impl Iterator<Item = (Dot, usize)> + '_ {
         let first = Dot { incarnation: Incarnation(0), counter: 0 };
         let of_partition = self.made.range((partition, first)..).take_while(move |((at, _), _)| *at == partition);
@@ -267,7 +278,7 @@ impl Ghost {
             .map(|((_, dot), (node, _))| (*dot, *node))
     }
 
-    /// A disk was read anew after it had forgotten something.
+    /// Reloads a node's promises and sync state from its disk after the disk lost data.
     pub fn reads_anew(&mut self, node: usize, disk: &dyn Storage, partitions: u16) -> Result<(), StoreError> {
         for partition in (0..partitions).map(Partition) {
             let state = inspect(disk, partition)?;
@@ -278,15 +289,15 @@ impl Ghost {
                 self.unsure.remove(&(node, partition));
             }
             if state.seen.is_empty() {
-                self.shown.remove(&(node, partition));
+                self.sync_contexts.remove(&(node, partition));
             }
         }
         Ok(())
     }
 
-    /// Has a node forgotten something since?
+    /// Returns true if the node has lost data at or after `from_us`.
     pub fn forgot_since(&self, node: usize, from_us: u64) -> bool {
-        self.losses.iter().any(|(at_us, forgetful)| *forgetful == node && *at_us >= from_us)
+        self.losses.iter().any(|(at_us, loser)| *loser == node && *at_us >= from_us)
     }
 
     fn saw_stamps(&mut self, key: &[u8], value: &[u8]) {
@@ -302,8 +313,8 @@ impl Ghost {
         self.stamps.extend(registers.into_iter().map(|register| ((partition, register.dot), register.stamp)));
     }
 
-    /// The highest stamp of what an operation became. `None` also when it is not known: stamped again, and overwritten everywhere in the
-    /// very turn, so that no disk ever held that row.
+    /// Returns the highest timestamp of an operation's writes. Returns `None` if it is unknown, which happens when a
+    /// re-timestamped write is overwritten before any commit contains its row.
     pub fn stamp(&self, op_id: OpId) -> Option<Stamp> {
         let mut dots: Vec<GlobalDot> = self.minted(op_id).map(|(dot, _)| dot).collect();
         dots.sort_unstable_by_key(|(_, dot)| dot.counter);
@@ -319,7 +330,7 @@ impl Ghost {
                 return Err(format!("dot {:?} of {:?} is bound to {known:?} and to {op_id:?}", at.1, at.0));
             }
             Some(Some(_)) => {}
-            // A repair brings rows and their dots, and knows of no operation.
+            // A read repair delivers dots without their operation ID.
             Some(None) | None => {
                 self.operation.insert(at, op_id);
             }
@@ -337,13 +348,13 @@ impl Ghost {
         disk.synced = disk.commits;
     }
 
-    /// A power cut took the last `taken` commits of a node; a wipe all of them.
+    /// Records that a node lost its last `taken` commits in a power cut, or all commits if `taken` is `None`.
     pub fn forgot(&mut self, node: usize, taken: Option<u64>, now_us: u64) {
         let disk = self.disks.entry(node).or_default();
         let kept = taken.map_or(0, |taken| disk.commits - taken);
         let synced = disk.synced;
         disk.synced = disk.commits;
-        // A power cut that finds everything synced is no more than the end of a process.
+        // A power cut with no unsynced batch loses nothing.
         if taken != Some(0) {
             self.losses.push((now_us, node));
         }
@@ -355,17 +366,18 @@ impl Ghost {
         }
     }
 
-    /// Did the node hold the operation when it said so: as an owner, or as a hint for `place`?
+    /// Returns true if the node has ever stored the operation: as an owner if `place` is `None`, otherwise as a hint
+    /// for that owner.
     pub fn ever_held(&self, node: usize, op_id: OpId, place: Option<NodeId>) -> bool {
         let named = self.held.get(&(node, op_id)).is_some_and(|held| match place {
             None => held.owner,
             Some(owner) => held.hints_for.contains(&owner),
         });
-        // A repair may have brought it before, without its name.
+        // A read repair may have delivered the dot without its operation ID.
         named || place.is_none() && self.minted(op_id).any(|(dot, _)| self.logged.contains(&(node, dot)))
     }
 
-    /// Had the node synced the operation when it said so?
+    /// Returns true if the node has ever fsynced the operation.
     pub fn was_durable(&self, node: usize, op_id: OpId) -> bool {
         let synced = self.disks.get(&node).map_or(0, |disk| disk.synced);
         self.held
@@ -373,36 +385,39 @@ impl Ghost {
             .is_some_and(|held| held.was_durable || held.commit.is_some_and(|commit| commit <= synced))
     }
 
+    /// Returns the dots allocated for an operation, each with the node that allocated it.
     pub fn minted(&self, op_id: OpId) -> impl Iterator<Item = (GlobalDot, usize)> + '_ {
         self.minted.get(&op_id).into_iter().flatten().map(|(dot, (node, _))| (*dot, *node))
     }
 
-    /// When the operation was done for the last time, in the world's microseconds.
+    /// Returns the simulated time at which the last dot for this operation was allocated, in microseconds.
     pub fn last_minted_us(&self, op_id: OpId) -> u64 {
         self.minted.get(&op_id).into_iter().flatten().map(|(_, (_, at_us))| *at_us).max().unwrap_or(0)
     }
 
-    /// Was the operation minted by one node only, and none of it lost? Only then its order among others is known.
+    /// Returns true if only one node allocated dots for the operation and none of them was lost. Only then is its order
+    /// relative to other writes known.
     pub fn is_plain(&self, op_id: OpId) -> bool {
         let nodes: BTreeSet<usize> = self.minted(op_id).map(|(_, node)| node).collect();
         nodes.len() == 1 && !self.is_lost(op_id)
     }
 
-    /// Was the operation minted exactly once, all its dots in one turn, and not lost?
+    /// Returns true if the operation was executed exactly once (all its dots come from one batch) and none of its dots
+    /// was lost.
     pub fn is_single(&self, op_id: OpId) -> bool {
         let mut turns = self.minted.get(&op_id).into_iter().flat_map(BTreeMap::values);
         turns.next().is_some_and(|first| turns.all(|other| other == first)) && !self.is_lost(op_id)
     }
 
-    /// Did all disks that held some dot of the operation lose it? Then nobody can be asked for it.
+    /// Returns true if one of the operation's dots was lost from every disk that held it.
     pub fn is_lost(&self, op_id: OpId) -> bool {
         self.minted(op_id).any(|(dot, _)| self.lost.contains(&dot))
     }
 
-    /// Was the operation done more than once, by a client's retry or a coordinator's, and has a disk that could name it forgotten
-    /// something? Others may have its effect, and not its name.
+    /// Returns true if the operation has several dots and a node that allocated one of them has lost data. Other nodes
+    /// may then hold its effect without its operation ID, so a retry can apply it again.
     pub fn may_be_nameless(&self, op_id: OpId) -> bool {
-        let forgot = |node: usize| self.losses.iter().any(|(_, forgetful)| *forgetful == node);
+        let forgot = |node: usize| self.losses.iter().any(|(_, loser)| *loser == node);
         self.minted(op_id).count() > 1 && self.minted(op_id).any(|(_, node)| forgot(node))
     }
 
@@ -410,7 +425,7 @@ impl Ghost {
         self.lost.len()
     }
 
-    /// Notes the dots in `before` that no disk in `after` has any more.
+    /// Marks as lost the dots in `before` that no disk in `after` still has, and returns how many are newly lost.
     pub fn note_lost(&mut self, before: &Knowledge, after: &[Knowledge]) -> usize {
         let mut count = 0;
         for at in before.dots() {
@@ -421,7 +436,7 @@ impl Ghost {
         count
     }
 
-    /// Did some node forget something in this stretch of time?
+    /// Returns true if any node lost data in this time range.
     pub fn forgot_between(&self, from_us: u64, to_us: u64) -> bool {
         self.losses.iter().any(|(at_us, _)| (from_us..=to_us).contains(at_us))
     }
@@ -437,23 +452,23 @@ fn sorted<'a>(paths: impl Iterator<Item = &'a Path>) -> Vec<Path> {
     paths
 }
 
-/// A dot names one mutation: the rows that are written with one that was minted in the same batch are those that its log entry names.
-fn stand_where_named(born: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch) -> Result<(), String> {
+/// Checks that each newly allocated dot appears only in the rows that its log entry lists.
+fn check_dots_match_log(allocated: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch) -> Result<(), String> {
     for op in batch {
         let Op::Put { space: Space::Rows, key, value } = op else { continue };
         let Some((partition, _, of, path)) = parse_row_key(key) else { continue };
         let Ok(row) = codec::decode::<Row>(value, 1 << 20) else { continue };
         for dot in row.dots() {
-            let Some(entry) = born.get(&(partition, dot)) else { continue };
+            let Some(entry) = allocated.get(&(partition, dot)) else { continue };
             if entry.key != of || !entry.paths.contains(&path) {
-                return Err(format!("{dot:?} of {partition:?} is {entry:?}, and stands in {of:?} {path:?}: {row:?}"));
+                return Err(format!("{dot:?} of {partition:?} is {entry:?}, but appears in {of:?} {path:?}: {row:?}"));
             }
         }
     }
     Ok(())
 }
 
-/// Everything one disk knows.
+/// The dots that one disk holds, in its causal contexts or in its hints.
 #[derive(Default)]
 pub struct Knowledge {
     seen: BTreeMap<Partition, Context>,

@@ -1,11 +1,13 @@
-//! Roll call: all is healed, level and idle, and now every node is asked for every key. It must answer, in time, and with what stands.
+//! The final reads: once the cluster is healed, converged and idle, every node is asked for every key. Each must answer
+//! in time and with the stored value.
 //!
-//! Each is asked to read, and to remove a member that no set has. The latter judges first, so it waits behind whoever still holds the
-//! key; and since it may have been tried before, it leaves a note that a quorum must take. What stands is the same after it, so
-//! that the final state is judged as if nobody had asked.
+//! Each node also gets a request to remove a member that no set contains. That request takes the key's lock, which
+//! exposes leaked locks, and as a possible retry it writes a no-op entry that a quorum must accept. It changes no
+//! value, so the checks of the final state are unaffected.
 //!
-//! Who had been fenced is not excused: it has come back with an empty disk before all was idle. Only a node is that was asked for a floor
-//! while its clock was far ahead: it has promised to stamp nothing below that time, and those who went by the true time refuse what it does.
+//! A fenced node must answer too, because it has rejoined with an empty disk by now. The only exception is a node that
+//! promised a GC watermark while its clock was far ahead: its timestamps must exceed that promise, so its peers refuse
+//! them.
 
 use std::collections::BTreeSet;
 
@@ -19,28 +21,28 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
 use crate::node::coordinator::plan;
 
-/// A member of no set.
-const NOBODY: &[u8] = b"nobody";
-/// What ends so shortly before or after is told by some and not by others.
+/// A member that the workload never adds to any set.
+const ABSENT_MEMBER: &[u8] = b"nobody";
+/// A value that expires within this many milliseconds of a read may be reported either way.
 const SLACK_MS: u64 = 1_000;
-/// Few, so that a walk has pages.
+/// Keys per scan page. It is small, so that scans need several pages.
 const PAGE_KEYS: u32 = 3;
-/// A node must have told a page by then.
+/// Time limit for a node to return one scan page.
 const PAGE_WITHIN_US: u64 = 1_000_000;
 
-/// Asks everybody for everything, and waits for the answers.
+/// Scans and reads every key through every node, and checks the replies against the stored rows.
 pub fn hold(world: &mut World) -> Result<(), String> {
-    walk(world)?;
+    check_scans(world)?;
     let objects = objects(world);
     let keys: BTreeSet<Key> = world.history.calls.iter().map(|call| call.request.key.clone()).collect();
     let mut asked = Vec::new();
     for key in &keys {
-        let read = what_stands(&objects, key, world.true_ms());
+        let read = expected_read(&objects, key, world.true_ms());
         for node in 0..world.nodes.len() {
             if let Some((op, reply)) = &read {
                 asked.push((node, world.ask(node, key.clone(), op.clone()), Some(reply.clone())));
             }
-            let members = vec![Bytes::from_static(NOBODY)];
+            let members = vec![Bytes::from_static(ABSENT_MEMBER)];
             asked.push((node, world.ask(node, key.clone(), Op::SetRemove { members }), None));
         }
     }
@@ -54,19 +56,19 @@ pub fn hold(world: &mut World) -> Result<(), String> {
             continue;
         }
         if call.end != End::Acked {
-            return Err(format!("all is well, and node {node} does not do {:?}: {:?}", call.request, call.refused));
+            return Err(format!("after healing, node {node} failed {:?}: {:?}", call.request, call.refused));
         }
         if reply.is_some() && call.reply != reply {
-            return Err(format!("node {node} answers {:?} with {:?}, and {reply:?} stands", call.request, call.reply));
+            return Err(format!("node {node} answers {:?} with {:?}, expected {reply:?}", call.request, call.reply));
         }
     }
     Ok(())
 }
 
-/// Every node is asked for all keys, page by page: just those come that stand.
-fn walk(world: &mut World) -> Result<(), String> {
+/// Scans all keys through every node and checks that exactly the live keys are listed.
+fn check_scans(world: &mut World) -> Result<(), String> {
     for node in 0..world.nodes.len() {
-        let mut told = BTreeSet::new();
+        let mut listed = BTreeSet::new();
         for partition in (0..world.plan.partitions).map(Partition) {
             let mut after = None;
             loop {
@@ -79,9 +81,9 @@ fn walk(world: &mut World) -> Result<(), String> {
                     return Ok(());
                 }
                 let Some(Ok(page)) = world.page(ticket) else {
-                    return Err(format!("all is well, and node {node} tells no keys: {:?}", world.page(ticket)));
+                    return Err(format!("after healing, node {node} failed a scan: {:?}", world.page(ticket)));
                 };
-                told.extend(page.keys.iter().map(|(key, _)| key.clone()));
+                listed.extend(page.keys.iter().map(|(key, _)| key.clone()));
                 after = page.next;
                 if after.is_none() {
                     break;
@@ -91,20 +93,21 @@ fn walk(world: &mut World) -> Result<(), String> {
         let (objects, now_ms) = (objects(world), world.true_ms());
         let kind = |object: &Object, wall_ms| plan::kind(object, wall_ms);
         for (key, object) in &objects {
-            let stands = [now_ms - SLACK_MS, now_ms + SLACK_MS].map(|wall_ms| kind(object, wall_ms).is_some());
-            if stands[0] == stands[1] && stands[0] != told.contains(key) {
-                return Err(format!("node {node} tells of {told:?}, and {key:?} is {object:?}"));
+            let live = [now_ms - SLACK_MS, now_ms + SLACK_MS].map(|wall_ms| kind(object, wall_ms).is_some());
+            if live[0] == live[1] && live[0] != listed.contains(key) {
+                return Err(format!("node {node} listed {listed:?}, but {key:?} is {object:?}"));
             }
         }
-        if let Some(key) = told.iter().find(|key| !objects.contains_key(key)) {
-            return Err(format!("node {node} tells of {key:?}, of which nothing stands"));
+        if let Some(key) = listed.iter().find(|key| !objects.contains_key(key)) {
+            return Err(format!("node {node} listed {key:?}, which has no rows"));
         }
     }
     Ok(())
 }
 
-/// What a client would ask of what stands under a key, and what it must be told. `None`: something ends just now.
-fn what_stands(objects: &Objects, key: &Key, now_ms: u64) -> Option<(Op, Reply)> {
+/// Returns the read that suits a key's type, with its expected reply. Returns `None` if part of the value is about to
+/// expire or just has.
+fn expected_read(objects: &Objects, key: &Key, now_ms: u64) -> Option<(Op, Reply)> {
     let nothing = Object::default();
     let object = objects.get(key).unwrap_or(&nothing);
     let at = |wall_ms| {
