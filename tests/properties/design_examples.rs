@@ -53,25 +53,21 @@ fn architecture_a_write_with_one_owner_down() {
     let view = View::new(layout.clone());
     let partition = view.partition_of(KEY.as_bytes());
     let preference: Vec<NodeId> = view.owners(partition).chain(view.stand_ins(partition)).collect();
-    println!(
-        "PREF {} {partition:?} {:?} {:?}",
-        slot(KEY.as_bytes()),
-        preference.iter().map(|n| view.name_of(*n)).collect::<Vec<_>>(),
-        (Partition(0), n1, n2, n3, n4)
-    );
-    let [first, second, down, fallback] = preference[..] else { panic!() };
+    assert_eq!((slot(KEY.as_bytes()), partition), (2_780, Partition(173)));
+    assert_eq!(preference, [n2, n4, n3, n1]);
 
-    cluster.cut_off(&layout, &[first, second, fallback]);
-    write(&mut cluster, first, KEY, Level::Quorum, set("ada"));
-    for node in [first, second, down, fallback] {
-        println!("PREF {} {:?}", state(&mut cluster, node, KEY), cluster.hints(node));
-    }
-    assert_eq!(cluster.hints(fallback).0, 1);
+    cluster.cut_off(&layout, &[n1, n2, n4]);
+    write(&mut cluster, n2, KEY, Level::Quorum, set("ada"));
+    assert_eq!(
+        [n2, n4, n3, n1].map(|node| state(&mut cluster, node, KEY)),
+        ["ada@B1 {B:1}", "ada@B1 {B:1}", "{}", "{}"]
+    );
+    assert_eq!(cluster.hints(n1).0, 1);
 
     cluster.heal(&layout);
     cluster.advance(2);
-    assert_eq!(state(&mut cluster, down, KEY), state(&mut cluster, first, KEY));
-    assert_eq!(cluster.hints(fallback).0, 0);
+    assert_eq!(state(&mut cluster, n3, KEY), "ada@B1 {B:1}");
+    assert_eq!(cluster.hints(n1).0, 0);
 }
 
 #[test]
