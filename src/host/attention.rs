@@ -1,61 +1,63 @@
-//! Whether this node has just been away: stood still, or been cut off.
+//! Detects that this node was recently stalled or partitioned.
 //!
-//! What clients had sent meanwhile comes when it is back, perhaps long after they have given up, had it done by another node and gone on. A Redis
-//! command has no operation id that would tell. So for as long as such may come, the door looks whether the client has hung up behind what it
-//! sent (`api::resp::connection`).
+//! Commands sent during the outage can arrive after the client has timed out and retried on another node. Redis
+//! commands carry no operation ID, so they cannot be deduplicated. While late commands are possible, the RESP server
+//! first checks whether the client has disconnected (`api::resp::connection`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Somebody looks at least this often, in microseconds.
+/// The longest interval between two heartbeats of a running process, in microseconds.
 pub const LOOK_EVERY_US: u64 = 100_000;
-/// Nobody has looked for so long: the process has stood still.
+/// A gap this long between heartbeats means that the process was stalled.
 const STILL_US: u64 = 250_000;
-/// The others have not been heard for so long, though each asks each how it is: they were cut off.
+/// Members probe each other regularly, so this long without a datagram from any peer means a partition.
 const SILENT_US: u64 = 1_000_000;
-/// TCP tries again after twice as long each time, so for about as long as the node was away, and no longer than two minutes.
+/// The longest TCP retransmission timeout. TCP backs off exponentially, so data sent during an outage can arrive about
+/// as long after it as the outage lasted, up to this limit.
 const AGAIN_MAX_US: u64 = 120_000_000;
 
-/// A time that this node was away.
+/// A period in which this node was stalled or partitioned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Absence {
     pub since_us: u64,
     pub lasted_us: u64,
-    /// For so long it has been back.
+    /// The time since the outage ended.
     pub over_us: u64,
 }
 
-/// By a clock that runs on while the machine sleeps, in microseconds; 0: not yet.
+/// Tracks heartbeats and peer traffic to detect stalls and partitions. Times are microseconds on a clock that keeps
+/// running while the machine is suspended; 0 means never.
 #[derive(Debug)]
 pub struct Attention {
-    /// Members that are well are heard this often.
+    /// The gap in peer traffic that counts as a partition.
     silent_us: u64,
     looked_us: AtomicU64,
     heard_us: AtomicU64,
-    /// When it last went away, when it was back, and until when that matters.
+    /// The start of the latest outage. `back_us` is its end, and late commands may arrive until `until_us`.
     away_us: AtomicU64,
     back_us: AtomicU64,
     until_us: AtomicU64,
 }
 
 impl Attention {
-    /// `probe_period_ms`: how often members ask each other how they are.
+    /// Creates a detector for a cluster whose members probe each other every `probe_period_ms`.
     pub fn new(probe_period_ms: u64) -> Self {
         let silent_us = SILENT_US.max(probe_period_ms.saturating_mul(2_000));
         let [looked_us, heard_us, away_us, back_us, until_us] = [const { AtomicU64::new(0) }; 5];
         Self { silent_us, looked_us, heard_us, away_us, back_us, until_us }
     }
 
-    /// Must be called every [`LOOK_EVERY_US`].
+    /// Records a heartbeat. Must be called at least every [`LOOK_EVERY_US`].
     pub fn look(&self, now_us: u64) {
         let looked_us = self.looked_us.load(Ordering::Relaxed);
         if is_long(looked_us, now_us, STILL_US) {
             self.back(looked_us, now_us);
         }
-        // Only now, or a door that looks in between would see no absence.
+        // Store this last, or a concurrent reader could miss the outage.
         self.looked_us.store(now_us, Ordering::Release);
     }
 
-    /// Another member has said something.
+    /// Records that a datagram arrived from a peer.
     pub fn hear(&self, now_us: u64) {
         let heard_us = self.heard_us.swap(now_us, Ordering::Relaxed);
         if is_long(heard_us, now_us, self.silent_us) {
@@ -70,7 +72,7 @@ impl Attention {
         self.until_us.store(now_us + again_us, Ordering::Relaxed);
     }
 
-    /// When it was last away, if what was sent meanwhile may still come.
+    /// Returns the latest outage if commands sent during it may still arrive.
     pub fn last_away(&self, now_us: u64) -> Option<Absence> {
         let absence = |since_us, back_us: u64| Absence {
             since_us,
@@ -116,7 +118,7 @@ mod tests {
         for at in 0..60 {
             let now_us = SECOND + at * LOOK_EVERY_US;
             attention.look(now_us);
-            // Not after its start, and not while it is cut off: who then asks it has nobody else.
+            // No outage is reported at start-up or during the partition, when local clients have no other node.
             if (15..20).contains(&at) || at >= 35 {
                 attention.hear(now_us);
             }

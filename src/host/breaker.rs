@@ -1,6 +1,6 @@
-//! When to try again, and when not to. Pure: the time and the dice are handed in.
+//! Exponential backoff and a circuit breaker. Both are pure: time and randomness are passed in.
 
-/// How long waits grow: up to `first_ms`, `2 first_ms`, `4 first_ms` ... up to `most_ms`.
+/// Exponential backoff. The upper bound of the wait starts at `first_ms` and doubles up to `most_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     pub first_ms: u64,
@@ -8,8 +8,9 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Milliseconds to wait after `failures` failures in a row: anything between 0 and a bound that doubles with each ("full jitter").
-    /// Those who failed together must not come back together. `random`: 64 random bits.
+    /// Returns the wait in milliseconds after `failures` consecutive failures, given 64 `random` bits. The wait is
+    /// uniform between 0 and the current bound ("full jitter"), so that callers that failed together do not retry
+    /// together.
     pub fn wait_ms(&self, failures: u32, random: u64) -> u64 {
         let doubled = self.first_ms.saturating_mul(1 << failures.saturating_sub(1).min(32));
         let bound = doubled.min(self.most_ms);
@@ -17,19 +18,19 @@ impl Backoff {
     }
 }
 
-/// What a circuit breaker lets through.
+/// The state of a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Circuit {
-    /// All: it works.
+    /// All attempts are allowed.
     Closed,
-    /// Nothing: it has failed too often in a row.
+    /// Attempts are rejected after too many consecutive failures.
     Open,
-    /// One try, whose outcome decides.
+    /// One trial attempt is allowed; its outcome closes or reopens the circuit.
     HalfOpen,
 }
 
-/// A circuit breaker: after `threshold` failures in a row it refuses at once what would most likely fail late, and lets one try
-/// through when its wait is over.
+/// A circuit breaker. After `threshold` consecutive failures it rejects attempts immediately, then allows one trial
+/// after a backoff.
 #[derive(Clone, Debug)]
 pub struct Breaker {
     threshold: u32,
@@ -44,7 +45,7 @@ enum State {
     Open {
         until_us: u64,
     },
-    /// A try is under way; should its outcome never be told, another is let through after this.
+    /// A trial is in flight. If its outcome is never reported, another is allowed at `until_us`.
     HalfOpen {
         until_us: u64,
     },
@@ -55,7 +56,7 @@ impl Breaker {
         Self { threshold: threshold.max(1), backoff, failures: 0, state: State::Closed }
     }
 
-    /// Whether to try now. A yes while not closed makes this the one try.
+    /// Returns true if an attempt may be made now. Unless the circuit is closed, that attempt is the single trial.
     pub fn admit(&mut self, now_us: u64) -> bool {
         match self.state {
             State::Closed => true,
@@ -67,13 +68,13 @@ impl Breaker {
         }
     }
 
-    /// It worked.
+    /// Records a success and closes the circuit.
     pub fn succeed(&mut self) {
         self.failures = 0;
         self.state = State::Closed;
     }
 
-    /// It failed.
+    /// Records a failure and opens the circuit if the threshold is reached.
     pub fn fail(&mut self, now_us: u64, random: u64) {
         self.failures = self.failures.saturating_add(1);
         if self.failures >= self.threshold {
@@ -82,7 +83,7 @@ impl Breaker {
         }
     }
 
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub fn failures(&self) -> u32 {
         self.failures
     }

@@ -1,4 +1,4 @@
-//! The only clock and the only entropy. Everything else is told the time and handed its random bits.
+//! A node's only source of time and randomness. All other code receives both as arguments or asks this module.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,14 +8,14 @@ use rand::Rng;
 
 use crate::data::clock::Now;
 
-/// Microseconds since this process first asked; never goes back.
+/// Monotonic microseconds since the first call in this process.
 pub fn mono_us() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
     let elapsed = START.get_or_init(Instant::now).elapsed();
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Microseconds on a clock that never goes back and, unlike [`mono_us`], runs on while the machine sleeps.
+/// Monotonic microseconds that, unlike [`mono_us`], keep counting while the machine is suspended.
 pub fn boot_us() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the pointer is to a live local. It cannot fail: every kernel that this runs on has the clock.
@@ -23,15 +23,15 @@ pub fn boot_us() -> u64 {
     time.tv_sec.cast_unsigned() * 1_000_000 + time.tv_nsec.cast_unsigned() / 1_000
 }
 
-/// The moment in so many microseconds, for timers.
+/// The instant `wait_us` microseconds from now, for setting timers.
 pub fn instant_in(wait_us: u64) -> Instant {
     Instant::now() + Duration::from_micros(wait_us)
 }
 
-/// How far the wall clock is off on purpose (`host::faults`). Of the process, as the clock is.
+/// The wall-clock error injected by `host::faults`. It applies to the whole process.
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 
-/// Puts the wall clock this far from the machine's, until it is put elsewhere; 0: right.
+/// Shifts this process's wall clock by `offset_ms`; 0 removes the shift.
 pub(super) fn set_wall_offset_ms(offset_ms: i64) {
     OFFSET_MS.store(offset_ms, Ordering::Relaxed);
 }
@@ -42,35 +42,37 @@ fn machine_wall_us() -> u64 {
     us.saturating_add_signed(OFFSET_MS.load(Ordering::Relaxed).saturating_mul(1_000))
 }
 
-/// Milliseconds since 1970 as this machine believes; may jump both ways. A clock before 1970 reads 0.
+/// Unix time in milliseconds by this machine's clock, which may jump in either direction. Times before 1970 read 0.
 pub fn machine_wall_ms() -> u64 {
     machine_wall_us() / 1_000
 }
 
-/// How far that is ahead of [`boot_us`], in microseconds.
+/// The machine's wall clock minus [`boot_us`], in microseconds.
 pub fn machine_offset_us() -> i64 {
     i64::try_from(machine_wall_us()).unwrap_or(i64::MAX).saturating_sub_unsigned(boot_us())
 }
 
-/// Nobody keeps the time: the machine's is as good as any.
+/// The value of `KEPT_OFFSET_US` while no cluster time is set and the machine's clock is used.
 const UNKEPT: i64 = i64::MIN;
-/// How far ahead of [`boot_us`] the time is, as this node and the others have it. Of the process, as the clock is.
+/// The cluster's agreed time minus [`boot_us`], in microseconds. It applies to the whole process.
 static KEPT_OFFSET_US: AtomicI64 = AtomicI64::new(UNKEPT);
 
-/// From now on the time is this far ahead of [`boot_us`], whatever happens to the machine's wall clock (`node::timekeeping`).
+/// Sets the cluster time to [`boot_us`] plus `offset_us`, so that steps of the machine's wall clock do not affect it.
 pub(super) fn keep(offset_us: i64) {
     KEPT_OFFSET_US.store(offset_us, Ordering::Relaxed);
 }
 
-/// By so much the machine's wall clock is ahead of what is kept, or behind (below 0); `None`: by too little to speak of.
+/// Returns how far the machine's wall clock is ahead of the cluster time (negative if behind), or `None` if the
+/// difference is negligible.
 pub(super) fn wrong_us() -> Option<i64> {
-    // The two are not read at the same moment.
+    // The tolerance covers the two clocks being read at different moments.
     const WRONG_US: i64 = 100_000;
     let kept_us = Some(KEPT_OFFSET_US.load(Ordering::Relaxed)).filter(|kept_us| *kept_us != UNKEPT)?;
     Some(machine_offset_us().saturating_sub(kept_us)).filter(|apart_us| apart_us.saturating_abs() > WRONG_US)
 }
 
-/// Milliseconds since 1970, as most members of the cluster believe; as this machine does where there is none. May jump both ways.
+/// Unix time in milliseconds as agreed by a majority of members, or by this machine's clock if there is no such
+/// agreement. May jump in either direction.
 pub fn wall_ms() -> u64 {
     match KEPT_OFFSET_US.load(Ordering::Relaxed) {
         UNKEPT => machine_wall_ms(),
@@ -78,20 +80,19 @@ pub fn wall_ms() -> u64 {
     }
 }
 
-/// Both clocks at this moment.
+/// Reads the monotonic clock and the wall clock.
 pub fn now() -> Now {
     Now { mono_us: mono_us(), wall_ms: wall_ms() }
 }
 
-/// Random bytes, by a generator of this thread that is seeded by the operating system: a call of it for each operation would cost more
-/// than all else that is done with the bytes.
+/// Random bytes from a thread-local generator seeded by the operating system, which avoids a system call per operation.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     rand::rng().fill_bytes(&mut bytes);
     bytes
 }
 
-/// 64 random bits, as above.
+/// A random `u64` from the same generator as [`random_bytes`].
 pub fn random_u64() -> u64 {
     u64::from_le_bytes(random_bytes())
 }

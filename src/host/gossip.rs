@@ -1,4 +1,5 @@
-//! Drives the membership machine: datagrams and time in, datagrams and a new view out. Whoever is spoken to is told the time as well.
+//! The task that drives SWIM membership and clock synchronisation. It feeds datagrams and timer events to the state
+//! machine and publishes the resulting views. Each outgoing datagram is accompanied by this machine's clock reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::host::peers::Peers;
 use crate::node::membership::{Membership, MembershipEvent};
 use crate::node::timekeeping::{self, Clocks};
 
-/// Datagrams and link changes that may wait; more are dropped, as the network drops them.
+/// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
 
 pub enum GossipInput {
@@ -26,7 +27,7 @@ pub enum GossipInput {
     },
     LinkUp(NodeId),
     LinkDown(NodeId),
-    /// Say goodbye, so that the others need not find out; answered when it has been said.
+    /// Announces this node's departure to its peers. The sender is signalled once the announcement has been sent.
     Leave(oneshot::Sender<()>),
 }
 
@@ -36,7 +37,7 @@ pub fn channel() -> (GossipSender, mpsc::Receiver<GossipInput>) {
     mpsc::channel(QUEUE_MAX)
 }
 
-/// Keeps the time of this process by the clocks of all members.
+/// Derives this process's wall time from the clocks of all members.
 pub struct Timekeeper {
     clocks: Clocks,
     settled: watch::Sender<bool>,
@@ -44,7 +45,8 @@ pub struct Timekeeper {
 }
 
 impl Timekeeper {
-    /// From here on a step of the machine's clock is none of the time. The other half tells when most members agree about it.
+    /// Takes over the process's wall time, so that steps of the machine's clock no longer affect it. The receiver
+    /// becomes true once a majority of members agree on the time.
     pub fn start(clocks: Clocks) -> (Self, watch::Receiver<bool>) {
         let (settled, is_settled) = watch::channel(false);
         let mut timekeeper = Self { clocks, settled, corrects: false };
@@ -70,7 +72,7 @@ impl Timekeeper {
                 tracing::warn!(ahead_ms, "this machine's clock is wrong: going by the other members' until it is set");
                 self.corrects = true;
             }
-            // Not at the border, where it would be said each moment.
+            // Require an exact match, so that a clock near the tolerance does not flood the log.
             None if self.corrects && offset_us == machine_us => {
                 tracing::info!("this machine's clock is right again");
                 self.corrects = false;
@@ -80,7 +82,7 @@ impl Timekeeper {
     }
 }
 
-/// Runs until the node has left.
+/// Runs the gossip loop until the node leaves the cluster.
 pub async fn run(
     mut membership: Membership,
     mut timekeeper: Timekeeper,
@@ -94,7 +96,7 @@ pub async fn run(
         publish(&mut membership, &handle);
         common.attention.look(clock::boot_us());
         while let Some((to, datagram)) = membership.poll_transmit() {
-            // A lost datagram is what SWIM expects.
+            // SWIM tolerates lost datagrams.
             let _ = peers.send_datagram(to, timekeeping::tell(clock::machine_wall_ms()));
             let _ = peers.send_datagram(to, datagram);
         }
@@ -154,7 +156,7 @@ fn publish(membership: &mut Membership, handle: &Handle) {
         if base.is_up(node) != up {
             tracing::info!(node = name, up, "liveness");
         }
-        // A restart too quick to be seen as down is still a return: what was under way with the old process is lost.
+        // Report a fast restart as down and then up, because messages in flight to the old process are lost.
         let base = if matches!(event, MembershipEvent::Restarted { .. }) && base.is_up(node) {
             handle.set_view(Arc::new(base.with_up(node, false)));
             handle.view()

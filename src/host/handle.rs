@@ -1,4 +1,4 @@
-//! The way into a node: what every door holds.
+//! The entry point through which frontends submit requests to a node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,31 +30,34 @@ use crate::wire::status::{
     LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, TIME, WALL_CLOCK,
 };
 
-/// Why nothing is done before the lanes are started: what waited for them would be done when its sender has long tried elsewhere.
+/// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
+/// retried on another node.
 const STARTING: &str = "it has just started and does not know yet what time it is: nothing was done";
 
-/// Requests that bring less are bounded by their number, and cost nobody a look at how much waits.
+/// Requests with a smaller payload are limited only by count, which saves the byte accounting on the common path.
 const SMALL_BYTES: usize = 1 << 10;
-/// So much of answers may wait for a native client before more is refused: two of the largest values.
+/// A native client's requests are refused while more than this many reply bytes wait on its link. This is two
+/// maximum-size values.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 
-/// For so long the lanes are waited for, all together, by whoever asks how they are: for less than he waits, so that he hears which is silent.
+/// How long a status request waits for all lanes together. It is shorter than the caller's timeout, so that the caller
+/// learns of an unresponsive lane.
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
-/// A node, as its doors see it. Cheap to clone.
+/// A frontend's reference to a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     inner: Arc<Inner>,
 }
 
-/// The same for who must not keep the node from ending: the store closes only when the last [`Handle`] is gone.
+/// A [`Handle`] that does not keep the node alive. The store closes only when the last strong handle is dropped.
 #[derive(Clone)]
 pub struct WeakHandle {
     inner: Weak<Inner>,
 }
 
 impl WeakHandle {
-    /// `None`: the node has ended.
+    /// Returns `None` if the node has stopped.
     pub fn upgrade(&self) -> Option<Handle> {
         Some(Handle { inner: self.inner.upgrade()? })
     }
@@ -65,12 +68,13 @@ struct Inner {
     incarnation: Incarnation,
     started_us: u64,
     lanes: Vec<LaneSender>,
-    /// What each lane told of itself last.
+    /// The latest status reported by each lane.
     told: Mutex<Vec<ShardStatus>>,
     view: RwLock<Arc<View>>,
     common: Arc<Common>,
     requests_max: usize,
-    /// How much memory may be taken by what waits for lanes, about. A lane whose disk is slow would gather it without end.
+    /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
+    /// input indefinitely.
     waiting_bytes_max: usize,
     starting: AtomicBool,
     stopping: AtomicBool,
@@ -106,18 +110,21 @@ impl Handle {
         WeakHandle { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// Runs a request. Always answers; a node that has too much under way answers `Overloaded` at once and does nothing, and so is a key that
-    /// is too large to be deleted at once refused as `CollectionTooLarge` (see [`large`](crate::host::large)).
+    /// Runs a request and always returns a response.
+    ///
+    /// An overloaded node returns `Overloaded` without executing the request. Deleting a collection that is too large
+    /// for one write returns `CollectionTooLarge` (see [`paged_delete`](crate::host::paged_delete)).
     pub async fn submit(&self, request: Request) -> Response {
         self.submit_for(request, &Arc::default()).await
     }
 
-    /// The same for somebody who says so when he hangs up (see [`Handle::left`]).
+    /// Like [`Handle::submit`], for a client that reports its disconnection through `hung_up` and [`Handle::left`].
     pub async fn submit_for(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {
         self.submit_from(request, hung_up.clone(), true).await
     }
 
-    /// The same for who asks other nodes as well when its time is over: it is not begun any more then.
+    /// Like [`Handle::submit`], for a client that retries on another node after its timeout. The request is not started
+    /// once that timeout has passed.
     pub(super) async fn submit_step(&self, request: Request) -> Response {
         self.submit_from(request, Arc::default(), false).await
     }
@@ -132,7 +139,8 @@ impl Handle {
         }
     }
 
-    /// Runs a request and hands its answer to `reply`: now, when it is refused. Dropped without one: see [`Handle::lost`].
+    /// Runs a request and passes the response to `reply`; a refusal is passed before this call returns. If `reply` is
+    /// dropped without a response, the outcome is as [`Handle::lost`] describes.
     pub fn submit_with(&self, request: Request, reply: Reply) {
         self.enter_with(request, reply, true);
     }
@@ -145,27 +153,28 @@ impl Handle {
         self.enter(lane, request, refusal, now_us, reply);
     }
 
-    /// Some have hung up while something of theirs was under way: the lanes look for whose.
+    /// Notifies the lanes that a client with requests in flight has disconnected, so that they cancel those requests.
     pub fn left(&self) {
         for (lane, told) in self.inner.lanes.iter().zip(&self.inner.common.left) {
-            // One look is enough for all who leave before it.
+            // One pending notification covers all clients that disconnect before the lane handles it.
             if !told.swap(true, Ordering::SeqCst) {
                 lane.tell(LaneInput::Left);
             }
         }
     }
 
-    /// See [`Attention`](crate::host::attention::Attention).
+    /// Returns the node's latest stall or partition while commands sent during it may still arrive. See
+    /// [`StallDetector`](crate::host::stall_detector::StallDetector).
     pub fn last_away(&self) -> Option<Absence> {
         self.inner.common.attention.last_away(clock::boot_us())
     }
 
-    /// The lane ended without an answer: it is stopping, and what it was doing is not known.
+    /// The response to a request that a stopping lane dropped. The outcome of a mutation is unknown.
     pub fn lost(&self, mutation: bool) -> Response {
         self.refused(RequestError::Disconnected { node: self.name().into(), mutation })
     }
 
-    /// Runs a request of a native client, whose answer goes to its link.
+    /// Runs a native client's request and sends the response on `link`.
     pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
         let lane = self.lane_of(&request.key);
         let refusal = self.refusal(lane).or_else(|| self.too_slow(&link));
@@ -181,7 +190,8 @@ impl Handle {
         self.enter(lane, request, refusal, now_us, reply);
     }
 
-    /// Whoever reads more slowly than he asks would have this node keep answers for which nobody waits any more.
+    /// Returns an error if the client is not reading its replies. The node would otherwise buffer replies to requests
+    /// that have already timed out.
     fn too_slow(&self, link: &Link) -> Option<RequestError> {
         let unread_bytes = link.waiting(Class::Foreground).0;
         (unread_bytes > UNREAD_BYTES_MAX).then(|| {
@@ -193,7 +203,7 @@ impl Handle {
     fn enter(&self, lane: &LaneSender, request: Request, refusal: Option<RequestError>, now_us: u64, reply: ReplyTo) {
         let payload_bytes = request.op.payload_bytes();
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
-        // What peers say, which others wait for as well, has always room for itself.
+        // Client requests may use only half of the allowance, so that peer messages always have room.
         let has_room = || bytes == 0 || self.has_room_within(self.inner.waiting_bytes_max / 2, lane, bytes);
         let too_much = || RequestError::Overloaded(format!("{}: too many bytes wait for the disk", self.name()));
         if let Some(error) = refusal.or_else(|| (!has_room()).then(too_much)) {
@@ -204,7 +214,7 @@ impl Handle {
         }
     }
 
-    /// May so many more bytes wait for a lane?
+    /// Returns true if the inbox of `lane` may accept `bytes` more bytes.
     pub(super) fn has_room(&self, lane: &LaneSender, bytes: usize) -> bool {
         self.has_room_within(self.inner.waiting_bytes_max, lane, bytes)
     }
@@ -214,7 +224,7 @@ impl Handle {
         has_room(bytes, lane.waiting_bytes(), self.inner.lanes.len(), bytes_max, all_bytes)
     }
 
-    /// One page of the keys of one partition, from one owner.
+    /// Returns one page of the keys in one partition, as read from one owner.
     pub async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
         let (reply, answer) = oneshot::channel();
         self.scan_to(scan, ScanReplyTo::Door(reply));
@@ -241,7 +251,7 @@ impl Handle {
         if self.is_starting() {
             return Some(RequestError::Overloaded(format!("{}: {STARTING}", self.name())));
         }
-        // Its lane would say so too, if it does not hang with its disk.
+        // The lane would report this too, unless it is blocked on a hung disk.
         if let Some(error) = self.failure() {
             return Some(error);
         }
@@ -269,12 +279,12 @@ impl Handle {
         &self.inner.lanes
     }
 
-    /// The layout and who is up, as this node sees it now.
+    /// The current layout and the members this node believes to be up.
     pub fn view(&self) -> Arc<View> {
         self.inner.view.read().expect("nobody panics while holding the view").clone()
     }
 
-    /// Waits for no lane: one that hangs with its disk would keep from the others who is up.
+    /// Publishes a new view without waiting for any lane, so that a lane blocked on its disk cannot delay the others.
     pub(super) fn set_view(&self, view: Arc<View>) {
         *self.inner.view.write().expect("nobody panics while holding the view") = view.clone();
         for lane in &self.inner.lanes {
@@ -282,7 +292,7 @@ impl Handle {
         }
     }
 
-    /// The lanes are started: from now on requests are taken.
+    /// Starts accepting requests. Called once the lanes are running.
     pub(super) fn start_taking(&self) {
         self.inner.starting.store(false, Ordering::Relaxed);
     }
@@ -291,12 +301,12 @@ impl Handle {
         self.inner.starting.load(Ordering::Relaxed)
     }
 
-    /// For what a peer says while the lanes are not started: who waits for an answer is told at once that there is none. Gives back the rest,
-    /// which may be late: what others have seen, mostly, and they would not say it again soon.
+    /// Handles peer messages that arrive before the lanes start. Messages that expect a reply are refused at once. The
+    /// rest, mostly anti-entropy reports that peers would not resend soon, are returned to be queued.
     pub(super) fn turn_away(&self, from: NodeId, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
         let (refusals, rest) = turned_away(self.name(), messages);
         if !refusals.is_empty() {
-            // One that is not taken for sending is as good as lost: its deadline tells who waits.
+            // If the send fails, the peer's request times out as it would for any lost message.
             let _ = self.inner.common.peers.send(from, Class::Foreground, &codec::encode(&refusals));
         }
         rest
@@ -318,31 +328,32 @@ impl Handle {
         self.view().whereabouts(key)
     }
 
-    /// A fresh operation id by this node's clock.
+    /// Returns a new operation ID based on this node's clock.
     pub fn op_id(&self) -> OpId {
         OpId::new(clock::wall_ms(), clock::random_bytes())
     }
 
-    /// Why the store answers for nothing any more, if so.
+    /// Returns the cause if the store has been taken out of service.
     pub fn fenced(&self) -> Option<String> {
         self.inner.common.store.fenced()
     }
 
-    /// Why it takes no requests until its settings, or those of others, are corrected.
+    /// Returns the cause if the node refuses requests because its layout differs from that of other members.
     pub fn misfit(&self) -> Option<&'static str> {
         self.inner.common.peers.is_outvoted().then_some(OUTVOTED_TEXT)
     }
 
-    /// What every request is refused with, then.
+    /// Returns the error with which every request is refused if the store has been taken out of service.
     pub fn failure(&self) -> Option<RequestError> {
         let cause = self.fenced()?;
         Some(RequestError::StoreFailed { node: self.name().into(), cause, mutation: false })
     }
 
-    /// What this node knows of a key.
+    /// Returns this node's local state for `key`.
     ///
     /// # Errors
-    /// Nothing was changed. [`RequestError::KeyTooLarge`]: there can be no such key, and no row of it could be looked for.
+    /// [`RequestError::KeyTooLarge`] if the key is too long to be stored, or the reason for which the node refuses
+    /// requests.
     pub async fn explain(&self, key: Key) -> Result<KeyStatus, RequestError> {
         let (size, limit) = (key.bytes.len() as u64, u64::from(u16::MAX));
         if size > limit {
@@ -363,7 +374,7 @@ impl Handle {
         })
     }
 
-    /// Suffers a fault, or heals it, where that is allowed; `client` is who wants it.
+    /// Injects or heals a fault if the node allows fault injection. `client` names the requester in the log.
     pub(super) async fn fault(&self, order: FaultOrder, client: &str) -> Result<FaultStatus, RequestError> {
         match &self.inner.common.faults {
             Some(faults) => faults.take(order, client, &self.view()).await,
@@ -374,7 +385,8 @@ impl Handle {
         }
     }
 
-    /// What all lanes tell together. In the place of one that is silent, as when it hangs with its disk, speaks what it told last.
+    /// Collects and sums the status of all lanes. For a lane that does not respond, for example because its disk hangs,
+    /// the previous status is used.
     async fn ask_lanes(&self) -> Told {
         let ask = |lane: &LaneSender| {
             let (reply, answer) = oneshot::channel();
@@ -392,7 +404,7 @@ impl Handle {
         Told::sum(parts, &mut self.inner.told.lock().expect("nobody panics under the lock"))
     }
 
-    /// This node's account of itself. Asks every lane.
+    /// Returns this node's status, after querying every lane.
     pub async fn status(&self) -> NodeStatus {
         let Told { sum, mut counters } = self.ask_lanes().await;
         let common = &self.inner.common;
@@ -473,16 +485,16 @@ impl Handle {
     }
 }
 
-/// What the lanes of a node told, added up.
+/// The status of all lanes of a node, summed.
 struct Told {
     sum: ShardStatus,
     counters: BTreeMap<String, u64>,
 }
 
 impl Told {
-    /// `last`: what each told before, and now.
+    /// Sums `parts`, substituting the entry in `last` for each lane that did not respond, and updates `last`.
     fn sum(parts: Vec<Option<ShardStatus>>, last: &mut [ShardStatus]) -> Self {
-        // Whoever watches a counter must see it before its first event.
+        // Export every counter from the start, so that monitoring sees its first increment.
         let counted = COUNTERS.iter().filter(|(name, _)| name.ends_with("_total"));
         let counters = counted.map(|(name, _)| (name.to_string(), 0)).collect();
         let mut told = Self { sum: ShardStatus::default(), counters };
@@ -492,7 +504,7 @@ impl Told {
                 Some(part) => *last = part,
                 None => {
                     silent += 1;
-                    // What it lacks by now is not known.
+                    // The lane's current replication lag is unknown.
                     told.sum.unheard += 1;
                 }
             }
@@ -532,7 +544,7 @@ impl Told {
     }
 }
 
-/// What is said to those who wait for an answer to one of these, and the messages to which nobody does.
+/// Splits `messages` into refusals for those that expect a reply, and the remaining messages.
 fn turned_away(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
     for message in messages {
@@ -544,15 +556,17 @@ fn turned_away(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec
     (refusals, rest)
 }
 
-/// How many requests are under way at all lanes, if this one takes no more.
+/// Returns the node's number of requests in flight if `lane` must refuse another one.
 fn too_many(lane: &LaneSender, lanes: &[LaneSender], requests_max: usize) -> Option<usize> {
     let under_way = || lanes.iter().map(|lane| lane.requests.under_way()).sum();
     (!has_room(1, lane.requests.under_way(), lanes.len(), requests_max, under_way)).then(under_way)
 }
 
-/// Is there room for so much more, bytes or requests, at a lane that has so much of its own? Each lane always has its share of what may wait
-/// for all, so that one whose disk hangs does not shut out the others, and more as long as they leave it. What comes when nothing waits is
-/// taken whatever its size.
+/// Returns true if a lane that holds `own` units (bytes or requests) may accept `more` under the node-wide limit
+/// `most`.
+///
+/// Each lane is guaranteed an equal share, so a lane with a hung disk cannot starve the others, and it may borrow
+/// unused capacity. An empty lane accepts an input of any size.
 fn has_room(more: usize, own: usize, lanes: usize, most: usize, all: impl FnOnce() -> usize) -> bool {
     own == 0 || own + more <= most / lanes || all() + more <= most
 }

@@ -1,4 +1,4 @@
-//! A lane's queue: what may be put in, how much of it, and how much memory that takes.
+//! A lane's bounded input queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,17 +15,18 @@ use crate::ring::view::View;
 use crate::wire::message::PeerMessage;
 use crate::wire::status::KeyStatus;
 
-/// Inputs that may wait for a lane, news left out.
+/// The most inputs that may wait for a lane. Control notifications are exempt.
 const QUEUE_MAX: usize = 64 << 10;
 
-/// What is put into a lane. `bytes`: how much memory it takes, about; 0 for what is small and bounded by its number.
+/// An input for a lane. The `bytes` fields estimate its memory use; they are 0 for small requests, which are limited
+/// only by count.
 pub enum LaneInput {
     Request {
         request: Request,
         reply: ReplyTo,
         bytes: usize,
     },
-    /// Somebody has hung up who waited for something.
+    /// A client with requests in flight has disconnected.
     Left,
     Scan {
         scan: ScanRequest,
@@ -57,7 +58,7 @@ impl LaneInput {
     }
 }
 
-/// What waits for a lane: how many inputs, and how much memory peers' messages and large requests take among them, about.
+/// The number of queued inputs and the approximate memory held by peer messages and large requests among them.
 #[derive(Debug, Default)]
 struct Waiting {
     inputs: AtomicUsize,
@@ -83,14 +84,14 @@ impl Waiting {
     }
 }
 
-/// A lane's queue. Its ends count what lies in it.
+/// Creates the sending and receiving ends of a lane's inbox.
 pub fn queue() -> (LaneSender, Inbox) {
     let (sender, inputs) = mpsc::unbounded_channel();
     let waiting = Arc::new(Waiting::default());
     (LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() }, Inbox { inputs, waiting })
 }
 
-/// The way into a lane.
+/// The sending end of a lane's inbox.
 #[derive(Clone)]
 pub struct LaneSender {
     inputs: mpsc::UnboundedSender<LaneInput>,
@@ -99,31 +100,33 @@ pub struct LaneSender {
 }
 
 impl LaneSender {
-    /// Gives the input back when the lane has more waiting than it can take.
+    /// Queues an input, or returns it if the inbox is full or the lane has stopped.
     #[allow(clippy::result_large_err, reason = "what comes back is what was given, by move")]
     pub fn try_send(&self, input: LaneInput) -> Result<(), LaneInput> {
-        // Counted before it can be taken out.
+        // Count the input before sending it, or the receiver could decrement first.
         if self.waiting.put_in(&input) >= QUEUE_MAX {
             return Err(self.waiting.take_out(input));
         }
         self.inputs.send(input).map_err(|error| self.waiting.take_out(error.0))
     }
 
-    /// For what must arrive, however much waits, and must hold up nobody who says it: who is up, above all. It is little and rare, and a lane
-    /// that takes nothing out for half a minute has its store fenced, after which there is no such news.
+    /// Queues a control notification, such as a membership change, even if the inbox is full.
+    ///
+    /// These notifications are small and rare. They cannot pile up, because a lane that is stuck for 30 seconds has its
+    /// store failed, which ends them.
     pub fn tell(&self, news: LaneInput) {
         self.waiting.put_in(&news);
-        // A lane that is gone needs none.
+        // A stopped lane needs no notifications.
         let _ = self.inputs.send(news);
     }
 
-    /// How much memory peers' messages and large requests take that wait for this lane, about.
+    /// The approximate memory held by queued peer messages and large requests.
     pub fn waiting_bytes(&self) -> usize {
         self.waiting.bytes.load(Ordering::Relaxed)
     }
 }
 
-/// What waits for a lane.
+/// The receiving end of a lane's inbox.
 pub struct Inbox {
     inputs: mpsc::UnboundedReceiver<LaneInput>,
     waiting: Arc<Waiting>,

@@ -1,13 +1,13 @@
-//! Looks after the store: fsyncs what was committed without, watches how much room the disk has, and whether it answers at all.
+//! Background threads that fsync the store, track free disk space and detect a hung disk.
 //!
-//! ```text
-//!  keeper (thread): fsync every few ms; free space and background errors once a second           may hang with the disk
-//!  watch  (thread): once a second: who is in the same call to the store as ever? then it is
-//!                   fenced. Whoever has a fenced store says goodbye to the others                touches memory only
-//! ```
-//! A disk that fails says so. One that hangs says nothing, to nobody, for ever: a controller that is stuck, a volume whose network is gone. Its
-//! node would be up for the others and answer none of them. So what takes that long is a failure like any other.
-//! When it answers after all the process ends, to be started anew by whoever supervises it.
+//! | Thread | Work | Can block on the disk |
+//! |---|---|---|
+//! | `keeper` | fsyncs every few milliseconds; checks free space and background errors each second | yes |
+//! | `watch` | fails the store if a call is stuck; announces the node's departure once it has failed | no |
+//!
+//! A hung disk (a stuck controller, an unreachable network volume) returns no error, and its node would look healthy
+//! while answering no requests. A call that makes no progress for 30 seconds therefore counts as a store failure. If
+//! the disk later responds, the process aborts so that its supervisor restarts it.
 
 use std::io;
 use std::sync::Arc;
@@ -23,20 +23,20 @@ use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::lane::Common;
 use crate::storage::{Storage, StoreError};
 
-/// Writes are refused when less than this is free beside what the store may need for a while to put itself in order: what is there can then
-/// still be compacted and deleted.
+/// Writes are refused when free space falls below this reserve plus the store's compaction headroom, so that deletes
+/// and compaction can still run.
 const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
-/// For the log to be written, which another thread does, before the process ends without waiting for anybody.
+/// Time for the logging thread to write its last lines before the process aborts.
 const LAST_LINES: Duration = Duration::from_millis(100);
 
-/// Between two looks at whoever waits for the store.
+/// The interval between two progress checks of a store call.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After so many looks at which nothing had been done, nothing will be.
+/// A store call counts as hung after this many checks without progress.
 const LOOKS_MAX: u32 = 30;
 
-/// Tells who is slow from who hangs. It counts looks and no time: when the whole process has stood still, much time has gone by, but only
-/// one look.
+/// Distinguishes a slow store from a hung one. It counts checks rather than elapsed time, so a pause of the whole
+/// process counts as a single check.
 #[derive(Debug, Default)]
 pub struct Patience {
     done: u64,
@@ -44,7 +44,8 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// One more look, at a number that changes whenever something is done. True: it is over.
+    /// Records one check of the progress counter `done`. Returns true if the counter has been unchanged for too many
+    /// checks.
     pub fn is_over(&mut self, done: u64) -> bool {
         if done != self.done {
             *self = Self { done, looks: 0 };
@@ -54,24 +55,24 @@ impl Patience {
     }
 }
 
-/// What is said of a store that does not come back.
+/// The error for a store call that has hung.
 pub fn hung(doing: &'static str) -> StoreError {
     StoreError::Io { doing, message: format!("the disk has not answered for {LOOKS_MAX} seconds") }
 }
 
-/// Ends the process as if it had been killed, when the log has said why.
+/// Aborts the process after a short delay that lets the log be written.
 pub fn end_process() -> ! {
     std::thread::sleep(LAST_LINES);
     std::process::abort()
 }
 
-/// Shows whether a thread is in a call that may hang with the disk: odd while it is, and no number comes twice. Each lane writes its own at
-/// each turn, so each has a cache line for itself.
+/// Shows whether a thread is inside a store call. The counter is incremented on entry and on exit, so it is odd during
+/// a call and identifies that call. Each lane updates its own counter in every batch, hence the cache-line alignment.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Calls(AtomicU64);
 
-/// A call, until it is dropped.
+/// Marks a store call as in progress until it is dropped.
 #[must_use]
 pub struct Call<'a>(&'a Calls);
 
@@ -81,7 +82,7 @@ impl Calls {
         Call(self)
     }
 
-    /// One more look: has the thread been in the same call for too long?
+    /// Records one check. Returns true if the thread has been in the same call for too many checks.
     fn hangs(&self, patience: &mut Patience) -> bool {
         let now = self.0.load(Ordering::Relaxed);
         now % 2 == 1 && patience.is_over(now)
@@ -94,7 +95,7 @@ impl Drop for Call<'_> {
     }
 }
 
-/// Both threads.
+/// Owns the fsync thread and the hang-detection thread.
 pub struct Keeper {
     common: Arc<Common>,
     keeper: Worker,
@@ -123,7 +124,8 @@ impl Keeper {
         Ok(Self { common, keeper, watch })
     }
 
-    /// Ends both, and waits for no thread that hangs with the disk: the watch goes on until the store is fenced.
+    /// Stops both threads. If the fsync thread is stuck on the disk, this waits only until hang detection has failed
+    /// the store.
     pub fn stop(self) {
         let Self { common, keeper, watch } = self;
         drop(keeper.go_on);
@@ -135,9 +137,9 @@ impl Keeper {
     }
 }
 
-/// A thread that does something again and again.
+/// A thread that runs a function periodically.
 struct Worker {
-    /// It ends when this is dropped.
+    /// Dropping this sender stops the thread.
     go_on: mpsc::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -154,15 +156,16 @@ impl Worker {
     }
 }
 
-/// What the keeper saw when it last looked at the disk. Others read it here, since whoever looks for himself may hang with the disk.
+/// Disk usage as last sampled by the fsync thread. Other threads read this copy because querying the disk could block
+/// them.
 #[derive(Debug, Default)]
 pub struct DiskLook {
-    /// Bytes that the store takes.
+    /// The size of the store on disk, in bytes.
     pub store_bytes: AtomicU64,
-    /// Bytes that are free, and how many must be lest writes be refused. Both 0: nobody knows.
+    /// Free bytes on the disk. Writes are refused when this is below `needed_bytes`. Both are 0 if unknown.
     pub free_bytes: AtomicU64,
     pub needed_bytes: AtomicU64,
-    /// The disk is so full that writes are refused before they fail.
+    /// True while the disk is so full that writes are refused.
     pub low: AtomicBool,
 }
 
@@ -190,13 +193,13 @@ fn look_at_disk(common: &Common) {
     common.disk.look(&*common.store);
 }
 
-/// The one who is never in a call to the store.
+/// The state of the hang-detection thread, which never makes a store call that can block.
 struct Watch {
     common: Arc<Common>,
     gossip: GossipSender,
     lanes: Vec<Patience>,
     keeper: Patience,
-    /// For a disk that hangs.
+    /// True if a store call was hung at the previous check.
     waits: bool,
     gone: bool,
 }
@@ -219,12 +222,12 @@ impl Watch {
         }
         let is_over = std::mem::replace(&mut self.waits, hangs) && !hangs;
         if is_over || self.common.came_back.load(Ordering::Relaxed) {
-            // It was slow, as when a volume moves to another machine, and all nodes may have had the same. Started anew this one can go on.
+            // The hang was temporary, as in a volume migration, and may have hit every node. A restart recovers.
             tracing::error!("the disk answers again: this node ends, to be started anew");
             end_process();
         }
         if !self.gone && self.common.store.fenced().is_some() {
-            // Others should not have to find out by waiting.
+            // Announce the departure, so that peers need not detect it by timeouts.
             let (done, _) = oneshot::channel();
             self.gone = self.gossip.try_send(GossipInput::Leave(done)).is_ok();
         }

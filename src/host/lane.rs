@@ -1,12 +1,12 @@
-//! A lane: one task, one shard, some partitions. Take all that waits, decide, commit once, then speak.
+//! A lane: the task that runs one shard. Each batch drains the inbox, runs the shard, commits once and then sends.
 //!
-//! It runs on the network's threads: what comes for it is decided where it was read, without waking another thread, and before a turn
-//! everybody who is ready there gets to say what it has, so that turns are large when much comes and short when little does. What may
-//! block for long (an fsync, an engine that is behind with its writes) is done on another thread, while this one goes on with its other tasks.
+//! A lane runs on the network's threads, so an input is usually handled on the thread that read it. The lane yields
+//! before each batch to let other ready tasks enqueue their inputs, which makes batches large under load and short
+//! otherwise. Calls that can block for long (an fsync, a write stall) move to a blocking thread.
 //!
-//! Group commit, back-pressure and *write before you speak* are this one loop. What one turn costs the disk is shared by all requests
-//! that came in during the turn before. A failed commit is never spoken of: the outbox is thrown away, everything under way is told
-//! that the store failed, and from then on the lane only says so. So it is with a store that hangs (`keeper`).
+//! This loop provides group commit and the rule that a write is committed before any message mentions it. If a commit
+//! fails or the store hangs, the lane discards the batch's output, fails every request in flight and refuses all later
+//! ones.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -41,50 +41,50 @@ use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::message::{Body, PeerMessage, Reading, Refusal, Rows, row_bytes};
 
-/// Inputs that one turn takes at most, each message of a frame one, and for how long: what came first waits for what came last, and
-/// everything else on the thread waits for all of them.
+/// Limits on the inputs (each peer message counts as one) and the duration of a batch. The first input of a batch waits
+/// for the last, and other tasks on the thread wait for the whole batch.
 const TURN_INPUTS_MAX: usize = 512;
 const TURN_US_MAX: u64 = 5_000;
-/// Bytes of writes after which a turn ends.
+/// A batch ends once it has written this many bytes.
 const TURN_BYTES_MAX: usize = 16 << 20;
-/// Messages to one peer share a frame up to about this size.
+/// Messages to the same peer are packed into frames of about this size.
 const FRAME_MESSAGES_BYTES: usize = 128 << 10;
-/// No timer is set for longer.
+/// The longest sleep of an idle lane.
 const IDLE_MS: u64 = 1_000;
 
-/// What all lanes of a node share.
+/// State shared by all lanes of a node.
 pub struct Common {
     pub name: String,
     pub store: Arc<Fenced<SharedStorage>>,
     pub peers: Peers,
-    /// `None`: it takes no orders for faults.
+    /// `None` if fault injection is not allowed.
     pub faults: Option<Arc<Faults>>,
     pub traffic: Arc<TrafficCounts>,
-    /// Something was committed without fsync since the last one.
+    /// True if a batch has been committed since the last fsync.
     pub unsynced: AtomicBool,
     pub disk: DiskLook,
-    /// What lasts for a while and has been told.
+    /// Ongoing node conditions that have already been logged.
     pub plights: Mutex<plight::Shared>,
     pub commits: AtomicU64,
     pub commit_inputs: AtomicU64,
-    /// A lane met an own dot that it never minted: the incarnation must not be resumed.
+    /// True if the store may have lost writes of its own incarnation, which must then not be resumed.
     pub amnesia: AtomicBool,
-    /// Who is in a call to the store: each lane by its number, and the keeper.
+    /// Tracks store calls in progress for hang detection, indexed by lane. `keeper_calls` tracks the fsync thread.
     pub lane_calls: Vec<Calls>,
     pub keeper_calls: Calls,
-    /// A call that had been given up, since the disk hung, has been done after all.
+    /// Set when a store call that was abandoned as hung completes after all.
     pub came_back: Arc<AtomicBool>,
-    /// Each lane by its number: it has been told that somebody has hung up, and has not looked yet.
+    /// Indexed by lane: true while a notification of disconnected clients waits in that lane's inbox.
     pub left: Vec<AtomicBool>,
     pub attention: Attention,
 }
 
 impl Common {
-    /// Puts a turn's writes where a killed process finds them again, and with `sync` a power cut leaves them.
+    /// Commits a batch so that it survives a process crash and, with `sync`, a power cut.
     async fn commit(&self, lane: usize, batch: Batch, sync: bool) -> Result<(), StoreError> {
         let store = &self.store;
         if batch.is_empty() && !sync {
-            // A turn that found all it needed in memory: a store that failed for others has failed for it too.
+            // A batch served from memory must still fail if the store has failed in another lane.
             return store.ensure_open();
         }
         let steps = batch.len() as u64;
@@ -94,7 +94,7 @@ impl Common {
             patiently(store, &self.came_back, LOOK_EVERY, "writing to the store", progress, commit).await?;
         }
         if sync {
-            // Not with the batch: whoever commits meanwhile would have to wait for it.
+            // Sync separately from the write, so that other lanes' commits do not wait for the fsync.
             patiently(store, &self.came_back, LOOK_EVERY, "syncing the store", |_| 0, |store| store.sync()).await?;
         }
         self.commits.fetch_add(1, Ordering::Relaxed);
@@ -105,19 +105,22 @@ impl Common {
         Ok(())
     }
 
-    /// On the network's own thread, since mostly it is a copy into the operating system's memory, and another thread would cost every request
-    /// more. Where that memory is full of what a disk does not take, it can block here for as long as the disk hangs, as reading from one
-    /// does anywhere in a turn. That is accepted. A node with other threads goes on with all but this lane, whose callers hear nothing until the
-    /// disk does or their own patience ends, and refuses new ones once the watch has fenced the store; one without falls silent, and the
-    /// others take it for dead.
+    /// Tries to commit on the current thread; returns false if the store would stall the write.
+    ///
+    /// A commit is usually just a copy into the page cache, and a thread handoff would add latency to every request. If
+    /// the page cache is full and the disk hangs, this call blocks, as any read in a batch can. That is accepted. With
+    /// several threads only this lane stops, and the node refuses new requests once the disk monitor has failed the
+    /// store. With one thread the node stops responding and its peers declare it down.
     fn commit_at_once(&self, lane: usize, batch: &Batch) -> Result<bool, StoreError> {
         let _call = self.lane_calls[lane].enter();
         self.store.commit_at_once(batch)
     }
 }
 
-/// Does what may block for long on a thread for that, while this one goes on with its other tasks. It is waited for as long as `progress`
-/// changes from look to look, and somewhat longer. `came_back` tells if it is done after that.
+/// Runs a store call that may block for long on a blocking thread.
+///
+/// The call is abandoned with an error if `progress` stops changing for too many checks. `came_back` is set if an
+/// abandoned call later succeeds.
 async fn patiently(
     store: &Arc<Fenced<SharedStorage>>,
     came_back: &Arc<AtomicBool>,
@@ -133,7 +136,7 @@ async fn patiently(
         match tokio::time::timeout(look_every, &mut work).await {
             Ok(result) => break result,
             Err(_) => {
-                // What waits for an engine that has given up would wait for ever, and so would what waits for a disk that hangs.
+                // A call to an engine that has hit a background error, or to a hung disk, might never return.
                 store.check()?;
                 if patience.is_over(progress(&**store)) {
                     let came_back = came_back.clone();
@@ -151,17 +154,17 @@ async fn patiently(
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is ending, and the node with it.
+            // The runtime is shutting down.
             Err(_) => Err(StoreError::Io { doing, message: "the node ends".into() }),
         },
     }
 }
 
-/// Wakes the lane at a moment or somewhat before it. Most requests end long before they want to be looked at again, so what they asked for is
-/// mostly later than what is set already, and setting a timer anew may cost a system call.
+/// A timer that wakes the lane at or before a requested time. It is only ever moved earlier: most requests finish long
+/// before their timeouts, and resetting a timer can cost a system call.
 struct Alarm {
     sleep: Pin<Box<Sleep>>,
-    /// `u64::MAX`: it has rung.
+    /// The monotonic time the timer is set for, or `u64::MAX` if it has fired.
     at_us: u64,
 }
 
@@ -183,7 +186,7 @@ impl Alarm {
     }
 }
 
-/// Tickets are the lane's own numbers: nobody chooses them to collide.
+/// A fast hasher for tickets. The lane assigns them itself, so clients cannot force collisions.
 #[derive(Default)]
 struct TicketHasher(u64);
 
@@ -201,8 +204,8 @@ impl Hasher for TicketHasher {
     }
 }
 
-/// A lane that panicked answers nobody and would be missed by nobody: others take the node for well. What it had committed is whole, so the
-/// process ends as if it had been killed, and whoever supervises it starts it anew.
+/// Aborts the process if the lane panics. A node with a dead lane would look healthy to its peers while ignoring
+/// requests. Committed data is intact, so aborting is equivalent to a crash, and the supervisor restarts the node.
 struct Whole;
 
 impl Drop for Whole {
@@ -214,15 +217,16 @@ impl Drop for Whole {
     }
 }
 
-/// What a turn has come to before it is committed.
+/// The result of a batch before it is committed.
 struct Decided {
     batch: Result<Batch, StoreError>,
     out: Outbox,
-    /// Taken, but not looked at any more since the store failed.
+    /// An input that was dequeued but not handled because the store failed.
     left: Option<LaneInput>,
     stop: bool,
 }
 
+/// The task state of one lane: its shard, its inbox and the clients that await a response.
 pub struct Lane {
     number: usize,
     shard: Shard,
@@ -234,17 +238,18 @@ pub struct Lane {
     next: u64,
     failed: Option<String>,
     view: Arc<View>,
-    /// What is to be said to those who wait for messages that were not taken for sending: the next turn's first inputs.
+    /// Refusals generated locally for messages that could not be sent. They are the first inputs of the next batch.
     unsent: Vec<Input>,
-    /// Messages of one frame that the last turn had no time for, and from whom.
+    /// The sender and the remaining messages of a frame that did not fit in the previous batch.
     rest: Option<(NodeId, std::vec::IntoIter<PeerMessage>)>,
-    /// Of the turn under way: how many inputs it has taken, and when it began.
+    /// The number of inputs in the current batch.
     taken: usize,
     began_us: u64,
 }
 
 impl Lane {
-    /// A lane and the way into it, where inputs wait until it is started. Must be called within a runtime.
+    /// Creates a lane and the sender for its inbox. Inputs queue up until the lane is started. Must be called inside a
+    /// tokio runtime.
     pub fn new(number: usize, shard: Shard, view: Arc<View>, common: Arc<Common>) -> (LaneSender, Self) {
         let (sender, inputs) = queue();
         let lane = Self {
@@ -266,7 +271,8 @@ impl Lane {
         (sender, lane)
     }
 
-    /// Its first turn stamps by the clock, and no later stamp is below an earlier one: what time it is must be known by now.
+    /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first
+    /// batch.
     pub fn start(self) -> JoinHandle<()> {
         tokio::spawn(async move {
             let whole = Whole;
@@ -277,7 +283,7 @@ impl Lane {
 
     async fn run(mut self) {
         while let Some(first) = self.next().await {
-            // Whoever else is ready on this thread first says what it has: one turn and one commit serve all.
+            // Let other ready tasks enqueue their inputs first, so that one commit serves all of them.
             task::yield_now().await;
             if self.turn(first).await {
                 break;
@@ -286,8 +292,8 @@ impl Lane {
         self.stop();
     }
 
-    /// Waits for the first input of a turn, or for the moment when the shard wants one without (`Some(None)`). `None`: nobody holds the
-    /// way in any more.
+    /// Waits until a batch is due and returns its first input, or `Some(None)` for a batch triggered by a timer.
+    /// Returns `None` when all senders are gone.
     async fn next(&mut self) -> Option<Option<LaneInput>> {
         if self.rest.is_some() {
             return Some(None);
@@ -316,7 +322,7 @@ impl Lane {
         }
     }
 
-    /// One turn. True: it was told to stop.
+    /// Runs one batch. Returns true if the lane was asked to stop.
     async fn turn(&mut self, first: Option<LaneInput>) -> bool {
         let Decided { batch, mut out, left, stop } = self.decide(first);
         if self.failed.is_none() {
@@ -338,7 +344,7 @@ impl Lane {
                 self.tell_turn(plight, begins);
             }
             if let Some(cause) = self.shard.fenced_out() {
-                // The others then hear that it has gone, and ask it for nothing.
+                // The disk monitor then announces this node's departure, so peers stop sending it requests.
                 self.common.store.fence(cause);
             }
             if self.shard.take_amnesia() {
@@ -364,7 +370,7 @@ impl Lane {
         }
     }
 
-    /// Takes what waits, and decides.
+    /// Feeds queued inputs to the shard and collects the resulting writes and messages.
     fn decide(&mut self, first: Option<LaneInput>) -> Decided {
         let common = self.common.clone();
         let _call = common.lane_calls[self.number].enter();
@@ -386,9 +392,9 @@ impl Lane {
         {
             result = self.take_messages(now, from, messages, &mut turn, &mut out);
         }
-        // What came while others of this thread had their turn counts before the clock does.
+        // Handle inputs that arrived during the yield before timers, so that a reply already here is not timed out.
         let mut input = match self.rest {
-            // The turn is long already; another frame would take the place of what is left of this one.
+            // The batch is already full, and another frame would overwrite the remainder of this one.
             Some(_) => first,
             None => first.or_else(|| self.inputs.try_recv().ok()),
         };
@@ -416,7 +422,7 @@ impl Lane {
         Decided { batch: result.map(|()| turn.into_batch()), out, left: input, stop }
     }
 
-    /// The turn under way has taken as much as it may.
+    /// Returns true if the current batch has reached one of its limits.
     fn is_long(&self, turn: &Turn) -> bool {
         self.taken >= TURN_INPUTS_MAX
             || turn.bytes() >= TURN_BYTES_MAX
@@ -443,7 +449,7 @@ impl Lane {
             } else {
                 let result = self.shard.handle(now, Input::Message { from, message }, turn, out);
                 if result.is_err() {
-                    // Who sent those behind it is told in the next turn that the store failed, and not left to the deadline.
+                    // The next batch refuses the remaining messages, so their sender need not wait for a timeout.
                     self.rest = Some((from, messages));
                     return result;
                 }
@@ -458,7 +464,7 @@ impl Lane {
 
     fn take(&mut self, now: Now, input: LaneInput, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         self.taken += 1;
-        // Whoever is to decide what becomes of a failed store needs to know what is kept there for others.
+        // Report status even after a failure: the operator needs to know which hints the store holds.
         if let LaneInput::Status(reply) = input {
             drop(reply.send(self.shard.status()));
             return Ok(());
@@ -485,7 +491,7 @@ impl Lane {
                 self.shard.handle(now, Input::Request { ticket, request, sole }, turn, out)
             }
             LaneInput::Left => {
-                // Before it looks: who hangs up after that says so again.
+                // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.common.left[self.number].swap(false, Ordering::SeqCst);
                 let left = self.replies.iter().filter(|(_, reply)| reply.is_given_up()).map(|(ticket, _)| *ticket);
                 let left = Input::Left(left.collect());
@@ -510,12 +516,12 @@ impl Lane {
                 drop(reply.send(self.shard.explain(now, &key, turn)?));
                 Ok(())
             }
-            // Both are taken before.
+            // Both are handled by the code above.
             LaneInput::Status(_) | LaneInput::Stop => Ok(()),
         }
     }
 
-    /// The store failed: nothing of this turn is said, and everybody who waits is told.
+    /// Handles a store failure: discards the batch's output and fails every request in flight.
     fn fail(&mut self, error: StoreError, out: &mut Outbox) {
         let cause = error.to_string();
         self.common.store.fence(cause.clone());
@@ -533,7 +539,7 @@ impl Lane {
         for (_, scan) in self.scans.extract_if(|ticket, _| !told.contains(ticket)) {
             scan.answer(Err(RequestError::StoreFailed { node: name.clone(), cause: cause.clone(), mutation: false }));
         }
-        // Answered in this turn and so neither under way nor to be believed.
+        // The remaining requests were answered in the discarded batch, so their outcome is unknown.
         let answered: Vec<u64> = out.replies.iter().map(|(ticket, _)| *ticket).collect();
         for (ticket, reply) in std::mem::take(&mut self.replies) {
             if answered.contains(&ticket) {
@@ -569,11 +575,11 @@ impl Lane {
                 Traffic::Background => (Class::Background, &counts.background_sent_bytes),
             };
             let frame: Bytes = codec::encode(&messages);
-            // Refusals are counted there. Whoever waits for an answer is told at once that none will come; repair makes good the rest.
+            // `Peers` counts failed sends. Requests are refused locally at once; anti-entropy repairs the rest.
             let sent = self.common.peers.send(node, class, &frame);
             if let Err(peers::SendError::Unframeable(FrameError::TooLarge { max, .. })) = &sent {
                 if messages.len() > 1 {
-                    // One of them is: the others are not to suffer for it.
+                    // Send the messages one by one, so that only the oversized one fails.
                     frames.extend(messages.into_iter().map(|message| (node, traffic, vec![message], 0)));
                     continue;
                 }
@@ -606,7 +612,7 @@ impl Lane {
 
     fn stop(&mut self) {
         if self.shard.may_lack_its_tail() {
-            // Nor does the next start know better.
+            // The next start must also assume that recent writes are missing.
             self.common.amnesia.store(true, Ordering::Relaxed);
         }
         let mut out = Outbox::default();
@@ -634,13 +640,14 @@ fn disk_low(name: &str) -> Response {
     Response { result: Err(error), receipt: Default::default() }
 }
 
-/// Whoever sent it has given up, and may have done something else since: it must not be done now.
+/// The response to a request that expired or was cancelled in the queue. Its client may have issued later writes, so
+/// the request must not run now.
 fn waited_in_vain(name: &str) -> Response {
     let error = RequestError::Overloaded(format!("{name}: it waited here for as long as it was to take"));
     Response { result: Err(error), receipt: Default::default() }
 }
 
-/// What a lane without a store says.
+/// Refuses an input on behalf of a lane whose store has failed.
 fn refuse(name: &str, cause: &str, input: LaneInput, out: &mut Outbox) {
     let error = |mutation| RequestError::StoreFailed { node: name.to_string(), cause: cause.to_string(), mutation };
     match input {
@@ -653,7 +660,7 @@ fn refuse(name: &str, cause: &str, input: LaneInput, out: &mut Outbox) {
                 refuse_message(name, Refusal::StoreFailed { cause: cause.to_string() }, from, message, out);
             }
         }
-        // Whoever waits learns that the lane has no answer.
+        // Dropping the sender signals the failure to the caller.
         LaneInput::Status(_) | LaneInput::Explain { .. } => {}
         LaneInput::Left
         | LaneInput::Scrub
@@ -668,7 +675,7 @@ fn refuse_message(name: &str, refusal: Refusal, from: NodeId, message: PeerMessa
     out.sends.extend(message.refused(name, refusal).map(|answer| (from, Traffic::Foreground, answer)));
 }
 
-/// About how many bytes a message takes, for packing frames.
+/// Estimates the encoded size of a message, for packing frames.
 fn weight(message: &PeerMessage) -> usize {
     match &message.body {
         Body::Replicate { delta, .. } => 64 + delta.bytes(),
@@ -680,7 +687,7 @@ fn weight(message: &PeerMessage) -> usize {
         Body::ReadReply { .. } | Body::Repair { .. } => 1024,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
         Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
-        // A page fills a frame.
+        // Each page gets a frame of its own.
         Body::PullReply { .. } | Body::SyncPage { .. } | Body::ScanReply { .. } => FRAME_MESSAGES_BYTES,
         _ => 128,
     }
@@ -691,7 +698,7 @@ mod tests {
     use super::*;
     use crate::storage::Space;
 
-    /// A store from which nobody comes back until the other end of `held` is dropped. To whoever asks it says each time that it has done more.
+    /// A store whose writes block until the sender of `held` is dropped. Its progress counter advances on every query.
     struct Stuck {
         held: Mutex<std::sync::mpsc::Receiver<()>>,
         progress: AtomicU64,
@@ -717,7 +724,7 @@ mod tests {
         }
 
         fn sync(&self) -> Result<(), StoreError> {
-            // An error, since nobody ever sends anything.
+            // Returns an error when the sender is dropped; no value is ever sent.
             let _ = self.held.lock().expect("nobody panics under the lock").recv();
             Ok(())
         }
@@ -741,7 +748,7 @@ mod tests {
         let hangs = patiently(&store, &came_back, look_every, "syncing", |_| 0, |store| store.sync()).await;
         assert!(matches!(&hangs, Err(StoreError::Io { doing: "syncing", .. })), "{hangs:?}");
 
-        // For several times as long.
+        // Block for several times the hang limit.
         std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(let_go);

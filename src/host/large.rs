@@ -1,9 +1,9 @@
-//! Deleting what is too large to be deleted at once.
+//! Deletes a collection that is too large for a single write.
 //!
-//! A delete names every entry that it saw, so that what it did not see stays. For a very large set or hash these names are more than one
-//! message holds, and reading them would hold up everybody else: its coordinator refuses, and nothing is done. Then the key is emptied as it
-//! would be read, page by page, each at the levels that the request asks for, and what is left is deleted at once. A reader may see it in
-//! between; what is added meanwhile may stay.
+//! A delete lists the dots of every entry it observed, so that concurrent additions survive. For a very large set or
+//! hash that list exceeds the message size, and reading it would block the lane, so the coordinator refuses the delete.
+//! This module then removes the entries page by page at the requested consistency levels, and finally deletes the
+//! remainder. Readers may see a partly emptied collection, and entries added meanwhile may survive.
 
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
@@ -12,14 +12,14 @@ use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::wire::message::{Collection, PAGE_PLACES};
 
-/// Whoever does one thing at a time.
+/// Runs the steps of a multi-step operation, one request at a time.
 pub trait Steps: Sync {
     fn step(&self, request: Request) -> impl Future<Output = Response> + Send;
 
-    /// A fresh operation id.
+    /// Returns a new operation ID.
     fn step_id(&self) -> OpId;
 
-    /// Nobody waits for it any more.
+    /// Returns true if the client no longer waits for the operation.
     fn is_given_up(&self) -> bool {
         false
     }
@@ -35,8 +35,10 @@ impl Steps for Handle {
     }
 }
 
-/// Ends at `until_us` by the monotonic clock, or when nobody waits for it any more, done or not: whoever has given up may add to the key anew,
-/// and that must not go. Another try goes on where this ended. Each page has the request's timeout.
+/// Deletes the request's key page by page; each page gets the request's timeout.
+///
+/// Stops early at the monotonic time `until_us` or when the client gives up, because the client may then add new
+/// entries that must not be removed. A retry continues with the remaining entries.
 pub async fn delete(steps: &impl Steps, request: Request, until_us: u64) -> Response {
     let mut emptied = Emptied { any: false, receipt: None, until_us };
     for of in [Collection::Members, Collection::Fields] {
@@ -44,14 +46,14 @@ pub async fn delete(steps: &impl Steps, request: Request, until_us: u64) -> Resp
             return emptied.answer(Err(error));
         }
     }
-    // Were it called fresh, it would be forgotten when it finds nothing, and another try take what has been added since.
+    // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
     let fresh = request.fresh && !emptied.any;
     let last = emptied.step(steps, Request { op: Op::DeleteRest, fresh, ..request }).await;
     emptied.answer(last)
 }
 
 struct Emptied {
-    /// Something has been removed.
+    /// True once at least one entry has been removed.
     any: bool,
     receipt: Option<Receipt>,
     until_us: u64,
@@ -78,14 +80,14 @@ impl Emptied {
                 Collection::Members => Op::SetPageRemove { from: start, limit },
                 Collection::Fields => Op::HashPageRemove { from: start, limit },
             };
-            // The request's own id is for the last of all: until that is done, another try must go on.
+            // The request's own operation ID is reserved for the final step, so that a retry continues until then.
             let page = Request { op, op_id: Some(steps.step_id()), fresh: true, remember: false, ..request.clone() };
             let (count, next) = match self.step(steps, page).await {
                 Ok(Reply::MemberPage { members, next }) => (members.len(), next),
                 Ok(Reply::PairPage { pairs, next }) => (pairs.len(), next),
                 Ok(other) => return Err(RequestError::Protocol(format!("a page was asked for and {other:?} came"))),
                 Err(RequestError::WrongType) => return Ok(()),
-                // One very long name beside others.
+                // The page contains very long members; retry with a smaller page.
                 Err(RequestError::CollectionTooLarge { .. }) if limit > 1 => {
                     limit = (limit / 4).max(1);
                     continue;

@@ -1,12 +1,14 @@
-//! How a node RUNS on a machine: the async shell around the pure core.
+//! Runs a node on a machine: the async shell around the pure core in `node`.
 //!
 //! ```text
-//!  doors ── Handle ──> lane (task): drain, decide (node::Shard), commit once, then speak ──> Peers ──QUIC──> others
-//!  Reception <──QUIC── others: frames to lanes, datagrams to gossip
-//!  gossip (task): Membership -> View -> lanes; Clocks -> clock     keeper (threads): fsync every few ms, disk space, a disk that hangs
+//!  frontends -- Handle --> lane (task): drain the inbox, run node::Shard, commit once, send --> Peers --QUIC--> peers
+//!  QuicDispatcher <--QUIC-- peers and native clients: frames go to lanes, datagrams to gossip
+//!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
+//!  disk_monitor (threads): periodic fsync, free space, hung-disk detection
 //! ```
-//! This is the room that owns the clock, the threads and the sockets' life. What a node decides is in `node`; how bytes travel is in
-//! `net`. Nothing here decides what an operation means.
+//!
+//! This layer owns the clock, the threads and the lifetime of sockets. It never interprets an operation: `node` makes
+//! those decisions and `net` moves the bytes.
 
 pub mod attention;
 pub mod breaker;
@@ -59,16 +61,16 @@ use native::{Reception, TrafficCounts};
 use options::{NodeConfig, TlsConfig};
 use peers::{PeerMember, Peers, PeersOptions};
 
-/// How long a node that has just started waits to hear from others what time it is, before it does anything. What it stamps by a clock that
-/// is ahead is refused by them, and so is what it stamps later, since no stamp is below an earlier one.
+/// How long a starting node waits for its peers' clock readings before it serves requests. Peers reject timestamps from
+/// a clock that runs ahead, and since timestamps never decrease they would reject this node's later writes too.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// A node that stops waits so long for its lanes: for longer than a store may take before it counts as one that hangs. With a store that is
-/// fenced already they have nothing to end.
+/// How long shutdown waits for the lanes; longer than the time after which a store counts as hung. The shorter wait
+/// applies if the store has already failed, because the lanes then have no work to finish.
 const STOP_WAIT: Duration = Duration::from_secs(35);
 const STOP_WAIT_FENCED: Duration = Duration::from_secs(1);
 
-/// Why a node did not start, or did not stop in order. Whatever had been written is kept.
+/// Why a node failed to start or to shut down cleanly. Stored data is preserved in either case.
 #[derive(Debug, Error)]
 pub enum HostError {
     #[error(transparent)]
@@ -85,7 +87,7 @@ pub enum HostError {
     Thread(std::io::Error),
 }
 
-/// A running node without its RESP and HTTP doors.
+/// A running node without its RESP and HTTP frontends.
 pub struct Host {
     handle: Handle,
     folder: DataFolder,
@@ -98,8 +100,9 @@ pub struct Host {
 }
 
 impl Host {
-    /// Starts a node: certificate, data folder, store, network, membership, in this order; then it waits for a moment until most members
-    /// agree about the time, and only then starts the lanes. On an error nothing is left running.
+    /// Starts a node. Loads the certificate, opens the data directory and the store, binds the network and joins the
+    /// membership, in that order. It then waits briefly for a majority of members to agree on the time before it starts
+    /// the lanes. On error, no task is left running.
     pub async fn start(config: &NodeConfig) -> Result<Self, HostError> {
         if let Some(fault) = config.faults().first() {
             return Err(HostError::Config(format!("{}: {}", fault.field, fault.message)));
@@ -127,8 +130,8 @@ impl Host {
         let engine = open_store(&folder.store_path(), memory_shares(config).store_bytes)?;
         let store = Arc::new(Fenced::new(engine));
         let store_id = store_id(&*store)?;
-        // Whether the machine has lost power or just the process has ended, nobody says for certain; nor whether the disk was put back to an
-        // earlier day, unless it was in use a moment ago.
+        // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
+        // rule out a restored snapshot. In both cases its latest writes may be missing.
         let tail_lost = resumed.is_none() && !start.first;
         let identity = identity.with_layout(config.layout.hash());
         let net = NetOptions::for_frames(config.quic.frame_bytes_max as usize);
@@ -183,7 +186,7 @@ impl Host {
             .map_err(HostError::Thread)?;
         reception.ready(&handle);
         let members: Vec<_> = config.layout.members.iter().map(|member| member.id).collect();
-        // Later starts are newer: the wall clock only breaks no tie that the start count has not broken.
+        // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
         let membership = Membership::new(me, generation, store_id, &members, config.swim.clone(), clock::random_u64());
         tokio::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), common.clone()));
@@ -205,8 +208,8 @@ impl Host {
         &self.handle
     }
 
-    /// Stops in order: says goodbye, takes no more, ends what is under way, flushes, closes the store, and only then says that the
-    /// incarnation may be resumed.
+    /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
+    /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
         let Self { handle, folder, incarnation, common, endpoint, gossip, lanes, keeper } = self;
         let (done, left) = oneshot::channel();
@@ -214,7 +217,7 @@ impl Host {
             drop(tokio::time::timeout(Duration::from_millis(500), left).await);
         }
         handle.stop_taking();
-        // What others are waiting for gets a moment to be answered.
+        // Give requests in flight a moment to finish.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let ended = async {
             for lane in handle.lanes() {
@@ -233,7 +236,7 @@ impl Host {
         let resumable = !common.amnesia.load(Ordering::Relaxed) && common.store.fenced().is_none();
         common.store.flush()?;
         drop(handle);
-        // The engine closes with its last holder; without that the mark would speak too soon.
+        // The store closes when its last reference is dropped. The clean-shutdown mark must not be written earlier.
         for _ in 0..200 {
             if Arc::strong_count(&common) == 1 {
                 break;
@@ -252,7 +255,8 @@ impl Host {
     }
 }
 
-/// A folder that was begun under another layout, but holds no key yet, is begun anew under this one: somebody has corrected a slip.
+/// Opens the data directory. A directory created under a different layout is adopted if it holds no data yet, so that
+/// an operator can correct a mistake in the layout.
 fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     let open = || DataFolder::open(&config.data, &config.name, &config.cluster, &config.layout.placement());
     match open() {
@@ -281,16 +285,17 @@ fn holds_nothing(store: &dyn Storage) -> Result<bool, StoreError> {
     Ok(is_empty)
 }
 
-/// Who a node with these files is.
+/// Loads the node's TLS identity from the configured files.
 pub(crate) fn identity(tls: &TlsConfig) -> Result<Identity, TlsError> {
     Identity::load(&tls.authority, &tls.certificate, &tls.key, clock::wall_ms())?.refusing(&tls.refused)
 }
 
-/// Under another's certificate a node would take that one's place among its peers.
+/// Returns an error message if the certificate was not issued to this node. Peers identify a node by its certificate,
+/// so it would impersonate another member.
 pub(crate) fn foreign_certificate(config: &NodeConfig, bearer: &PeerIdentity, cluster: &str) -> Option<String> {
     let name = &config.name;
     if cluster != config.cluster {
-        // Nodes find each other by what their certificates say.
+        // Not fatal: nodes check each other against the cluster name in their certificates.
         tracing::warn!(
             certificate = cluster,
             setting = config.cluster,
@@ -306,7 +311,7 @@ pub(crate) fn foreign_certificate(config: &NodeConfig, bearer: &PeerIdentity, cl
     })
 }
 
-/// Warns once a day of a certificate that ends soon. Goes on for as long as the runtime.
+/// Logs a daily warning while the certificate is close to expiry. Runs until the runtime stops.
 async fn watch_certificate(identity: Identity) {
     loop {
         let days = identity.days_left(clock::wall_ms());
@@ -335,7 +340,7 @@ fn shard_options(config: &NodeConfig, lane: u16, lanes: u16) -> ShardOptions {
         scrub_interval_us: config.scrub_interval_ms * 1_000,
         horizon_us: config.horizon_ms * 1_000,
         sync_bytes_per_second: config.sync_bytes_per_second.div_ceil(u64::from(lanes)),
-        // No request may outlive it.
+        // The settle time must exceed the lifetime of any request.
         settle_us: defaults.settle_us.max(config.timeout_ms * 2_000),
         exchange_interval_us: config.exchange_interval_ms * 1_000,
         objects_bytes: memory_shares(config).objects_bytes / u64::from(lanes),
@@ -344,43 +349,44 @@ fn shard_options(config: &NodeConfig, lane: u16, lanes: u16) -> ShardOptions {
     }
 }
 
-/// A restart takes less, and putting back a disk's snapshot more.
+/// The longest downtime after which a node resumes its incarnation. A restart takes less time than this; restoring a
+/// disk snapshot takes more.
 const RESTART_MS_MAX: u64 = 30_000;
 
-/// May what was stopped then be resumed? A disk that was put back as a whole looks like one that was never used since, but not like one whose
-/// node stopped a moment ago.
+/// Returns true if the node stopped recently enough to resume its incarnation. A restored snapshot carries a valid
+/// clean-shutdown mark, and only the age of the mark gives it away.
 fn is_just_stopped(stopped_ms: u64, now_ms: u64) -> bool {
     now_ms.checked_sub(stopped_ms).is_some_and(|gone_ms| gone_ms <= RESTART_MS_MAX)
 }
 
-/// What a busy node takes beside its caches: the program, what is under way, the operation ids of the last moments, compaction.
+/// Memory a busy node needs outside its caches: code, requests in flight, recent operation IDs and compaction.
 const BESIDE_BYTES: u64 = 128 << 20;
 const STORE_BYTES_MIN: u64 = 32 << 20;
 const OBJECTS_BYTES_MIN: u64 = 4 << 20;
 
-/// Peers' messages and large requests that wait for lanes, as they do when the disk is slow, may take a quarter of the memory beside all
-/// that, but at least this: some of the largest values.
+/// Lower bound on the memory allowed for peer messages and large requests in lane inboxes, which fill when the disk is
+/// slow. The allowance is a quarter of the `memory` setting, but it must hold several maximum-size values.
 const WAITING_BYTES_MIN: u64 = 64 << 20;
 
 struct MemoryShares {
-    /// For objects as they are answered.
+    /// Size of the object cache.
     objects_bytes: u64,
-    /// For the store's caches and write buffers.
+    /// Size of the store's block cache and write buffers.
     store_bytes: u64,
 }
 
-/// Divides the memory that the process is to stay within. A little is always there for objects: without it every `SET` among sets and
-/// counters would have to look what it replaces.
+/// Divides the `memory` setting between the caches. The object cache always gets a minimum: without it, every `SET` in
+/// a store that also holds sets or counters would have to read the value it replaces.
 fn memory_shares(config: &NodeConfig) -> MemoryShares {
-    // What is allocated takes about an eighth more than what is asked for.
+    // Allocator overhead adds about an eighth.
     let caches_bytes = config.memory_bytes.saturating_sub(BESIDE_BYTES) / 8 * 7;
     let objects_bytes = (caches_bytes / 4).min(caches_bytes.saturating_sub(STORE_BYTES_MIN)).max(OBJECTS_BYTES_MIN);
     MemoryShares { objects_bytes, store_bytes: caches_bytes.saturating_sub(objects_bytes).max(STORE_BYTES_MIN) }
 }
 
-/// What the store is known by: drawn when it is empty, and gone when it is emptied.
+/// Returns the store's ID, generating a random one if the store is new. Wiping the store therefore changes its ID.
 fn store_id(store: &dyn Storage) -> Result<StoreId, StoreError> {
-    // Meta  'i'  -> it
+    // The key of the ID in the `Meta` space.
     const AT: &[u8] = b"i";
     if let Some(bytes) = store.get(Space::Meta, AT)? {
         let damaged = || StoreError::Corrupt { doing: "starting", message: "the store's id is not 8 bytes".into() };
@@ -393,7 +399,7 @@ fn store_id(store: &dyn Storage) -> Result<StoreId, StoreError> {
     Ok(id)
 }
 
-/// Half of the threads may be deciding while the others read and write for them.
+/// The number of lanes: by default one per two threads, which leaves half of the threads for network I/O.
 fn lane_count(config: &NodeConfig) -> u16 {
     match config.lanes {
         0 => config.thread_count().div_ceil(2),
@@ -407,7 +413,7 @@ fn open_store(path: &Path, memory_bytes: u64) -> Result<SharedStorage, StoreErro
     Ok(Arc::new(crate::storage::RocksStore::open(path, options)?))
 }
 
-/// Without the feature `rocks` a node keeps its data in memory, which is only good for trying its doors.
+/// Without the `rocks` feature a node keeps its data in memory, which is only useful for trying out the frontends.
 #[cfg(not(feature = "rocks"))]
 fn open_store(_: &Path, _: u64) -> Result<SharedStorage, StoreError> {
     tracing::warn!("built without RocksDB: the data is in memory and ends with the process");
@@ -471,7 +477,7 @@ mod tests {
         };
         assert!(set().await.result.is_ok());
         host.common.store.fence("the disk is gone");
-        // The first turn finds that out.
+        // The lane notices the failure in its next batch, so ask twice.
         for _ in 0..2 {
             let status = host.handle().status().await;
             assert_eq!((status.log_entries, status.requests.answers["OK"]), (1, 1));

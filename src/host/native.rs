@@ -1,4 +1,4 @@
-//! What comes in over QUIC: peers' frames to the lanes, clients' frames to the handle, datagrams to the gossip.
+//! Dispatches incoming QUIC traffic: peer frames to lanes, client frames to the handle and datagrams to gossip.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,25 +18,26 @@ use crate::wire::codec;
 use crate::wire::frame::Class;
 use crate::wire::message::PeerMessage;
 
-/// How much more memory a message takes than it has bytes on the way, about.
+/// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
 
-/// What was said to other nodes, and what came in and went nowhere.
+/// Counters of the bytes sent to peers and of discarded input.
 #[derive(Debug, Default)]
 pub struct TrafficCounts {
-    /// Bytes of frames to other nodes that clients wait for.
+    /// Bytes sent to peers on behalf of client requests.
     pub foreground_sent_bytes: AtomicU64,
-    /// Bytes of frames to other nodes that nobody waits for: exchange, hints, full syncs, scrub.
+    /// Bytes sent to peers for anti-entropy, hinted handoff, full syncs and scrubs.
     pub background_sent_bytes: AtomicU64,
-    /// Frames that were no message.
+    /// Frames that could not be decoded.
     pub refused: AtomicU64,
-    /// Messages for which a lane had no room.
+    /// Peer messages dropped because a lane's inbox was full.
     pub dropped: AtomicU64,
 }
 
-/// The network's side of a node. Frames that come before the node is ready, or when it has ended, are dropped, as if they had been lost.
+/// Routes a node's incoming QUIC traffic. Frames that arrive before the node is ready or after it has stopped are
+/// dropped.
 pub struct Reception {
-    /// Weak: the node holds its network, and a network that held the node in turn would keep the store open for ever.
+    /// Weak because the node owns the network: a reference cycle would keep the store open forever.
     handle: OnceLock<WeakHandle>,
     gossip: GossipSender,
     frame_bytes_max: usize,
@@ -58,15 +59,15 @@ impl Reception {
         self.handle.get().and_then(WeakHandle::upgrade)
     }
 
-    /// Counts a frame that was no message. Anybody can send them without end: only at the 1st, 2nd, 4th, 8th ... this gives their number, to be
-    /// told.
+    /// Counts an undecodable frame. Returns the count at each power of two, so that a flood of bad frames cannot flood
+    /// the log.
     fn refuse(&self) -> Option<u64> {
         let refused = self.traffic.refused.fetch_add(1, Ordering::Relaxed) + 1;
         refused.is_power_of_two().then_some(refused)
     }
 
     fn tell_gossip(&self, input: GossipInput) {
-        // Full: dropped, as a network would.
+        // Gossip tolerates loss, so drop the input if the queue is full.
         drop(self.gossip.try_send(input));
     }
 
@@ -143,7 +144,7 @@ impl Inbound for Reception {
                 && !(handle.has_room(lane, bytes)
                     && lane.try_send(LaneInput::Messages { from, messages, bytes }).is_ok())
             {
-                // Exchange brings what they would have, and deadlines tell whoever waits.
+                // Anti-entropy repairs dropped writes, and the senders' requests time out.
                 self.traffic.dropped.fetch_add(count, Ordering::Relaxed);
             }
         }
@@ -182,7 +183,7 @@ impl Inbound for Reception {
     fn on_client_gone(&self, _: &Link) {}
 }
 
-/// What one read has brought for one lane.
+/// The messages for one lane from one network read.
 #[derive(Default)]
 struct Parcel {
     messages: Vec<PeerMessage>,
@@ -190,7 +191,7 @@ struct Parcel {
 }
 
 impl Parcel {
-    /// Puts what came in a frame of so many bytes to what is there for each lane.
+    /// Distributes the messages of one frame to their lanes' parcels and accounts for their memory.
     fn sort(messages: Vec<PeerMessage>, frame_bytes: usize, by_lane: &mut [Parcel]) {
         if let [only] = by_lane
             && only.messages.is_empty()
@@ -198,7 +199,7 @@ impl Parcel {
             *only = Parcel { bytes: frame_bytes + messages.len() * MESSAGE_BYTES, messages };
             return;
         }
-        // A peer mostly has as many lanes, and each of them makes frames of its own: seldom is one for several.
+        // Peers usually have the same number of lanes and each lane builds its own frames, so a frame rarely splits.
         let each_bytes = frame_bytes / messages.len().max(1) + MESSAGE_BYTES;
         for message in messages {
             let parcel = &mut by_lane[message.partition.0 as usize % by_lane.len()];

@@ -1,8 +1,8 @@
-//! What a node is told when it starts: every setting as a plain value, in one unit. Where the text comes from (file,
-//! environment, flags) and how it is spelled is `cli/config.rs`'s business; deploy/node.toml tells each to the one who sets it.
+//! A node's settings as plain values. The configuration loader parses them from the file, the environment and flags;
+//! `deploy/node.toml` documents them for operators.
 //!
-//! [`NodeConfig::new`] gives the defaults, the only place that has them. [`NodeConfig::faults`] judges what no single setting
-//! shows: how they fit together.
+//! [`NodeConfig::new`] is the only source of defaults. [`NodeConfig::faults`] checks that the settings are consistent
+//! with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,125 +15,131 @@ use crate::net::fingerprint::Fingerprint;
 use crate::node::membership::{SwimOptions, SwimOptionsError};
 use crate::ring::layout::{Layout, Member};
 
-/// Room in a frame beside the largest key and value: the message's other fields, receipts, contexts.
+/// Space reserved in a frame beyond the largest key and value, for receipts, causal contexts and other message fields.
 pub const FRAME_OVERHEAD_BYTES: u64 = 256 << 10;
 
-/// The password in deploy/node.toml, which everybody knows.
+/// The example password in `deploy/node.toml`. It is public, so it is rejected.
 const EXAMPLE_PASSWORD: &str = "change me";
 
-/// Everything a node is told.
+/// The complete configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The cluster's name. Certificates of another cluster are refused.
     pub cluster: String,
-    /// This node's name: that of one member of `layout`, and of its certificate.
+    /// This node's name. It must match a member of `layout` and the node's certificate.
     pub name: String,
-    /// The folder of its store and marks. Nobody else's.
+    /// The node's data directory. It must not be shared with another node.
     pub data: PathBuf,
-    /// Memory that the process aims to stay within; large values, or a store that is behind, take more for a while. What it does not need
-    /// for its work, some 130 MiB under load, is for objects that are remembered (a quarter) and for the store's caches and write buffers.
-    /// What peers send while the store is behind may take up to half as much again, but at least 128 MiB. Default 256 MiB.
+    /// The memory target of the process. Default 256 MiB.
+    ///
+    /// About 130 MiB is working memory under load. A quarter of the rest is the object cache, and the remainder is the
+    /// store's block cache and write buffers. Large values can exceed the target temporarily. While the store is
+    /// stalled, queued peer messages can add half of the target, but at least 128 MiB.
     pub memory_bytes: u64,
-    /// Threads that the node works on, beside those of the store's background; 0 takes one per CPU. Who makes the runtime obeys it
-    /// ([`NodeConfig::thread_count`]). Default 0.
+    /// Worker threads, excluding the store's background threads. The default, 0, means one per CPU. The code that
+    /// builds the runtime applies it through [`NodeConfig::thread_count`].
     pub threads: u16,
-    /// Parts that decide independently, each for some of the partitions; 0 takes one for two threads. Default 0.
+    /// The number of lanes: independent tasks that each serve a share of the partitions. The default, 0, means one per
+    /// two threads.
     pub lanes: u16,
-    /// How often, at most, what was written is fsynced. Default 10.
+    /// The interval between background fsyncs. Default 10.
     pub fsync_interval_ms: u64,
-    /// How often owners compare what they have seen. Default 1,000.
+    /// The interval between anti-entropy rounds. Default 1,000.
     pub exchange_interval_ms: u64,
-    /// A stamp further ahead of this machine's clock is refused. Default 500.
+    /// Writes timestamped further than this ahead of the node's clock are rejected. Default 500.
     pub clock_ahead_max_ms: u64,
-    /// For how long an operation id is remembered, and how old it may be. Default 600,000.
+    /// How long operation IDs are remembered for deduplication; older IDs are rejected. Default 600,000.
     pub op_id_window_ms: u64,
-    /// How often all rows are compared between owners; 0: only when asked for. Default 86,400,000.
+    /// The interval between scrubs, in which owners compare all rows. 0 means only on request. Default 86,400,000.
     pub scrub_interval_ms: u64,
-    /// A member that is away for longer is fenced: it must come back empty; 0: never. Default 604,800,000.
+    /// The maximum downtime. A member that is unreachable for longer is fenced and must rejoin with an empty store. 0
+    /// disables fencing. Default 604,800,000.
     pub horizon_ms: u64,
-    /// How fast the rows of full syncs may come in, in bytes a second; 0: as fast as they can. Default 64 MiB.
+    /// Rate limit for incoming full syncs, in bytes per second. 0 means unlimited. Default 64 MiB.
     pub sync_bytes_per_second: u64,
-    /// Take orders to cut this node off, stop, kill or wipe it (`host::faults`), from any client. Default false.
+    /// Allows any client to partition, pause, kill or wipe this node (`host::faults`). Default false.
     pub allow_faults: bool,
     pub quic: QuicConfig,
     pub resp: RespConfig,
     pub http: HttpConfig,
     pub tls: TlsConfig,
-    /// Who owns what. The same at every node.
+    /// The cluster's members and partitioning. It must be identical on every node.
     pub layout: Layout,
     pub limits: Limits,
-    /// What a request gets that does not choose.
+    /// The consistency levels of requests that do not specify their own.
     pub consistency: Consistency,
-    /// The deadline of a request that brings none. Default 2,000.
+    /// The timeout of requests that do not specify their own. Default 2,000.
     pub timeout_ms: u64,
     pub swim: SwimOptions,
     pub log: LogConfig,
 }
 
-/// The door for peers and native clients. How they reach it is told by this node's member in the layout.
+/// The QUIC listener for peers and native clients. The advertised address is in this node's layout entry.
 #[derive(Clone, Debug)]
 pub struct QuicConfig {
     pub listen: SocketAddr,
-    /// Longer frames are neither sent nor taken. The same at every node. Default 16 MiB.
+    /// The largest frame sent or accepted. It must be identical on every node. Default 16 MiB.
     pub frame_bytes_max: u64,
 }
 
-/// The door for Redis clients.
+/// The listener for Redis clients.
 #[derive(Clone, Debug)]
 pub struct RespConfig {
     pub listen: SocketAddr,
-    /// Speak TLS, with the node's own certificate. Default false.
+    /// Serves TLS with the node's own certificate. Default false.
     pub tls: bool,
-    /// Any one of them opens the door (`AUTH`); none: it is open. Several allow changing one without a pause.
+    /// Passwords accepted by `AUTH`; if empty, no authentication is required. Listing several allows rotation without
+    /// downtime.
     pub passwords: Vec<Password>,
-    /// Said on purpose: the door may stand open to other machines without a password. Default false.
+    /// Explicitly permits listening on a non-loopback address without a password. Default false.
     pub open: bool,
-    /// Connections at once; one more is told so and closed. Default 10,000.
+    /// The most concurrent connections. Further ones receive an error and are closed. Default 10,000.
     pub connections_max: u32,
-    /// Commands of one connection under way at once; more wait in the socket. Default 128.
+    /// The most commands in flight per connection. Further ones wait in the socket. Default 128.
     pub pipeline_max: u32,
 }
 
-/// The door for health checks and metrics; read only.
+/// The read-only HTTP listener for health checks and metrics.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
     pub listen: SocketAddr,
 }
 
-/// Files in PEM form, and whom not to believe though they have one.
+/// The node's PEM files and the list of revoked certificates.
 #[derive(Clone, Debug, Default)]
 pub struct TlsConfig {
     pub authority: PathBuf,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Certificates that open neither a node's nor a client's link: stolen ones. Default none.
+    /// Fingerprints of revoked certificates, rejected for both nodes and clients. Default none.
     pub refused: Vec<Fingerprint>,
 }
 
-/// Bounds on what is asked and kept.
+/// Limits on requests and on stored data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Default 32 KiB.
     pub key_bytes_max: u64,
-    /// Also of a set's member and a hash's field and value. Default 8 MiB.
+    /// Also applies to set members, hash fields and hash values. Default 8 MiB.
     pub value_bytes_max: u64,
-    /// All arguments of one command together. Default 64 MiB.
+    /// The total size of one command's arguments. Default 64 MiB.
     pub command_bytes_max: u64,
-    /// Concurrent values under one key. Default 64.
+    /// The most concurrent values (siblings) under one key. Default 64.
     pub siblings_max: u32,
-    /// Hints kept for nodes that are away, on disk. Default 1 GiB.
+    /// Disk space for hints held on behalf of unreachable nodes. Default 1 GiB.
     pub hint_bytes_max: u64,
-    /// Requests under way at this node; more are refused as overload, but each lane always has its share. Default 8,192.
+    /// The most requests in flight or queued on this node. Further ones are refused as `OVERLOADED`, but each lane is
+    /// guaranteed its share. Default 8,192.
     pub requests_max: u32,
 }
 
 #[derive(Clone, Debug)]
 pub struct LogConfig {
-    /// Level, or levels by room, as `info,tidewater::node=debug`. Default `info`.
+    /// A log level, or levels per module as in `info,tidewater::node=debug`. Default `info`.
     pub filter: String,
 }
 
-/// A secret that does not print itself.
+/// A password that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub String);
 
@@ -143,17 +149,18 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Settings that do not fit together.
+/// A problem found by validating the settings against each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The setting, or the section, by its name in the file; a member's as `layout.members.<name>.<setting>`.
+    /// The name of the setting or section in the configuration file. Member settings are named
+    /// `layout.members.<name>.<setting>`.
     pub field: String,
-    /// What is wrong, and what is allowed.
+    /// A description of the problem and of the allowed values.
     pub message: String,
 }
 
 impl NodeConfig {
-    /// How many threads the node works on.
+    /// The number of worker threads, with the default resolved.
     pub fn thread_count(&self) -> u16 {
         match self.threads {
             0 => std::thread::available_parallelism().map_or(1, |count| count.get().min(256) as u16),
@@ -161,18 +168,19 @@ impl NodeConfig {
         }
     }
 
-    /// What a message between nodes may carry, in bytes.
+    /// The largest payload of a message between nodes, in bytes.
     pub fn message_bytes_max(&self) -> usize {
         self.quic.frame_bytes_max.saturating_sub(FRAME_OVERHEAD_BYTES / 2) as usize
     }
 
-    /// A node with every default, listening on the ports that its member says, on all interfaces: by IPv4 only, unless the member's address is
-    /// one of IPv6. When `name` is no member the ports are 0, and [`faults`](Self::faults) says so.
+    /// Returns the default configuration. The node listens on all interfaces, on the ports in its layout entry, and
+    /// uses IPv6 only where that entry has an IPv6 address. If `name` is not a member, the ports are 0 and
+    /// [`faults`](Self::faults) reports it.
     pub fn new(cluster: String, name: String, data: PathBuf, tls: TlsConfig, layout: Layout) -> Self {
         let member = layout.members.iter().find(|member| member.name == name);
         let listen = |door: fn(&Member) -> &String| {
             let (host, port) = member.and_then(|member| door(member).rsplit_once(':')).unwrap_or_default();
-            // That of IPv6 takes IPv4 as well, but not every machine has it.
+            // The IPv6 wildcard also accepts IPv4, but some machines lack IPv6.
             let all = if host.starts_with('[') {
                 IpAddr::from(Ipv6Addr::UNSPECIFIED)
             } else {
@@ -219,12 +227,12 @@ impl NodeConfig {
         NodeId::from_name(&self.name)
     }
 
-    /// This node's own member: how others reach it. `None` only in a config with [`faults`](Self::faults).
+    /// This node's entry in the layout. `None` only if [`faults`](Self::faults) is not empty.
     pub fn member(&self) -> Option<&Member> {
         self.layout.members.iter().find(|member| member.name == self.name)
     }
 
-    /// All that does not fit together; empty: the node may start.
+    /// Validates the settings against each other. The node may start if the result is empty.
     pub fn faults(&self) -> Vec<Fault> {
         let mut faults = Faults::default();
         self.judge_layout(&mut faults);
@@ -274,7 +282,7 @@ impl NodeConfig {
                 faults.add(field("name"), message);
                 continue;
             }
-            // QUIC is UDP, the others TCP: only the same kind of port can clash.
+            // QUIC uses UDP and the other listeners use TCP; only ports of the same protocol can clash.
             for (kind, name, address) in
                 [("udp", "quic", &member.quic), ("tcp", "resp", &member.resp), ("tcp", "http", &member.http)]
             {

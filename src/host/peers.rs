@@ -1,18 +1,18 @@
-//! A link to every other member, kept: whom to dial and when, which link to send on, whom to let in.
+//! Maintains a QUIC link to every other member and decides which incoming connections to accept.
 //!
 //! ```text
 //!   send(node, class, frame) --> [peer: breaker, current link] --> net
-//!   set_members, kick ---------> [keeper task per peer: dial, back off, dial again]
-//!   net: arrivals -------------> node of the layout? its links.   client? handed on with its link.   else: refused
+//!   set_members, kick ---------> [task per peer: dial, back off, dial again]
+//!   incoming connection -------> member: added to its links | client: passed to `Inbound` | other node: refused
 //! ```
 //!
-//! Either of two nodes may dial the other. Both send on the link that the one with the smaller id dialled; while there is none they send
-//! on the other, if there is one. So two dials at once need no settling: the second link is a spare, which costs a keep-alive now and
-//! then. The node with the larger id waits a moment before it dials, so that mostly there is only one link: on one link answers carry the
-//! acknowledgements of what they answer, on two each would need packets of its own.
+//! Either of two nodes may dial. Both prefer the link dialled by the node with the smaller ID and otherwise use the
+//! other one, so simultaneous dials need no negotiation: the second link is a spare that costs only keep-alives. The
+//! node with the larger ID waits briefly before dialling, so there is usually a single link, on which replies can carry
+//! the QUIC acknowledgements.
 //!
-//! When a link breaks, what was on its way is lost without a word: whoever sends keeps a deadline. A send to a peer without a link fails
-//! at once and is not kept for later: by then it would be late.
+//! Frames in flight on a broken link are lost without notice, so senders must use timeouts. Sending to a peer without a
+//! link fails at once; the frame is not queued, because it would be stale by the time a link exists.
 
 pub mod layouts;
 
@@ -38,31 +38,32 @@ use crate::wire::frame::{Class, FrameError};
 
 use layouts::Layouts;
 
-/// A link that lives this long was a good one.
+/// A link that lasted this long resets the redial backoff.
 const LIVED_US: u64 = 1_000_000;
 
-/// What comes in. Called on the network's tasks: must not block, and must not call [`Peers::set_members`].
+/// Receives incoming traffic and link events. Methods run on network tasks: they must not block or call
+/// [`Peers::set_members`].
 pub trait Inbound: Send + Sync + 'static {
-    /// Frames of a member, at least one, in order per link and class. They may come a moment before `on_up` is called and after
-    /// `on_down`.
+    /// Delivers one or more frames from a member, ordered per link and class. Frames may arrive shortly before `on_up`
+    /// or after `on_down`.
     fn on_frames(&self, from: NodeId, class: Class, frames: Vec<Bytes>);
     fn on_datagram(&self, from: NodeId, datagram: Bytes);
-    /// There is a link to this member, where there was none. Up and down take turns, per member.
+    /// Reports a new link to a member that had none. For each member, `on_up` and `on_down` alternate.
     fn on_up(&self, node: NodeId);
-    /// The link to this member has ended, and with it what was on its way. Where there was another one already, `on_up` follows at once.
-    /// That is no verdict on the member: SWIM gives those.
+    /// Reports that the link to a member has closed and its frames in flight are lost. If a spare link exists, `on_up`
+    /// follows at once. Only SWIM decides whether the member is down.
     fn on_down(&self, node: NodeId, why: &str);
-    /// Frames of a client; answers go back on `link`.
+    /// Delivers frames from a native client. Replies are sent on `link`.
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>);
-    /// A client's link is over; answers to it go nowhere.
+    /// Reports that a client's link has closed. Later replies to it are discarded.
     fn on_client_gone(&self, link: &Link);
 }
 
-/// A member to keep a link to.
+/// A member to which a link is maintained.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerMember {
     pub id: NodeId,
-    /// As its certificate names it.
+    /// The name in the member's certificate.
     pub name: String,
     /// `host:port`.
     pub addr: String,
@@ -70,18 +71,19 @@ pub struct PeerMember {
 
 #[derive(Clone, Debug)]
 pub struct PeersOptions {
-    /// Between dials that fail.
+    /// The backoff between failed dials.
     pub backoff: Backoff,
-    /// Failures in a row that open a peer's circuit.
+    /// The number of consecutive failures that opens a peer's circuit.
     pub failures_max: u32,
-    /// A queue full for this long counts as one failure.
+    /// A send queue that stays full for this long counts as one failure.
     pub stalled_ms: u64,
-    /// The node with the larger id gives the other this long to dial first.
+    /// How long the node with the larger ID waits for the other to dial first.
     pub courtesy_ms: u64,
-    /// A node dials only when it has no link. So when one arrives from a peer that this node has dialled longer ago than this, the peer
-    /// has lost that link (it was restarted), and it is given up; a younger one is a dial that crossed. More than dialling takes.
+    /// Distinguishes simultaneous dials from a peer restart. A node dials only when it has no link, so an incoming link
+    /// means that the peer has lost any outgoing link older than this, which is then closed. Must exceed the time a
+    /// dial takes.
     pub settle_ms: u64,
-    /// Links of clients at one time.
+    /// The most concurrent native client links.
     pub clients_max: usize,
 }
 
@@ -98,7 +100,7 @@ impl Default for PeersOptions {
     }
 }
 
-/// Why a frame was not taken. Nothing of it is sent.
+/// Why a frame was not queued. No part of the frame is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {
     #[error("no such member")]
@@ -115,7 +117,7 @@ pub enum SendError {
     DatagramTooLarge { len: usize, max: usize },
 }
 
-/// How things stand with one member.
+/// The link state and traffic counters of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerReport {
     pub id: NodeId,
@@ -123,19 +125,19 @@ pub struct PeerReport {
     pub addr: String,
     pub connected: bool,
     pub circuit: Circuit,
-    /// Frames and bytes taken for sending.
+    /// Frames queued for sending; `sent_bytes` is their total size.
     pub sent_frames: u64,
     pub sent_bytes: u64,
     pub dropped: Dropped,
-    /// Links that came up after the first.
+    /// The number of links established after the first.
     pub reconnects: u64,
     pub dials_failed: u64,
     pub round_trip_us: u64,
-    /// Why the last dial failed or the last link ended; empty while all is well.
+    /// Why the last dial failed or the last link closed. Empty while the link is healthy.
     pub trouble: String,
 }
 
-/// Frames and datagrams not taken, by reason.
+/// Counts of frames and datagrams that were not queued, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dropped {
     pub not_connected: u64,
@@ -144,7 +146,7 @@ pub struct Dropped {
     pub unframeable: u64,
 }
 
-/// A handle to all peers; clones are the same.
+/// A shared handle to the links to all peers.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
@@ -163,21 +165,21 @@ struct Inner {
 
 struct Peer {
     member: PeerMember,
-    /// This node's id is the smaller one.
+    /// True if this node's ID is smaller than the peer's.
     dials_first: bool,
     links: Mutex<Links>,
-    /// The one of `links` to send on: a copy under a lock of its own, because every send reads it.
+    /// The link used for sending. It is a copy from `links` under its own lock, because every send reads it.
     current: RwLock<Option<Link>>,
-    /// What `Inbound` believes: whether there is a link, and after how many that have ended.
+    /// The state last reported to `Inbound`: `None` for down, or the value of `Links::ended` when reported up.
     told: Mutex<Option<u64>>,
-    /// Ask the breaker before sending.
+    /// True if the breaker must be consulted before sending.
     troubled: AtomicBool,
     breaker: Mutex<Breaker>,
-    /// When the queue was first found full since it last took something; 0: it is not.
+    /// The time since which the send queue has been full, or 0 if it is not full.
     full_since_us: AtomicU64,
-    /// Tells the keeper to look again.
+    /// Wakes the peer's dialling task.
     look: Notify,
-    /// Dial now, whatever the wait.
+    /// True if the next dial should skip its backoff.
     kicked: AtomicBool,
     removed: AtomicBool,
     sent_frames: AtomicU64,
@@ -196,13 +198,13 @@ struct Links {
     dialled: Option<Link>,
     dialled_us: u64,
     accepted: Option<Link>,
-    /// How many have ended while they were the one to send on.
+    /// The number of links that closed while they were in use for sending.
     ended: u64,
 }
 
 impl Peers {
-    /// Must be called inside the tokio runtime the endpoint was bound in. No member is known yet, and so nobody is let in: whoever
-    /// arrives waits for [`Peers::set_members`].
+    /// Creates the peer set. Must be called inside the runtime in which the endpoint was bound. Incoming connections
+    /// wait until [`Peers::set_members`] is first called.
     pub fn start(me: NodeId, endpoint: Endpoint, inbound: Arc<dyn Inbound>, options: PeersOptions) -> Self {
         Self(Arc::new(Inner {
             me,
@@ -218,8 +220,8 @@ impl Peers {
         }))
     }
 
-    /// From now on exactly these are members; this node itself is left out. Who is no longer one, or has moved, loses its links. The
-    /// first call opens the door: before it a member would be refused as a stranger.
+    /// Replaces the set of members, ignoring this node itself. Links to removed or readdressed members are closed. The
+    /// first call starts accepting connections; any earlier, members would be refused as unknown.
     pub fn set_members(&self, members: impl IntoIterator<Item = PeerMember>) {
         let mut wanted: BTreeMap<NodeId, PeerMember> =
             members.into_iter().filter(|member| member.id != self.0.me).map(|member| (member.id, member)).collect();
@@ -247,13 +249,13 @@ impl Peers {
         hold(&self.0.acceptor).get_or_insert_with(accept);
     }
 
-    /// Takes one frame for a member; never waits.
+    /// Queues one frame for a member without blocking.
     pub fn send(&self, to: NodeId, class: Class, frame: &Bytes) -> Result<(), SendError> {
         self.send_all(to, class, std::slice::from_ref(frame)).1
     }
 
-    /// Takes frames for a member in order until one is refused; returns how many were taken, and why not all. Costs one lock and one
-    /// wake-up for all of them, so whoever has several should use this.
+    /// Queues frames for a member in order until one is refused. Returns the number queued and the error, if any. This
+    /// takes one lock and one wake-up, so it is cheaper than repeated calls to [`Peers::send`].
     pub fn send_all(&self, to: NodeId, class: Class, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
         match self.0.peer(to) {
             Some(peer) => peer.send_all(class, frames, self.0.options.stalled_ms),
@@ -261,7 +263,7 @@ impl Peers {
         }
     }
 
-    /// Sends a datagram to a member: at once or never.
+    /// Sends an unreliable datagram to a member.
     pub fn send_datagram(&self, to: NodeId, datagram: Bytes) -> Result<(), SendError> {
         let peer = self.0.peer(to).ok_or(SendError::NotMember)?;
         let Some(link) = peer.current() else {
@@ -271,24 +273,25 @@ impl Peers {
         link.send_datagram(datagram).map_err(|error| peer.refused(error, 1))
     }
 
-    /// Whether there is a link to this member now.
+    /// Returns true if a link to `node` exists.
     pub fn connected(&self, node: NodeId) -> bool {
         self.0.peer(node).is_some_and(|peer| peer.current().is_some())
     }
 
-    /// Too many members have another layout than this node: it must take no requests.
+    /// Returns true if so many members have a different layout that this node must refuse requests.
     pub fn is_outvoted(&self) -> bool {
         self.0.layouts.is_outvoted()
     }
 
-    /// Where this member is on the links to it: usually where it listens, since a node dials from the socket on which it listens.
+    /// The remote addresses of the links to `node`. They usually equal its listening address, because a node dials from
+    /// its listening socket.
     pub fn remotes(&self, node: NodeId) -> Vec<SocketAddr> {
         let Some(peer) = self.0.peer(node) else { return Vec::new() };
         let links = hold(&peer.links);
         [&links.dialled, &links.accepted].into_iter().flatten().map(Link::remote).collect()
     }
 
-    /// SWIM has seen this member back: dial at once, and believe in it again.
+    /// Closes the member's circuit and dials it without waiting for the backoff.
     pub fn kick(&self, node: NodeId) {
         if let Some(peer) = self.0.peer(node) {
             peer.trust();
@@ -297,33 +300,33 @@ impl Peers {
         }
     }
 
-    /// How things stand with each member, sorted by id.
+    /// Returns a report for each member, sorted by ID.
     pub fn report(&self) -> Vec<PeerReport> {
         let peers = self.0.peers.read().expect("nothing that can panic happens under the lock");
         peers.values().map(|peer| peer.report()).collect()
     }
 
-    /// Links of clients now.
+    /// The number of open native client links.
     pub fn clients(&self) -> usize {
         self.0.clients.load(Ordering::Relaxed)
     }
 
-    /// Clients refused because there were too many, and nodes refused because they are no members.
+    /// Returns the number of clients refused at the connection limit and the number of nodes refused as non-members.
     pub fn refused(&self) -> (u64, u64) {
         (self.0.clients_refused.load(Ordering::Relaxed), self.0.strangers_refused.load(Ordering::Relaxed))
     }
 
-    /// For how many days this node's certificate is still good; 0: its last has begun, or it is over.
+    /// Whole days until this node's certificate expires; 0 on its last day and afterwards.
     pub fn certificate_days(&self) -> u64 {
         self.0.endpoint.identity().days_left(clock::wall_ms()).try_into().unwrap_or(0)
     }
 
-    /// What the endpoint has counted.
+    /// The QUIC endpoint's counters.
     pub fn net_counts(&self) -> NetCounts {
         self.0.endpoint.stats().counts()
     }
 
-    /// Stops dialling and accepting, and closes all links; waits up to `wait_ms` for the others to have heard.
+    /// Stops dialling and accepting, closes all links and waits up to `wait_ms` for the peers to be notified.
     pub async fn shutdown(&self, wait_ms: u64) {
         if let Some(acceptor) = hold(&self.0.acceptor).take() {
             acceptor.abort();
@@ -342,7 +345,7 @@ impl Inner {
         self.peers.read().expect("nothing that can panic happens under the lock").get(&node).cloned()
     }
 
-    /// The member that a link belongs to.
+    /// The member at the other end of `link`.
     fn peer_of(&self, link: &Link) -> Option<Arc<Peer>> {
         self.member(link.peer())
     }
@@ -352,7 +355,7 @@ impl Inner {
         self.peer(NodeId::from_name(name)).filter(|peer| peer.member.name == *name)
     }
 
-    /// A new link to or from a member.
+    /// Registers a new link to or from a member.
     fn join(&self, peer: &Peer, link: Link) {
         let mut links = hold(&peer.links);
         if peer.removed.load(Ordering::Relaxed) {
@@ -369,7 +372,7 @@ impl Inner {
             }
             links.accepted.replace(link.clone())
         };
-        // It may have ended before it had a place, and nobody would tell again.
+        // The link may have closed before it was registered, in which case no further close event follows.
         if link.end().is_some() {
             links.remove(&link);
         }
@@ -381,7 +384,7 @@ impl Inner {
         self.tell(peer, "it ended as soon as it had begun");
     }
 
-    /// A link of a member is over.
+    /// Unregisters a member's closed link.
     fn leave(&self, peer: &Peer, link: &Link, why: &str) {
         let mut links = hold(&peer.links);
         links.remove(link);
@@ -390,13 +393,14 @@ impl Inner {
         self.tell(peer, why);
     }
 
-    /// Tells of the difference between what is and what was told last, so that up and down take turns whichever task comes first.
+    /// Reports to `Inbound` any change since the last report. Comparing states keeps up and down alternating,
+    /// regardless of which task runs first.
     fn tell(&self, peer: &Peer, why: &str) {
         let mut told = hold(&peer.told);
         let links = hold(&peer.links);
         let now = peer.current().map(|_| links.ended);
         drop(links);
-        // A link may also have come and gone untold, and the keeper waits for its end.
+        // Always wake the dialling task: it may be waiting on a link that opened and closed between two reports.
         peer.look.notify_one();
         if *told == now {
             return;
@@ -415,15 +419,15 @@ impl Inner {
         *told = now;
     }
 
-    /// A member was found to have another layout. Where there is a link, one of the two is out of date: if it is the link, it ends soon, and the
-    /// next dial tells again.
+    /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
+    /// stale, or the link closes soon and the next dial repeats it.
     fn differs(&self, peer: &Peer) {
         if peer.current().is_none() {
             self.layouts.meet(peer.member.id, false);
         }
     }
 
-    /// A member is none any more (or has moved).
+    /// Closes the links of a member that was removed or readdressed.
     fn part(&self, peer: &Peer) {
         peer.removed.store(true, Ordering::Relaxed);
         peer.look.notify_one();
@@ -447,7 +451,7 @@ impl Inner {
                 None => {
                     let text = format!("{name} is not a member of the layout");
                     let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
-                    // It will try again and again: told for the 1st, 2nd, 4th, 8th ... time, counted always.
+                    // The node keeps redialling, so log only at powers of two.
                     if refused.is_power_of_two() {
                         tracing::warn!(remote = %arrival.remote(), refused, "refused: {text}");
                     }
@@ -555,7 +559,8 @@ impl Peer {
         }
     }
 
-    /// The queue is full. Once in a burst that is nothing; when it lasts, the peer takes nothing and the breaker hears of it.
+    /// Records that the send queue is full. A brief burst is harmless; a queue that stays full counts as a breaker
+    /// failure.
     fn stalled(&self, took_some: bool, stalled_ms: u64) {
         let now_us = clock::mono_us().max(1);
         let since_us = self.full_since_us.load(Ordering::Relaxed);
@@ -565,14 +570,14 @@ impl Peer {
             return;
         }
         let mut breaker = hold(&self.breaker);
-        // The one try of a half-open circuit has its answer at once.
+        // The trial of a half-open circuit fails immediately.
         if breaker.circuit() == Circuit::HalfOpen || now_us.saturating_sub(since_us) >= stalled_ms * 1000 {
             self.full_since_us.store(now_us, Ordering::Relaxed);
             breaker.fail(now_us, clock::random_u64());
         }
     }
 
-    /// It works (again).
+    /// Closes the peer's circuit and clears its failure state.
     fn trust(&self) {
         self.full_since_us.store(0, Ordering::Relaxed);
         let mut breaker = hold(&self.breaker);
@@ -597,7 +602,7 @@ impl Peer {
         self.current.read().expect("nothing that can panic happens under the lock").clone()
     }
 
-    /// Both sides prefer the link that the one with the smaller id dialled.
+    /// Selects the link for sending. Both ends prefer the one dialled by the node with the smaller ID.
     fn choose(&self, links: &mut Links) {
         let (first, second) = match self.dials_first {
             true => (&links.dialled, &links.accepted),
@@ -605,7 +610,7 @@ impl Peer {
         };
         let chosen = first.as_ref().or(second.as_ref()).cloned();
         let mut current = self.current.write().expect("nothing that can panic happens under the lock");
-        // One that has only made way for a better one lives on, and brings what was sent on it.
+        // A link that was only superseded stays open and delivers its frames, so it does not count as ended.
         if current.is_some() && *current != links.dialled && *current != links.accepted {
             links.ended += 1;
         }
@@ -638,7 +643,7 @@ impl Peer {
 }
 
 impl Links {
-    /// Takes it out if it is one of these.
+    /// Removes `link` if it is one of the registered links.
     fn remove(&mut self, link: &Link) {
         let place = if link.dialled() { &mut self.dialled } else { &mut self.accepted };
         if place.as_ref() == Some(link) {
@@ -647,7 +652,8 @@ impl Links {
     }
 }
 
-/// Lets in whoever may. Of those with another layout only members count: no stranger can keep this node from serving.
+/// Accepts incoming connections. A layout mismatch counts only if it comes from a member, so that an unknown node
+/// cannot take this one out of service.
 async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
     loop {
         tokio::select! {
@@ -666,7 +672,7 @@ async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
     }
 }
 
-/// Keeps one peer linked: dials when there is no link, waits when there is. Ends when the peer is removed or nobody holds `Peers`.
+/// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
 async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
     let mut wait_ms = 0;
     let mut short_lived = 0;
@@ -677,7 +683,7 @@ async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
                 peer.look.notified().await;
             }
             let Some(peers) = inner.upgrade() else { return };
-            // A link that breaks as soon as it is there has a reason to, so the next one must wait as after a failed dial.
+            // A link that breaks immediately is likely to break again, so back off as after a failed dial.
             let lived = clock::mono_us().saturating_sub(since_us) >= LIVED_US;
             short_lived = if lived { 0 } else { short_lived + 1 };
             wait_ms = if lived { 0 } else { peers.options.backoff.wait_ms(short_lived, clock::random_u64()) };
@@ -686,7 +692,7 @@ async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
         let Some(peers) = inner.upgrade() else { return };
         let courtesy_ms = if peer.dials_first { 0 } else { peers.options.courtesy_ms };
         drop(peers);
-        // The wait is cut short by a kick; that the peer has dialled meanwhile is seen after it.
+        // A kick ends the wait early. An incoming link is noticed after the wait.
         let kicked = async {
             while !peer.kicked.load(Ordering::Relaxed) && !peer.removed.load(Ordering::Relaxed) {
                 peer.look.notified().await;
@@ -701,9 +707,9 @@ async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
     }
 }
 
-/// Tries once; returns how long to wait before the next time.
+/// Dials once and returns the wait in milliseconds before the next attempt.
 async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
-    // The wait before this try was the breaker's, so it says yes, and remembers that this is the one that decides.
+    // The backoff has already elapsed; this call only marks the dial as the breaker's trial.
     let _ = hold(&peer.breaker).admit(clock::mono_us());
     match peers.endpoint.dial(&peer.member.addr, &peer.member.name, peers.clone()).await {
         Ok(link) => {
@@ -719,7 +725,7 @@ async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
             let mut trouble = hold(&peer.trouble);
             if *trouble != text {
                 match error {
-                    // It is there, and will not do before somebody changes its settings or this node's.
+                    // The peer is reachable, but the error persists until an operator changes a setting.
                     NetError::Tls(_) => tracing::error!(peer = peer.member.name, "no link: {text}"),
                     _ => tracing::info!(peer = peer.member.name, "{text}"),
                 }

@@ -1,4 +1,4 @@
-//! The way of an answer: to a door of this node, or over a link to a native client.
+//! Delivers responses, either to a frontend in this process or over a link to a native client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,21 +16,21 @@ use crate::wire::client::ServerMessage;
 use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
 
-/// No message may be larger, whatever the settings: this is not even tried.
+/// The largest frame size that can be configured. Larger replies are replaced by an error without being encoded.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// Who waits for an answer. Dropped without one: none will come, and what became of the request is not known.
+/// The recipient of one response. If it is dropped without a response, the outcome of the request is unknown.
 pub trait Answered: Send {
-    /// Takes the answer, on the lane's time: it hands it over and does nothing else.
+    /// Receives the response. This runs on the lane's task, so it must only hand the response over.
     fn answer(self: Box<Self>, response: Response);
 
-    /// When whoever asked hung up, if he has, by the monotonic clock.
+    /// The monotonic time at which the client disconnected, if it has.
     fn hung_up_us(&self) -> Option<u64>;
 }
 
 pub type Reply = Box<dyn Answered>;
 
-/// Whether somebody has hung up who waits for answers, and when.
+/// Records whether and when a client disconnected. Shared between a connection and its requests.
 #[derive(Debug, Default)]
 pub struct HungUp {
     at_us: AtomicU64,
@@ -38,7 +38,8 @@ pub struct HungUp {
 }
 
 impl HungUp {
-    /// He does so now. `since_us`: for how long he has waited for an answer, by the monotonic clock. False: he had before.
+    /// Records that the client has disconnected now. `since_us` is the monotonic time at which it began waiting for a
+    /// response. Returns false if the disconnection was already recorded.
     pub fn begin(&self, since_us: Option<u64>) -> bool {
         let now_us = clock::mono_us().max(1);
         let has_waited = since_us.is_some_and(|since_us| now_us.saturating_sub(since_us) >= AWAITED_US);
@@ -46,7 +47,7 @@ impl HungUp {
         self.at_us.compare_exchange(0, now_us, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// He had waited before what he sent came here.
+    /// Records that the client had already given up by the time its commands reached this node.
     pub fn give_up(&self) {
         self.has_waited.store(true, Ordering::SeqCst);
     }
@@ -55,18 +56,19 @@ impl HungUp {
         self.at_us().is_some()
     }
 
-    /// By the monotonic clock.
+    /// The monotonic time of the disconnection, if any.
     pub fn at_us(&self) -> Option<u64> {
         Some(self.at_us.load(Ordering::SeqCst)).filter(|at_us| *at_us > 0)
     }
 
-    /// He had waited in vain, and may have had everything done elsewhere that is still to come of what he had asked for.
+    /// Returns true if the client disconnected after waiting for a response. It may have retried its remaining commands
+    /// on another node.
     pub fn has_given_up(&self) -> bool {
         self.has_waited.load(Ordering::SeqCst)
     }
 }
 
-/// Who awaits one answer.
+/// Delivers one response through a oneshot channel.
 pub struct Awaited {
     pub answer: oneshot::Sender<Response>,
     pub hung_up: Arc<HungUp>,
@@ -74,7 +76,7 @@ pub struct Awaited {
 
 impl Answered for Awaited {
     fn answer(self: Box<Self>, response: Response) {
-        // The asker may have gone: then nobody misses the answer.
+        // The caller may have stopped waiting.
         drop(self.answer.send(response));
     }
 
@@ -83,12 +85,13 @@ impl Answered for Awaited {
     }
 }
 
-/// Where an answer goes.
+/// The destination of a response.
 pub enum ReplyTo {
     Door {
         reply: Reply,
         under_way: UnderWay,
-        /// Whoever waits for it asks nobody else, and waits for as long as it takes. After the timeout of others nobody waits any more.
+        /// True if the client waits for this response indefinitely and does not retry on another node meanwhile. Other
+        /// clients stop waiting at the request's timeout.
         sole: bool,
     },
     Native {
@@ -96,7 +99,8 @@ pub enum ReplyTo {
         ticket: u64,
         under_way: UnderWay,
     },
-    /// Of a key that is to be deleted. One that is too large for that goes page by page.
+    /// Wraps the destination of a delete. If the key is too large for one write, it is deleted page by page before the
+    /// response is sent.
     Delete {
         request: Box<Request>,
         handle: Handle,
@@ -110,7 +114,7 @@ pub enum ScanReplyTo {
 }
 
 impl ReplyTo {
-    /// `now_us`: by the monotonic clock.
+    /// Delivers the response and records it in the request metrics. `now_us` is monotonic time.
     pub fn answer(self, response: Response, now_us: u64) {
         match self {
             ReplyTo::Door { reply, under_way, .. } => {
@@ -141,7 +145,7 @@ impl ReplyTo {
         }
     }
 
-    /// Does whoever waits for the answer ask nobody else?
+    /// Returns true if the client does not retry on another node while it waits for this response.
     pub fn is_sole(&self) -> bool {
         match self {
             ReplyTo::Door { sole, .. } => *sole,
@@ -150,8 +154,9 @@ impl ReplyTo {
         }
     }
 
-    /// Has whoever asked given up, and may ask elsewhere under another operation id? Not who hangs up at once: he wants it done, or goes on to
-    /// read what comes.
+    /// Returns true if the client disconnected after waiting, and so may retry elsewhere under a new operation ID. A
+    /// client that disconnects right after sending still wants its request executed, and may only have closed its write
+    /// side.
     pub fn is_given_up(&self) -> bool {
         match self {
             ReplyTo::Door { reply, under_way, .. } => {
@@ -162,13 +167,13 @@ impl ReplyTo {
         }
     }
 
-    /// When nobody waits for it any more.
+    /// The monotonic time at which the client stops waiting.
     fn until_us(&self, timeout_us: u64) -> u64 {
         let now_us = clock::mono_us();
         now_us.saturating_add(timeout_us.saturating_sub(self.waited_us(now_us)))
     }
 
-    /// For how long it has been waited for of what is waited for no longer than it says. Others wait for as long as it takes.
+    /// How much of the request's timeout has elapsed. Always 0 for a client that waits indefinitely.
     pub fn waited_us(&self, now_us: u64) -> u64 {
         match self {
             ReplyTo::Door { sole: true, .. } => 0,
@@ -181,16 +186,16 @@ impl ReplyTo {
 impl ScanReplyTo {
     pub fn answer(self, page: Result<ScanPage, RequestError>) {
         match self {
-            // The asker may have gone: then nobody misses the answer.
+            // The caller may have stopped waiting.
             ScanReplyTo::Door(reply) => drop(reply.send(page)),
             ScanReplyTo::Native { link, ticket } => say(&link, &ServerMessage::ScanPage { ticket, page }),
         }
     }
 }
 
-/// An answer on a client's link. One that does not fit its queue is dropped: the client's deadline tells it.
+/// Sends a message to a native client. If the link's queue is full, the message is dropped and the client times out.
 pub fn say(link: &Link, message: &ServerMessage) {
-    // Told there.
+    // The error has already been logged.
     let _ = try_say(link, message);
 }
 
@@ -200,7 +205,7 @@ fn try_say(link: &Link, message: &ServerMessage) -> Result<(), SendError> {
     })
 }
 
-/// About how many bytes an answer takes that may be large.
+/// Estimates the size of a reply. Returns 0 for kinds of reply that are always small.
 pub fn reply_bytes(reply: &op::Reply) -> usize {
     match reply {
         op::Reply::Value(Some(value)) => value.len(),

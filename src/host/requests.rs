@@ -1,6 +1,6 @@
-//! What becomes of requests, counted: how many are under way in a lane, what they were answered, and how long that took.
+//! Request metrics: requests in flight, responses by error code, and latency.
 //!
-//! Every request passes here twice, so each lane has counts of its own, on cache lines of their own, and nobody waits for anybody.
+//! Every request updates these twice, so each lane has its own lock-free counters on separate cache lines.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::data::op::{Reply, RequestError, WORDS};
 use crate::wire::status::{RequestStatus, TOOK_US};
 
-/// Of one lane.
+/// The request counters of one lane.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Requests {
     under_way: AtomicUsize,
     done: AtomicU64,
-    /// By [`WORDS`].
+    /// Failed requests per error code, indexed like [`WORDS`].
     refused: [AtomicU64; WORDS.len()],
-    /// By [`TOOK_US`]; the last took longer.
+    /// Latency histogram with the bounds in [`TOOK_US`], plus an overflow bucket.
     took: [AtomicU64; TOOK_US.len() + 1],
     took_us: AtomicU64,
 }
 
 impl Requests {
-    /// One more, which came at `since_us` by the monotonic clock.
+    /// Counts a request that arrived at the monotonic time `since_us` as in flight until the returned guard is dropped.
     pub fn begin(self: &Arc<Self>, since_us: u64) -> UnderWay {
         self.under_way.fetch_add(1, Ordering::Relaxed);
         UnderWay { requests: self.clone(), since_us }
@@ -41,7 +41,7 @@ impl Requests {
                 self.refused[at].fetch_add(1, Ordering::Relaxed)
             }
         };
-        // Refusals come at once: with them a node that is too busy would seem to be quick.
+        // Refusals are immediate; including them would make an overloaded node look fast.
         if matches!(result, Ok(_) | Err(RequestError::Timeout { .. })) {
             let bucket = TOOK_US.partition_point(|bound_us| *bound_us < took_us);
             self.took[bucket].fetch_add(1, Ordering::Relaxed);
@@ -49,7 +49,7 @@ impl Requests {
         }
     }
 
-    /// Adds what this lane has counted.
+    /// Adds this lane's counters to `status`.
     pub fn tell(&self, status: &mut RequestStatus) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         status.under_way += self.under_way() as u64;
@@ -65,14 +65,14 @@ impl Requests {
     }
 }
 
-/// A request that a lane has under way, until this is dropped.
+/// Counts a request as in flight until it is dropped.
 pub struct UnderWay {
     requests: Arc<Requests>,
     since_us: u64,
 }
 
 impl UnderWay {
-    /// It is being answered.
+    /// Records the request's result and latency.
     pub fn end(self, result: &Result<Reply, RequestError>, now_us: u64) {
         self.requests.count(result, self.waited_us(now_us));
     }

@@ -1,18 +1,16 @@
-//! Faults on demand, for a node that was started with `allow_faults`: it cuts itself off, stands still, dies, loses its disk or reads
-//! the wrong time when it is told to.
+//! Fault injection for a node started with `allow_faults`. On a client's command the node partitions itself, pauses,
+//! exits, wipes its store or shifts its clock.
 //!
 //! ```text
-//!   client's order --> Plan (which faults are on, until when) --> rules by peer --> FaultControl --> the node's UDP socket
-//!                        |                                    '-> offset -------> host::clock
-//!                        '--> doom, met after the answer --> process: pause, kill; the folder's mark: wipe
+//!   command --> Plan (active faults and their expiry) --> rules per peer --> FaultControl --> the node's UDP socket
+//!                 |                                   '-> offset ---------> host::clock
+//!                 '--> after the reply: pause or kill the process, or mark the data directory for wiping
 //! ```
 //!
-//! 1. What a node does between its peers and itself is done on the one socket on which it listens and from which it dials, by the
-//!    peer's address. Clients have other addresses and are never touched.
-//! 2. A peer is at the addresses of its name in the layout, and at those of the links to it.
-//! 3. A fault with a time ends by itself, whoever is still there to heal it; those without are told by every status.
-//!
-//! Nothing here runs in a node that does not allow faults.
+//! 1. Network faults are applied by peer address on the node's single UDP socket. Clients have other addresses and are
+//!    not affected.
+//! 2. A peer's addresses are those its name in the layout resolves to, plus those of its current links.
+//! 3. A fault with a duration expires even if its client has gone. Every status response lists the active faults.
 
 mod plan;
 mod process;
@@ -39,18 +37,18 @@ use crate::wire::frame::Class;
 
 use plan::Plan;
 
-/// How often the links are looked at for addresses of peers that have moved, while there are rules.
+/// How often links are checked for changed peer addresses.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long finding the address of a name may take.
+/// The timeout for resolving a peer's host name.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
-/// Addresses of one peer.
+/// The most resolved addresses kept per peer.
 const ADDRESSES_MAX: usize = 16;
-/// After an answer has left the queue, until it has left the machine.
+/// Time allowed for a reply to leave the machine after it has left the link's queue.
 const LAST_WORDS: Duration = Duration::from_millis(50);
-/// An answer that has not left the queue by then is not waited for.
+/// The longest wait for a reply to leave the link's queue.
 const LAST_WORDS_MAX: Duration = Duration::from_millis(500);
 
-/// The faults of one node.
+/// Applies and tracks the faults injected into one node.
 pub struct Faults {
     me: NodeId,
     name: String,
@@ -64,14 +62,15 @@ pub struct Faults {
 #[derive(Default)]
 struct State {
     plan: Plan,
-    /// Where the peers of the plan are.
+    /// The addresses of the peers that have an active network fault.
     addresses: BTreeMap<NodeId, BTreeSet<SocketAddr>>,
-    /// What the clock was told last.
+    /// The offset most recently applied to the clock.
     clock_offset_ms: i64,
 }
 
 impl Faults {
-    /// Must be called inside a tokio runtime. `control` is that of the socket on which `peers` are.
+    /// Starts the task that expires faults. Must be called inside a tokio runtime. `control` must belong to the socket
+    /// that `peers` uses.
     pub fn start(config: &NodeConfig, control: Arc<FaultControl>, peers: Peers) -> Arc<Self> {
         let changed = Arc::new(Notify::new());
         let faults = Arc::new(Self {
@@ -87,7 +86,8 @@ impl Faults {
         faults
     }
 
-    /// Takes an order, or says why not and changes nothing. A doom in the answer is to be met with [`meet`] once it has been said.
+    /// Applies a fault command, or rejects it and leaves the active faults unchanged. If the result has `soon` set, the
+    /// caller must pass it to [`meet`] after sending the reply.
     pub async fn take(&self, order: FaultOrder, client: &str, view: &View) -> Result<FaultStatus, RequestError> {
         let refuse = |why: String| RequestError::FaultRefused(format!("{}: {why}", self.name));
         let mut found = BTreeMap::new();
@@ -115,7 +115,7 @@ impl Faults {
         Ok(FaultStatus { soon: doom, ..self.status(view) })
     }
 
-    /// Every fault that is on.
+    /// Returns all active faults.
     pub fn status(&self, view: &View) -> FaultStatus {
         let (state, now_us) = (self.lock(), clock::mono_us());
         let peer = |(peer, fault, left_ms)| PeerFault { peer, name: view.name_of(peer).to_string(), fault, left_ms };
@@ -124,7 +124,7 @@ impl Faults {
         FaultStatus { network, clock: state.plan.clock(now_us), soon: None, counts: self.control.counts() }
     }
 
-    /// The addresses of a peer, by its name and by the links to it.
+    /// Returns a peer's addresses, from name resolution and from its current links.
     async fn find(&self, peer: NodeId, quic: &str) -> Result<BTreeSet<SocketAddr>, String> {
         let mut addresses: BTreeSet<SocketAddr> = self.peers.remotes(peer).into_iter().collect();
         let found = match tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(quic)).await {
@@ -136,13 +136,13 @@ impl Faults {
             Err(_) => Err(format!("no answer within {} ms", LOOKUP_MAX.as_millis())),
         };
         match found {
-            // Where the link is will do.
+            // A failed lookup is harmless if a link supplied an address.
             Err(why) if addresses.is_empty() => Err(format!("the address {quic} cannot be found: {why}")),
             _ => Ok(addresses),
         }
     }
 
-    /// Ends what is over, learns where peers have moved to, and says when to look again.
+    /// Expires faults, refreshes peer addresses and returns the time until the next check.
     fn tend(&self) -> Duration {
         let mut state = self.lock();
         let now_us = clock::mono_us();
@@ -176,16 +176,16 @@ impl Faults {
     }
 }
 
-/// Ends with the node.
+/// Expires faults until the node stops.
 async fn keep(faults: Weak<Faults>, changed: Arc<Notify>) {
     loop {
         let Some(wait) = faults.upgrade().map(|faults| faults.tend()) else { return };
-        // An order wakes it; otherwise it is time.
+        // A new command ends the wait early.
         let _ = tokio::time::timeout(wait, changed.notified()).await;
     }
 }
 
-/// Does what was ordered for after the answer, which is on `link`.
+/// Pauses or kills the process once the reply queued on `link` has been sent.
 pub async fn meet(doom: Doom, link: &Link) {
     let said = async {
         while link.end().is_none() && link.waiting(Class::Foreground) != (0, 0) {

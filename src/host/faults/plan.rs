@@ -1,4 +1,4 @@
-//! Which faults are on: orders and time in, rules and the clock's error out. Touches nothing.
+//! The set of active faults. It turns commands and time into packet rules and a clock offset, without any I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::wire::fault::{
     CLOCK_MAX_MS, ClockFault, DELAY_MAX_US, Doom, FAULT_MAX_MS, FaultOrder, NetworkFault, PAUSE_MAX_MS, PPM_MAX,
 };
 
-/// Faults in one order; there are fewer kinds.
+/// The most faults in one command; more than the number of fault kinds.
 const FAULTS_MAX: usize = 16;
 
-/// Bounded by the peers times the kinds of faults.
+/// The active faults: at most one per peer and kind, plus one clock offset.
 #[derive(Debug, Default)]
 pub struct Plan {
     network: BTreeMap<(NodeId, Kind), Held<NetworkFault>>,
@@ -21,11 +21,11 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug)]
 struct Held<T> {
     what: T,
-    /// On the monotonic clock; `None`: until it is healed.
+    /// The monotonic expiry time, or `None` if the fault lasts until it is healed.
     until_us: Option<u64>,
 }
 
-/// What a later fault takes the place of.
+/// The kind of a network fault. A new fault replaces one of the same kind for the same peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Kind {
     CutOut,
@@ -50,8 +50,8 @@ impl Kind {
 }
 
 impl Plan {
-    /// Takes an order, or says why not and changes nothing. What is to be done at once is given back. `is_peer` knows the other
-    /// members of the layout.
+    /// Applies a command, or rejects it without changing the plan. Returns the process action (pause, kill or wipe) for
+    /// the caller to perform, if any. `is_peer` identifies the other members of the layout.
     pub fn take(
         &mut self,
         now_us: u64,
@@ -105,7 +105,7 @@ impl Plan {
         }
     }
 
-    /// Ends what has lasted long enough. True: something did.
+    /// Removes expired faults. Returns true if any was removed.
     pub fn expire(&mut self, now_us: u64) -> bool {
         let before = (self.network.len(), self.clock.is_some());
         self.network.retain(|_, held| held.until_us.is_none_or(|until_us| until_us > now_us));
@@ -113,13 +113,13 @@ impl Plan {
         before != (self.network.len(), self.clock.is_some())
     }
 
-    /// When the next fault ends by itself.
+    /// The monotonic time at which the next fault expires.
     pub fn poll_timeout(&self) -> Option<u64> {
         let network = self.network.values().filter_map(|held| held.until_us);
         network.chain(self.clock.and_then(|held| held.until_us)).min()
     }
 
-    /// What is to happen to packets, by peer.
+    /// The packet rules for each affected peer.
     pub fn rules(&self) -> BTreeMap<NodeId, Rule> {
         let mut rules: BTreeMap<NodeId, Rule> = BTreeMap::new();
         for ((peer, _), held) in &self.network {
@@ -136,7 +136,7 @@ impl Plan {
         rules
     }
 
-    /// Peer, fault and the milliseconds that it still lasts.
+    /// Each active network fault, with its peer and its remaining milliseconds.
     pub fn network(&self, now_us: u64) -> impl Iterator<Item = (NodeId, NetworkFault, Option<u64>)> {
         self.network.iter().map(move |((peer, _), held)| (*peer, held.what, held.left_ms(now_us)))
     }
@@ -177,7 +177,7 @@ fn judge(fault: NetworkFault) -> Result<(), String> {
     }
 }
 
-/// It says that nothing of the kind is to happen any more.
+/// Returns true if `fault` has a zero rate or delay, which removes the active fault of that kind.
 fn is_off(fault: NetworkFault) -> bool {
     match fault {
         NetworkFault::CutOut | NetworkFault::CutIn => false,

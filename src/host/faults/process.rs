@@ -1,15 +1,15 @@
-//! What a node does to its own process: stand still for a while, be gone.
+//! Faults that pause or kill the node's own process.
 
 use std::io;
 
-/// Stops all threads of this process for `for_ms`, as SIGSTOP from outside does: sockets stay open, the kernel takes packets, nobody
-/// answers. Returns when it goes on.
+/// Stops all threads of this process with SIGSTOP for `for_ms`, and returns once it resumes. Sockets stay open and the
+/// kernel keeps receiving packets.
 ///
-/// Before it stops, a timer of the kernel is set that sends this process SIGCONT; it fires whether the process runs or not. A helper
-/// process could be killed, or wake a stranger that has got this one's id meanwhile; a timer ends with its process. It repeats every
-/// second until it is taken back here, so a stop that comes late is continued too, and so does an outside `kill -CONT` end it early.
+/// A kernel timer sends the SIGCONT. Unlike a child process, a timer cannot be killed separately or signal a reused
+/// process ID. It repeats every second until it is deleted, in case it fires before the stop. An external `kill -CONT`
+/// ends the pause early.
 pub fn pause(for_ms: u64) -> io::Result<()> {
-    // SAFETY: for this plain struct of integers and unions of them all zeroes are a value.
+    // SAFETY: all zeroes is a valid value of this plain C struct.
     let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
     event.sigev_notify = libc::SIGEV_SIGNAL;
     event.sigev_signo = libc::SIGCONT;
@@ -20,8 +20,8 @@ pub fn pause(for_ms: u64) -> io::Result<()> {
         it_value: libc::timespec { tv_sec: (for_ms / 1_000) as _, tv_nsec: (for_ms % 1_000 * 1_000_000) as _ },
         it_interval: libc::timespec { tv_sec: 1, tv_nsec: 0 },
     };
-    // SAFETY: `timer` was created above, `time` lives, and the former time is not asked for. `raise` touches no memory; its signal is
-    // this thread's own, so it has been acted upon, and continued, when `raise` returns: only then is the timer taken back.
+    // SAFETY: `timer` was created above, `time` is live, and the old value is not requested. `raise` touches no memory
+    // and returns only after the process has stopped and resumed, so the timer is not deleted too early.
     unsafe {
         let stopped = check(libc::timer_settime(timer, 0, &time, std::ptr::null_mut()))
             .and_then(|()| check(libc::raise(libc::SIGSTOP)));
@@ -30,7 +30,7 @@ pub fn pause(for_ms: u64) -> io::Result<()> {
     }
 }
 
-/// Nothing is flushed, nobody is told.
+/// Kills the process with SIGKILL, without flushing the store or notifying peers.
 pub fn kill() -> ! {
     // SAFETY: `raise` touches no memory.
     unsafe { libc::raise(libc::SIGKILL) };

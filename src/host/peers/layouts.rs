@@ -1,7 +1,8 @@
-//! Who has this node's layout, and whether it may take requests by it.
+//! Tracks which members share this node's layout, and whether the node may serve requests.
 //!
-//! Nodes with different layouts exchange nothing. What a node acknowledges under a wrong one is on no other, and goes with its data folder when
-//! the layout is set right. Nobody knows for certain who has it wrong, so the greater number goes on, and the others take no requests.
+//! Nodes with different layouts exchange no data. Writes acknowledged under a wrong layout are not replicated and are
+//! lost when the layout is corrected and the data directory is replaced. A node cannot know which layout is right, so
+//! the larger group keeps serving and the other nodes refuse requests.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,20 +10,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::data::id::NodeId;
 
-/// What is said then to whoever asks.
+/// The reason given to clients and in the log while this node is outvoted.
 pub const OUTVOTED_TEXT: &str = "its [layout] differs from that of other members, and too few have the same: compare it on all \
      nodes (`tidewater status` names who differs), correct it where it is wrong, and restart those nodes";
 
 #[derive(Default)]
 pub struct Layouts {
-    /// Of each member that has been met since this node started: did it have the same layout the last time? Who is silent now still counts: a
-    /// node with a wrong layout must not begin to serve because it is cut off, nor one with the right layout cease to because others are down.
+    /// For each member contacted since start-up, whether its layout matched at the last contact. Unreachable members
+    /// still count: a node with the wrong layout must not start serving because it is partitioned, and a node with the
+    /// right one must not stop because its peers are down.
     met: Mutex<BTreeMap<NodeId, bool>>,
     outvoted: AtomicBool,
 }
 
 impl Layouts {
-    /// A member has shown whether it has the same layout.
+    /// Records whether `member` has the same layout as this node.
     pub fn meet(&self, member: NodeId, alike: bool) {
         let mut met = self.met.lock().expect("nothing that can panic happens under the lock");
         met.insert(member, alike);
@@ -41,9 +43,11 @@ impl Layouts {
     }
 }
 
-/// Are those that differ at least as many as this node and those like it? Then it may be the one that is wrong. A single node that differs stops
-/// nobody who has had a link to another, even if that one is down by now. It does stop one that has met nobody else, as in a cluster of two:
-/// that costs little, since one node alone seldom makes a quorum.
+/// Returns true if the members with a different layout are at least as many as this node and the matching members
+/// together.
+///
+/// One misconfigured member cannot stop a node that has ever contacted a matching one. It does stop a node that has
+/// contacted no other member, as in a two-node cluster; this costs little, because a single node rarely forms a quorum.
 fn is_outvoted(met: &BTreeMap<NodeId, bool>) -> bool {
     let alike = met.values().filter(|alike| **alike).count();
     met.len() - alike > alike

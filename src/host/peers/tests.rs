@@ -1,4 +1,4 @@
-//! Nodes on loopback that find, lose and find each other again. Every wait is bounded.
+//! Tests of link management between nodes on loopback. Every wait is bounded.
 
 use std::net::UdpSocket;
 
@@ -20,7 +20,7 @@ enum Seen {
     ClientGone,
 }
 
-/// Tells everything, and answers clients with what they said.
+/// Reports every event to the test and echoes client frames.
 struct Tell(mpsc::UnboundedSender<Seen>);
 
 impl Tell {
@@ -90,7 +90,7 @@ impl Node {
         Self { member: PeerMember { id, name, addr }, peers, told }
     }
 
-    /// Waits for this, letting other things pass.
+    /// Waits for the `wanted` event and skips all others.
     async fn sees(&mut self, wanted: Seen) {
         let found = async { while self.told.recv().await.expect("open") != wanted {} };
         let found = timeout(Duration::from_secs(15), found).await;
@@ -102,7 +102,7 @@ fn free_socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
 }
 
-/// Two nodes that know each other; the first has the smaller id.
+/// Starts two nodes; the first has the smaller ID.
 fn two(authority: &ClusterAuthority) -> (Node, Node) {
     let mut names = ["n1", "n2"];
     names.sort_by_key(|name| NodeId::from_name(name));
@@ -137,12 +137,12 @@ async fn members_find_each_other_and_speak() {
     a.sees(Seen::Datagram(b_id, hello)).await;
     let report = &a.peers.report()[0];
     assert!(report.connected && report.sent_frames == 1 && report.sent_bytes == 5, "{report:?}");
-    // The courtesy of the one with the larger id leaves one link.
+    // The node with the larger ID waits before dialling, so only one link is opened.
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert_eq!(a.peers.0.endpoint.stats().counts().links_dialled, 1);
     assert_eq!(b.peers.0.endpoint.stats().counts().links_dialled, 0);
 
-    // Who leaves the layout loses its link and is not let in again.
+    // A member removed from the layout loses its link and is refused afterwards.
     a.peers.set_members([]);
     a.sees(Seen::Down(b_id)).await;
     b.sees(Seen::Down(a_id)).await;
@@ -164,7 +164,7 @@ async fn either_side_may_dial_when_the_other_cannot() {
     let authority = authority("shop");
     let (mut a, mut b) = two(&authority);
     let (a_id, b_id) = (a.member.id, b.member.id);
-    // a knows a wrong address of b, so b must dial; and a's answers go on b's link.
+    // Node a has a wrong address for b, so b must dial, and a then sends on b's link.
     let nowhere = PeerMember { addr: "127.0.0.1:1".to_owned(), ..b.member.clone() };
     a.peers.set_members([nowhere]);
     b.peers.set_members([a.member.clone()]);
@@ -207,7 +207,8 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
     let authority = authority("shop");
     let mut names = ["n1", "n2"];
     names.sort_by_key(|name| NodeId::from_name(name));
-    // Once the one that dials dies, once the other; and once with a new key, so that its word about old links is not believed.
+    // Kill the dialling node, then the accepting node, then restart with a new key, whose stateless resets for the old
+    // link are not trusted.
     for (staying, dying, same_key) in
         [(names[0], names[1], true), (names[1], names[0], true), (names[0], names[1], false)]
     {
@@ -231,7 +232,7 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
         a.peers.set_members([b.member.clone()]);
         let (a_id, b_id) = (a.member.id, b.member.id);
         a.sees(Seen::Up(b_id)).await;
-        // Gone without a word, as by SIGKILL.
+        // Stop without closing the link, as SIGKILL would.
         control.set_everybody(Rule { cut_in: true, cut_out: true, ..Rule::default() });
         process.shutdown_background();
         drop(b);
@@ -240,7 +241,7 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
         let frame = Bytes::from_static(b"again");
         let linked = timeout(Duration::from_secs(4), async {
             loop {
-                // Whatever is sent on the old link makes a find out that it is over.
+                // Sending on the old link makes node a discover that it is dead.
                 let _ = a.peers.send(b_id, Class::Foreground, &frame);
                 match timeout(Duration::from_millis(20), b.told.recv()).await {
                     Ok(Some(Seen::Frames(from, ..))) => return assert_eq!(from, a_id),
@@ -260,7 +261,7 @@ async fn a_link_that_takes_over_from_one_that_has_ended_is_told() {
     introduce(&[&a, &b]);
     let b_id = b.member.id;
     a.sees(Seen::Up(b_id)).await;
-    // As from b's next process, when a does not know yet that the one before is gone.
+    // Dial as b's next process would, before a has noticed that the previous one is gone.
     let next = Endpoint::client(identity(&authority, &b.member.name, Role::Node), NetOptions::default()).unwrap();
     let link = next.dial(&a.member.addr, &a.member.name, b.peers.0.clone()).await.unwrap();
     link.send(Class::Foreground, &Bytes::from_static(b"hello")).unwrap();
