@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn it_opens_lets_one_through_and_closes_again() {
+    fn the_circuit_opens_allows_one_trial_and_closes() {
         let mut breaker = Breaker::new(3, BACKOFF);
         for _ in 0..2 {
             breaker.fail(0, u64::MAX);
@@ -129,7 +129,7 @@ mod tests {
         assert!(!breaker.admit(199_999));
         assert!(breaker.admit(200_000), "the wait of the third failure is over");
         assert_eq!(breaker.circuit(), Circuit::HalfOpen);
-        assert!(!breaker.admit(200_001), "one try at a time");
+        assert!(!breaker.admit(200_001), "one trial at a time");
         breaker.fail(300_000, u64::MAX);
         assert!(!breaker.admit(699_999), "the next wait is longer");
         assert!(breaker.admit(700_000));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_that_never_reports_does_not_close_the_door_for_good() {
+    fn a_trial_that_never_reports_does_not_block_later_ones() {
         let mut breaker = Breaker::new(1, BACKOFF);
         breaker.fail(0, u64::MAX);
         assert!(breaker.admit(50_000));

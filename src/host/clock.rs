@@ -52,30 +52,30 @@ pub fn machine_offset_us() -> i64 {
     i64::try_from(machine_wall_us()).unwrap_or(i64::MAX).saturating_sub_unsigned(boot_us())
 }
 
-/// The value of `KEPT_OFFSET_US` while no cluster time is set and the machine's clock is used.
-const UNKEPT: i64 = i64::MIN;
+/// The value of `CLUSTER_OFFSET_US` while no cluster time is set and the machine's clock is used.
+const UNSET: i64 = i64::MIN;
 /// The cluster's agreed time minus [`boot_us`], in microseconds. It applies to the whole process.
-static KEPT_OFFSET_US: AtomicI64 = AtomicI64::new(UNKEPT);
+static CLUSTER_OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 
 /// Sets the cluster time to [`boot_us`] plus `offset_us`, so that steps of the machine's wall clock do not affect it.
-pub(super) fn keep(offset_us: i64) {
-    KEPT_OFFSET_US.store(offset_us, Ordering::Relaxed);
+pub(super) fn set_cluster_offset(offset_us: i64) {
+    CLUSTER_OFFSET_US.store(offset_us, Ordering::Relaxed);
 }
 
 /// Returns how far the machine's wall clock is ahead of the cluster time (negative if behind), or `None` if the
 /// difference is negligible.
-pub(super) fn wrong_us() -> Option<i64> {
+pub(super) fn error_us() -> Option<i64> {
     // The tolerance covers the two clocks being read at different moments.
-    const WRONG_US: i64 = 100_000;
-    let kept_us = Some(KEPT_OFFSET_US.load(Ordering::Relaxed)).filter(|kept_us| *kept_us != UNKEPT)?;
-    Some(machine_offset_us().saturating_sub(kept_us)).filter(|apart_us| apart_us.saturating_abs() > WRONG_US)
+    const TOLERANCE_US: i64 = 100_000;
+    let cluster_us = Some(CLUSTER_OFFSET_US.load(Ordering::Relaxed)).filter(|cluster_us| *cluster_us != UNSET)?;
+    Some(machine_offset_us().saturating_sub(cluster_us)).filter(|apart_us| apart_us.saturating_abs() > TOLERANCE_US)
 }
 
 /// Unix time in milliseconds as agreed by a majority of members, or by this machine's clock if there is no such
 /// agreement. May jump in either direction.
 pub fn wall_ms() -> u64 {
-    match KEPT_OFFSET_US.load(Ordering::Relaxed) {
-        UNKEPT => machine_wall_ms(),
+    match CLUSTER_OFFSET_US.load(Ordering::Relaxed) {
+        UNSET => machine_wall_ms(),
         offset_us => boot_us().saturating_add_signed(offset_us) / 1_000,
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_passes_and_bits_differ() {
+    fn clocks_advance_and_random_values_differ() {
         let before = mono_us();
         std::thread::sleep(std::time::Duration::from_millis(2));
         assert!(mono_us() >= before + 2_000);
@@ -111,15 +111,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_wrong_by_just_that_and_time_still_passes() {
+    fn an_injected_offset_shifts_only_the_wall_clock() {
         let true_ms = machine_wall_ms();
         let mono = mono_us();
         set_wall_offset_ms(-3_600_000);
         let wrong_ms = machine_wall_ms();
-        let kept_us = machine_offset_us();
+        let cluster_us = machine_offset_us();
         set_wall_offset_ms(0);
         let late_ms = (wrong_ms + 3_600_000).checked_sub(true_ms).expect("an hour behind and no more");
         assert!(late_ms < 60_000 && mono_us() >= mono && machine_wall_ms() >= true_ms);
-        assert!((machine_offset_us() - kept_us - 3_600_000_000).abs() < 1_000_000, "the same in microseconds");
+        assert!((machine_offset_us() - cluster_us - 3_600_000_000).abs() < 1_000_000, "the same in microseconds");
     }
 }

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::data::id::NodeId;
-use crate::host::attention::LOOK_EVERY_US;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::inbox::LaneInput;
-use crate::host::lane::Common;
 use crate::host::peers::Peers;
+use crate::host::shared::LaneShared;
+use crate::host::stall_detector::HEARTBEAT_US;
 use crate::node::membership::{Membership, MembershipEvent};
 use crate::node::timekeeping::{self, Clocks};
 
@@ -50,26 +50,29 @@ impl Timekeeper {
     pub fn start(clocks: Clocks) -> (Self, watch::Receiver<bool>) {
         let (settled, is_settled) = watch::channel(false);
         let mut timekeeper = Self { clocks, settled, corrects: false };
-        timekeeper.keep();
+        timekeeper.update();
         (timekeeper, is_settled)
     }
 
     fn heard(&mut self, from: NodeId, wall_ms: u64) {
         self.clocks.heard(from, wall_ms, clock::boot_us());
-        self.keep();
+        self.update();
     }
 
-    fn keep(&mut self) {
+    fn update(&mut self) {
         let machine_us = clock::machine_offset_us();
         let offset_us = self.clocks.offset_us(machine_us, clock::boot_us());
-        clock::keep(offset_us);
+        clock::set_cluster_offset(offset_us);
         if !*self.settled.borrow() && self.clocks.is_settled(machine_us, clock::boot_us()) {
             self.settled.send_replace(true);
         }
-        match clock::wrong_us() {
-            Some(wrong_us) if !self.corrects => {
-                let ahead_ms = wrong_us / 1_000;
-                tracing::warn!(ahead_ms, "this machine's clock is wrong: going by the other members' until it is set");
+        match clock::error_us() {
+            Some(error_us) if !self.corrects => {
+                let ahead_ms = error_us / 1_000;
+                tracing::warn!(
+                    ahead_ms,
+                    "this machine's clock is wrong: using the other members' time until it is corrected"
+                );
                 self.corrects = true;
             }
             // Require an exact match, so that a clock near the tolerance does not flood the log.
@@ -89,27 +92,27 @@ pub async fn run(
     mut inputs: mpsc::Receiver<GossipInput>,
     handle: Handle,
     peers: Peers,
-    common: Arc<Common>,
+    shared: Arc<LaneShared>,
 ) {
     loop {
-        timekeeper.keep();
+        timekeeper.update();
         publish(&mut membership, &handle);
-        common.attention.look(clock::boot_us());
+        shared.attention.heartbeat(clock::boot_us());
         while let Some((to, datagram)) = membership.poll_transmit() {
             // SWIM tolerates lost datagrams.
             let _ = peers.send_datagram(to, timekeeping::tell(clock::machine_wall_ms()));
             let _ = peers.send_datagram(to, datagram);
         }
         let now_us = clock::mono_us();
-        let wait_us = membership.poll_timeout().map_or(LOOK_EVERY_US, |at_us| at_us.saturating_sub(now_us));
-        let wait = Duration::from_micros(wait_us.min(LOOK_EVERY_US));
+        let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
+        let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US));
         let input = tokio::time::timeout(wait, inputs.recv()).await;
         let now_us = clock::mono_us();
         match input {
             Err(_) => membership.handle_timeout(now_us),
             Ok(None) => return,
             Ok(Some(GossipInput::Datagram { from, bytes })) => {
-                common.attention.hear(clock::boot_us());
+                shared.attention.peer_seen(clock::boot_us());
                 match timekeeping::told(&bytes) {
                     Some(wall_ms) => timekeeper.heard(from, wall_ms),
                     None => membership.handle_datagram(now_us, from, &bytes),

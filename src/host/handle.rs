@@ -1,48 +1,39 @@
 //! The entry point through which frontends submit requests to a node.
 
-use std::collections::BTreeMap;
+mod status;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
-use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::data::consistency::Receipt;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
-use crate::host::attention::Absence;
 use crate::host::clock;
 use crate::host::inbox::{LaneInput, LaneSender};
-use crate::host::lane::Common;
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
+use crate::host::shared::LaneShared;
+use crate::host::stall_detector::Absence;
 use crate::net::link::Link;
 use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
 use crate::wire::codec;
-use crate::wire::counters::COUNTERS;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::{PeerMessage, Refusal};
-use crate::wire::status::{
-    AbsenceStatus, CERTIFICATE_DAYS, DISK_FREE, DISK_LOW, DISK_NEEDED, HINT_BYTES_MAX, HINTS_FULLEST, KeyStatus,
-    LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, TIME, WALL_CLOCK,
-};
+use crate::wire::status::KeyStatus;
 
 /// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
 /// retried on another node.
-const STARTING: &str = "it has just started and does not know yet what time it is: nothing was done";
+const STARTING: &str = "the node is starting and has not synchronised its clock yet; the request was not executed";
 
 /// Requests with a smaller payload are limited only by count, which saves the byte accounting on the common path.
 const SMALL_BYTES: usize = 1 << 10;
 /// A native client's requests are refused while more than this many reply bytes wait on its link. This is two
 /// maximum-size values.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-
-/// How long a status request waits for all lanes together. It is shorter than the caller's timeout, so that the caller
-/// learns of an unresponsive lane.
-const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 /// A frontend's reference to a running node. Cheap to clone.
 #[derive(Clone)]
@@ -69,9 +60,9 @@ struct Inner {
     started_us: u64,
     lanes: Vec<LaneSender>,
     /// The latest status reported by each lane.
-    told: Mutex<Vec<ShardStatus>>,
+    last_status: Mutex<Vec<ShardStatus>>,
     view: RwLock<Arc<View>>,
-    common: Arc<Common>,
+    shared: Arc<LaneShared>,
     requests_max: usize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
@@ -86,7 +77,7 @@ impl Handle {
         incarnation: Incarnation,
         lanes: Vec<LaneSender>,
         view: Arc<View>,
-        common: Arc<Common>,
+        shared: Arc<LaneShared>,
         requests_max: usize,
         waiting_bytes_max: usize,
     ) -> Self {
@@ -94,10 +85,10 @@ impl Handle {
             me,
             incarnation,
             started_us: clock::mono_us(),
-            told: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
+            last_status: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
             lanes,
             view: RwLock::new(view),
-            common,
+            shared,
             requests_max,
             waiting_bytes_max,
             starting: AtomicBool::new(true),
@@ -155,9 +146,9 @@ impl Handle {
 
     /// Notifies the lanes that a client with requests in flight has disconnected, so that they cancel those requests.
     pub fn left(&self) {
-        for (lane, told) in self.inner.lanes.iter().zip(&self.inner.common.left) {
+        for (lane, pending) in self.inner.lanes.iter().zip(&self.inner.shared.left) {
             // One pending notification covers all clients that disconnect before the lane handles it.
-            if !told.swap(true, Ordering::SeqCst) {
+            if !pending.swap(true, Ordering::SeqCst) {
                 lane.tell(LaneInput::Left);
             }
         }
@@ -166,7 +157,7 @@ impl Handle {
     /// Returns the node's latest stall or partition while commands sent during it may still arrive. See
     /// [`StallDetector`](crate::host::stall_detector::StallDetector).
     pub fn last_away(&self) -> Option<Absence> {
-        self.inner.common.attention.last_away(clock::boot_us())
+        self.inner.shared.attention.last_away(clock::boot_us())
     }
 
     /// The response to a request that a stopping lane dropped. The outcome of a mutation is unknown.
@@ -177,7 +168,7 @@ impl Handle {
     /// Runs a native client's request and sends the response on `link`.
     pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
         let lane = self.lane_of(&request.key);
-        let refusal = self.refusal(lane).or_else(|| self.too_slow(&link));
+        let refusal = self.refusal(lane).or_else(|| self.slow_reader_error(&link));
         let now_us = clock::mono_us();
         let reply = ReplyTo::Native { link, ticket, under_way: lane.requests.begin(now_us) };
         let reply = match request.op {
@@ -192,11 +183,14 @@ impl Handle {
 
     /// Returns an error if the client is not reading its replies. The node would otherwise buffer replies to requests
     /// that have already timed out.
-    fn too_slow(&self, link: &Link) -> Option<RequestError> {
+    fn slow_reader_error(&self, link: &Link) -> Option<RequestError> {
         let unread_bytes = link.waiting(Class::Foreground).0;
         (unread_bytes > UNREAD_BYTES_MAX).then(|| {
             let mib = unread_bytes >> 20;
-            RequestError::Overloaded(format!("{}: {mib} MiB of answers wait for this client to read them", self.name()))
+            RequestError::Overloaded(format!(
+                "{}: {mib} MiB of replies are waiting for this client to read them",
+                self.name()
+            ))
         })
     }
 
@@ -205,7 +199,7 @@ impl Handle {
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.
         let has_room = || bytes == 0 || self.has_room_within(self.inner.waiting_bytes_max / 2, lane, bytes);
-        let too_much = || RequestError::Overloaded(format!("{}: too many bytes wait for the disk", self.name()));
+        let too_much = || RequestError::Overloaded(format!("{}: too much data is waiting for the disk", self.name()));
         if let Some(error) = refusal.or_else(|| (!has_room()).then(too_much)) {
             return reply.answer(self.refused(error), now_us);
         }
@@ -259,7 +253,7 @@ impl Handle {
             return Some(RequestError::OutOfService { node: self.name().into(), why: why.into() });
         }
         too_many(lane, &self.inner.lanes, self.inner.requests_max)
-            .map(|under_way| RequestError::Overloaded(format!("{under_way} requests are under way")))
+            .map(|under_way| RequestError::Overloaded(format!("{under_way} requests are in flight")))
     }
 
     fn refused(&self, error: RequestError) -> Response {
@@ -281,19 +275,19 @@ impl Handle {
 
     /// The current layout and the members this node believes to be up.
     pub fn view(&self) -> Arc<View> {
-        self.inner.view.read().expect("nobody panics while holding the view").clone()
+        self.inner.view.read().expect("no code panics while holding the view").clone()
     }
 
     /// Publishes a new view without waiting for any lane, so that a lane blocked on its disk cannot delay the others.
     pub(super) fn set_view(&self, view: Arc<View>) {
-        *self.inner.view.write().expect("nobody panics while holding the view") = view.clone();
+        *self.inner.view.write().expect("no code panics while holding the view") = view.clone();
         for lane in &self.inner.lanes {
             lane.tell(LaneInput::View(view.clone()));
         }
     }
 
     /// Starts accepting requests. Called once the lanes are running.
-    pub(super) fn start_taking(&self) {
+    pub(super) fn start_accepting(&self) {
         self.inner.starting.store(false, Ordering::Relaxed);
     }
 
@@ -303,17 +297,23 @@ impl Handle {
 
     /// Handles peer messages that arrive before the lanes start. Messages that expect a reply are refused at once. The
     /// rest, mostly anti-entropy reports that peers would not resend soon, are returned to be queued.
-    pub(super) fn turn_away(&self, from: NodeId, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
-        let (refusals, rest) = turned_away(self.name(), messages);
+    pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
+        let (refusals, rest) = split_refusals(self.name(), messages);
         if !refusals.is_empty() {
             // If the send fails, the peer's request times out as it would for any lost message.
-            let _ = self.inner.common.peers.send(from, Class::Foreground, &codec::encode(&refusals));
+            let _ = self.inner.shared.peers.send(from, Class::Foreground, &codec::encode(&refusals));
         }
         rest
     }
 
-    pub(super) fn stop_taking(&self) {
+    pub(super) fn stop_accepting(&self) {
         self.inner.stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// One counter per lane that changes with every batch the lane runs. A counter that stops means a stuck lane.
+    #[allow(dead_code)]
+    pub(crate) fn lane_heartbeats(&self) -> Vec<u64> {
+        self.inner.shared.lane_calls.iter().map(|calls| calls.count()).collect()
     }
 
     pub fn me(&self) -> NodeId {
@@ -321,7 +321,7 @@ impl Handle {
     }
 
     pub fn name(&self) -> &str {
-        &self.inner.common.name
+        &self.inner.shared.name
     }
 
     pub fn whereabouts(&self, key: &Key) -> Whereabouts {
@@ -335,12 +335,12 @@ impl Handle {
 
     /// Returns the cause if the store has been taken out of service.
     pub fn fenced(&self) -> Option<String> {
-        self.inner.common.store.fenced()
+        self.inner.shared.store.fenced()
     }
 
     /// Returns the cause if the node refuses requests because its layout differs from that of other members.
     pub fn misfit(&self) -> Option<&'static str> {
-        self.inner.common.peers.is_outvoted().then_some(OUTVOTED_TEXT)
+        self.inner.shared.peers.is_outvoted().then_some(OUTVOTED_TEXT)
     }
 
     /// Returns the error with which every request is refused if the store has been taken out of service.
@@ -376,176 +376,18 @@ impl Handle {
 
     /// Injects or heals a fault if the node allows fault injection. `client` names the requester in the log.
     pub(super) async fn fault(&self, order: FaultOrder, client: &str) -> Result<FaultStatus, RequestError> {
-        match &self.inner.common.faults {
+        match &self.inner.shared.faults {
             Some(faults) => faults.take(order, client, &self.view()).await,
             None => Err(RequestError::FaultRefused(format!(
-                "{} takes no such orders: start it with --allow-faults, or allow_faults = true in its settings",
+                "{} does not allow fault injection: start it with --allow-faults, or allow_faults = true in its settings",
                 self.name()
             ))),
-        }
-    }
-
-    /// Collects and sums the status of all lanes. For a lane that does not respond, for example because its disk hangs,
-    /// the previous status is used.
-    async fn ask_lanes(&self) -> Told {
-        let ask = |lane: &LaneSender| {
-            let (reply, answer) = oneshot::channel();
-            lane.try_send(LaneInput::Status(reply)).is_ok().then_some(answer)
-        };
-        let answers: Vec<_> = self.inner.lanes.iter().map(ask).collect();
-        let latest = Instant::from_std(clock::instant_in(STATUS_WAIT.as_micros() as u64));
-        let mut parts = Vec::new();
-        for answer in answers {
-            parts.push(match answer {
-                Some(answer) => tokio::time::timeout_at(latest, answer).await.ok().and_then(Result::ok),
-                None => None,
-            });
-        }
-        Told::sum(parts, &mut self.inner.told.lock().expect("nobody panics under the lock"))
-    }
-
-    /// Returns this node's status, after querying every lane.
-    pub async fn status(&self) -> NodeStatus {
-        let Told { sum, mut counters } = self.ask_lanes().await;
-        let common = &self.inner.common;
-        counters.insert("commits_total".into(), common.commits.load(Ordering::Relaxed));
-        counters.insert("commit_steps_total".into(), common.commit_inputs.load(Ordering::Relaxed));
-        counters.insert("syncs_under_way".into(), sum.pulls);
-        counters.insert(HINT_BYTES_MAX.into(), sum.hint_bytes_max);
-        counters.insert(DISK_LOW.into(), common.disk.low.load(Ordering::Relaxed).into());
-        counters.insert(DISK_FREE.into(), common.disk.free_bytes.load(Ordering::Relaxed));
-        counters.insert(DISK_NEEDED.into(), common.disk.needed_bytes.load(Ordering::Relaxed));
-        counters.insert(OUTVOTED.into(), common.peers.is_outvoted().into());
-        counters.insert(WALL_CLOCK.into(), clock::machine_wall_ms());
-        counters.insert(TIME.into(), clock::wall_ms());
-        counters.insert(LAYOUT_HASH.into(), self.view().layout.hash());
-        counters.insert(CERTIFICATE_DAYS.into(), common.peers.certificate_days());
-        let (net, (clients, strangers)) = (common.peers.net_counts(), common.peers.refused());
-        let traffic = &common.traffic;
-        for (name, count) in [
-            ("foreground_sent_bytes_total", traffic.foreground_sent_bytes.load(Ordering::Relaxed)),
-            ("background_sent_bytes_total", traffic.background_sent_bytes.load(Ordering::Relaxed)),
-            ("links_accepted_total", net.links_accepted),
-            ("handshakes_failed_total", net.handshakes_failed),
-            ("clients_refused_total", clients),
-            ("strangers_refused_total", strangers),
-            ("frames_broken_total", net.bad_frames),
-            ("frames_refused_total", traffic.refused.load(Ordering::Relaxed)),
-            ("messages_dropped_total", traffic.dropped.load(Ordering::Relaxed)),
-        ] {
-            counters.insert(name.into(), count);
-        }
-        let mut requests = RequestStatus::default();
-        self.inner.lanes.iter().for_each(|lane| lane.requests.tell(&mut requests));
-        let view = self.view();
-        let me = self.inner.me;
-        let name_of = |node: NodeId| view.name_of(node).to_string();
-        NodeStatus {
-            node: me,
-            name: self.name().into(),
-            version: env!("CARGO_PKG_VERSION").into(),
-            incarnation: self.inner.incarnation,
-            uptime_ms: (clock::mono_us() - self.inner.started_us) / 1_000,
-            layout: view.layout.version,
-            partitions_owned: view.partitions_owned(me).count() as u32,
-            partitions: view.layout.partitions.into(),
-            hints: sum.hints,
-            hint_bytes: sum.hint_bytes,
-            hints_for: sum.hints_for.into_iter().map(|(node, count)| (name_of(node), count)).collect(),
-            log_entries: sum.log_entries,
-            peer_lag: sum.peer_lag.into_iter().map(|(node, lag)| (name_of(node), lag)).collect(),
-            behind: sum.behind,
-            unheard: sum.unheard,
-            garbage: sum.garbage,
-            scrub: sum.scrub,
-            sync: sum.sync,
-            requests,
-            held: sum.held,
-            store_bytes: common.disk.store_bytes.load(Ordering::Relaxed),
-            fenced: common.store.fenced().or(sum.fenced_out.map(String::from)),
-            faults: common.faults.as_ref().map(|faults| faults.status(&view)),
-            peers: view
-                .peers_of(me)
-                .map(|member| PeerStatus {
-                    node: member.id,
-                    name: member.name.clone(),
-                    zone: member.zone.clone(),
-                    quic: member.quic.clone(),
-                    up: view.is_up(member.id),
-                    connected: common.peers.connected(member.id),
-                    absence: sum.absences.get(&member.id).map(|absence| AbsenceStatus {
-                        for_ms: absence.for_us / 1_000,
-                        left_ms: absence.left_us.map(|left_us| left_us / 1_000),
-                        fenced: absence.fenced,
-                    }),
-                })
-                .collect(),
-            counters,
-        }
-    }
-}
-
-/// The status of all lanes of a node, summed.
-struct Told {
-    sum: ShardStatus,
-    counters: BTreeMap<String, u64>,
-}
-
-impl Told {
-    /// Sums `parts`, substituting the entry in `last` for each lane that did not respond, and updates `last`.
-    fn sum(parts: Vec<Option<ShardStatus>>, last: &mut [ShardStatus]) -> Self {
-        // Export every counter from the start, so that monitoring sees its first increment.
-        let counted = COUNTERS.iter().filter(|(name, _)| name.ends_with("_total"));
-        let counters = counted.map(|(name, _)| (name.to_string(), 0)).collect();
-        let mut told = Self { sum: ShardStatus::default(), counters };
-        let mut silent = 0;
-        for (part, last) in parts.into_iter().zip(last) {
-            match part {
-                Some(part) => *last = part,
-                None => {
-                    silent += 1;
-                    // The lane's current replication lag is unknown.
-                    told.sum.unheard += 1;
-                }
-            }
-            told.add(last.clone());
-        }
-        told.counters.insert(LANES_SILENT.into(), silent);
-        told
-    }
-
-    fn add(&mut self, part: ShardStatus) {
-        let sum = &mut self.sum;
-        sum.hints += part.hints;
-        sum.hint_bytes += part.hint_bytes;
-        sum.hint_bytes_max += part.hint_bytes_max;
-        let full = part.hint_bytes.saturating_mul(1_000) / part.hint_bytes_max.max(1);
-        let fullest = self.counters.entry(HINTS_FULLEST.into()).or_insert(0);
-        *fullest = full.max(*fullest);
-        sum.log_entries += part.log_entries;
-        sum.behind += part.behind;
-        sum.unheard += part.unheard;
-        sum.pulls += part.pulls;
-        sum.garbage += part.garbage;
-        sum.scrub.add(&part.scrub);
-        sum.sync.add(&part.sync);
-        sum.fenced_out = sum.fenced_out.or(part.fenced_out);
-        sum.absences.extend(part.absences);
-        sum.held = [sum.held.take(), part.held].into_iter().flatten().max_by_key(|held| held.for_ms);
-        for (node, count) in part.hints_for {
-            *sum.hints_for.entry(node).or_insert(0) += count;
-        }
-        for (node, count) in part.peer_lag {
-            *sum.peer_lag.entry(node).or_insert(0) += count;
-        }
-        for (name, count) in part.stats.iter() {
-            *self.counters.entry(name.to_string()).or_insert(0) += count;
         }
     }
 }
 
 /// Splits `messages` into refusals for those that expect a reply, and the remaining messages.
-fn turned_away(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
+fn split_refusals(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
     for message in messages {
         match message.clone().refused(name, Refusal::Busy { cause: STARTING.into() }) {
@@ -580,21 +422,21 @@ mod tests {
     use crate::wire::message::Body;
 
     #[test]
-    fn what_waits_is_bounded_and_each_lane_has_its_share() {
+    fn queued_input_is_bounded_and_each_lane_has_a_share() {
         let room = |more, own, others| has_room(more, own, 4, 1_000, || own + others);
-        assert!(room(250, 0, 0) && room(250, 1, 0) && room(999, 1, 0), "the others need nothing");
+        assert!(room(250, 0, 0) && room(250, 1, 0) && room(999, 1, 0), "the other lanes are empty");
         assert!(!room(1_000, 1, 0));
         assert!(room(200, 50, 5_000), "its share");
-        assert!(!room(201, 50, 800) && room(150, 250, 600), "what the others leave");
-        assert!(room(5_000, 0, 5_000), "the largest value must come through");
+        assert!(!room(201, 50, 800) && room(150, 250, 600), "capacity unused by other lanes");
+        assert!(room(5_000, 0, 5_000), "an empty lane accepts any size");
     }
 
     #[test]
-    fn a_lane_that_answers_nothing_does_not_have_the_others_refuse() {
+    fn a_stuck_lane_does_not_starve_the_others() {
         let lanes = [(); 4].map(|()| inbox::queue().0);
         let enter = |at: usize| too_many(&lanes[at], &lanes, 12).is_none().then(|| lanes[at].requests.begin(0));
         let hung: Vec<_> = (0..20).map_while(|_| enter(0)).collect();
-        assert_eq!(hung.len(), 12, "nobody else needs the room");
+        assert_eq!(hung.len(), 12, "the other lanes are idle");
         let others: Vec<_> = (0..20).map_while(|_| enter(1)).collect();
         assert_eq!(others.len(), 3, "their share");
         assert_eq!(too_many(&lanes[1], &lanes, 12), Some(15));
@@ -603,36 +445,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_silent_lane_told_last_still_counts() {
-        let part = |hints, reads| {
-            let mut part = ShardStatus { hints, peer_lag: [(NodeId(2), hints)].into(), ..ShardStatus::default() };
-            part.stats.add("reads_total", reads);
-            part
-        };
-        let mut last = vec![ShardStatus::default(); 2];
-        let told = Told::sum(vec![Some(part(3, 10)), Some(part(4, 20))], &mut last);
-        assert_eq!((told.sum.hints, told.sum.unheard, told.counters[LANES_SILENT]), (7, 0, 0));
-        let told = Told::sum(vec![Some(part(0, 11)), None], &mut last);
-        assert_eq!((told.sum.hints, told.sum.peer_lag[&NodeId(2)]), (4, 4));
-        assert_eq!((told.sum.unheard, told.counters[LANES_SILENT]), (1, 1), "what it lacks by now nobody knows");
-        assert_eq!(told.counters["reads_total"], 31, "no counter falls");
-        assert_eq!(told.counters["hedges_total"], 0, "it is there before the first");
-    }
-
-    #[test]
-    fn a_node_that_has_just_started_refuses_who_waits_and_keeps_the_rest() {
+    fn a_starting_node_refuses_peer_requests_and_queues_other_messages() {
         let scan = ScanRequest { partition: Partition(3), after: None, limit: 1, timeout_us: 1, majority: false };
         let asked = PeerMessage { partition: Partition(3), body: Body::Scan { ticket: 7, scan } };
-        let told =
+        let report =
             PeerMessage { partition: Partition(4), body: Body::Report { seen: Context::default(), answer: true } };
-        let (refusals, rest) = turned_away("n1", vec![asked, told.clone()]);
-        assert_eq!(rest, [told]);
+        let (refusals, rest) = split_refusals("n1", vec![asked, report.clone()]);
+        assert_eq!(rest, [report]);
         let [PeerMessage { partition: Partition(3), body: Body::ScanReply { ticket: 7, page: Err(error) } }] =
             &refusals[..]
         else {
             panic!("{refusals:?}")
         };
         assert!(error.retryable() && error.outcome() == Outcome::NotApplied, "{error}");
-        assert!(error.to_string().contains("n1: it has just started"), "{error}");
+        assert!(error.to_string().contains("n1: the node is starting"), "{error}");
     }
 }

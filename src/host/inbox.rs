@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, ScanRequest};
 use crate::host::reply::{ReplyTo, ScanReplyTo};
-use crate::host::requests::Requests;
+use crate::host::request_metrics::RequestMetrics;
 use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
 use crate::wire::message::PeerMessage;
@@ -96,12 +96,12 @@ pub fn queue() -> (LaneSender, Inbox) {
 pub struct LaneSender {
     inputs: mpsc::UnboundedSender<LaneInput>,
     waiting: Arc<Waiting>,
-    pub requests: Arc<Requests>,
+    pub requests: Arc<RequestMetrics>,
 }
 
 impl LaneSender {
     /// Queues an input, or returns it if the inbox is full or the lane has stopped.
-    #[allow(clippy::result_large_err, reason = "what comes back is what was given, by move")]
+    #[allow(clippy::result_large_err, reason = "the error returns the input to the caller")]
     pub fn try_send(&self, input: LaneInput) -> Result<(), LaneInput> {
         // Count the input before sending it, or the receiver could decrement first.
         if self.waiting.put_in(&input) >= QUEUE_MAX {
@@ -153,12 +153,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_waits_for_a_lane_is_counted_and_bounded_and_news_arrive_behind_it() {
+    async fn the_inbox_is_bounded_but_notifications_always_fit() {
         let (lane, mut inbox) = queue();
         let send = |bytes| lane.try_send(LaneInput::Messages { from: NodeId(1), messages: Vec::new(), bytes }).is_ok();
         assert!(send(100) && send(20) && (2..QUEUE_MAX).all(|_| send(0)));
         assert!(!send(3), "it is full");
-        assert_eq!(lane.waiting_bytes(), 120, "what is dropped does not wait");
+        assert_eq!(lane.waiting_bytes(), 120, "a refused input is not counted");
         lane.tell(LaneInput::LinkDown(NodeId(2)));
         lane.tell(LaneInput::LinkUp(NodeId(2)));
         assert!(inbox.recv().await.is_some());

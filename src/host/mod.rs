@@ -10,21 +10,48 @@
 //! This layer owns the clock, the threads and the lifetime of sockets. It never interprets an operation: `node` makes
 //! those decisions and `net` moves the bytes.
 
-pub mod attention;
+pub mod blocking;
 pub mod breaker;
 pub mod clock;
+pub mod disk_monitor;
 pub mod faults;
 pub mod gossip;
 pub mod handle;
 pub mod inbox;
-pub mod keeper;
 pub mod lane;
-pub mod large;
-pub mod native;
 pub mod options;
+pub mod paged_delete;
 pub mod peers;
+pub mod quic_dispatch;
 pub mod reply;
-pub mod requests;
+pub mod request_metrics;
+pub mod shared;
+pub mod stall_detector;
+
+#[doc(hidden)]
+pub mod attention {
+    pub use super::stall_detector::*;
+}
+
+#[doc(hidden)]
+pub mod keeper {
+    pub use super::disk_monitor::*;
+}
+
+#[doc(hidden)]
+pub mod large {
+    pub use super::paged_delete::*;
+}
+
+#[doc(hidden)]
+pub mod native {
+    pub use super::quic_dispatch::*;
+}
+
+#[doc(hidden)]
+pub mod requests {
+    pub use super::request_metrics::*;
+}
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -50,20 +77,22 @@ use crate::storage::wipe::{self, Wiped};
 use crate::storage::{Batch, DataFolder, Fenced, FolderError, SharedStorage, Space, Start, Storage, StoreError};
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
-use attention::Attention;
+use blocking::StoreCalls;
+use disk_monitor::DiskMonitor;
 use faults::Faults;
 use gossip::{GossipInput, Timekeeper};
 use handle::Handle;
 use inbox::LaneInput;
-use keeper::{Calls, DiskLook, Keeper};
-use lane::{Common, Lane};
-use native::{Reception, TrafficCounts};
+use lane::Lane;
 use options::{NodeConfig, TlsConfig};
 use peers::{PeerMember, Peers, PeersOptions};
+use quic_dispatch::QuicDispatcher;
+use shared::{DiskUsage, LaneShared, TrafficCounts};
+use stall_detector::StallDetector;
 
 /// How long a starting node waits for its peers' clock readings before it serves requests. Peers reject timestamps from
 /// a clock that runs ahead, and since timestamps never decrease they would reject this node's later writes too.
-const SETTLE: Duration = Duration::from_secs(1);
+const CLOCK_SYNC_WAIT: Duration = Duration::from_secs(1);
 
 /// How long shutdown waits for the lanes; longer than the time after which a store counts as hung. The shorter wait
 /// applies if the store has already failed, because the lanes then have no work to finish.
@@ -81,9 +110,9 @@ pub enum HostError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Net(#[from] NetError),
-    #[error("the settings do not fit together: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(String),
-    #[error("a thread cannot be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
 }
 
@@ -92,11 +121,11 @@ pub struct Host {
     handle: Handle,
     folder: DataFolder,
     incarnation: Incarnation,
-    common: Arc<Common>,
+    shared: Arc<LaneShared>,
     endpoint: Endpoint,
     gossip: gossip::GossipSender,
     lanes: Vec<tokio::task::JoinHandle<()>>,
-    keeper: Keeper,
+    disk_monitor: DiskMonitor,
 }
 
 impl Host {
@@ -114,11 +143,11 @@ impl Host {
         }
         match wipe::settle(&config.data, &config.name, &config.cluster, config.allow_faults)? {
             Wiped::Nothing => {}
-            Wiped::All => tracing::warn!("the store has been wiped, as was ordered"),
-            Wiped::Refused => tracing::warn!("the store was to be wiped, but faults are not allowed: it is kept"),
+            Wiped::All => tracing::warn!("the store has been wiped by an injected fault"),
+            Wiped::Refused => tracing::warn!("ignoring a pending wipe because fault injection is not allowed"),
         }
         let (folder, start) = open_folder(config)?;
-        let resumed = start.clean.filter(|_| is_just_stopped(start.stopped_ms, clock::wall_ms()));
+        let resumed = start.clean.filter(|_| stopped_recently(start.stopped_ms, clock::wall_ms()));
         let incarnation = resumed.unwrap_or_else(|| Incarnation(clock::random_u64()));
         tracing::info!(
             node = config.name,
@@ -143,27 +172,27 @@ impl Host {
         let (gossip_sender, gossip_inputs) = gossip::channel();
         let traffic = Arc::new(TrafficCounts::default());
         let frame_bytes_max = config.quic.frame_bytes_max as usize;
-        let reception = Reception::new(gossip_sender.clone(), frame_bytes_max, traffic.clone());
-        let reception = Arc::new(reception);
-        let peers = Peers::start(me, endpoint.clone(), reception.clone(), PeersOptions::default());
+        let dispatcher = QuicDispatcher::new(gossip_sender.clone(), frame_bytes_max, traffic.clone());
+        let dispatcher = Arc::new(dispatcher);
+        let peers = Peers::start(me, endpoint.clone(), dispatcher.clone(), PeersOptions::default());
         let lane_count = lane_count(config);
-        let common = Arc::new(Common {
+        let shared = Arc::new(LaneShared {
             name: config.name.clone(),
             store: store.clone(),
             peers: peers.clone(),
             faults: control.map(|control| Faults::start(config, control, peers.clone())),
             traffic,
             unsynced: AtomicBool::new(false),
-            disk: DiskLook::default(),
+            disk: DiskUsage::default(),
             plights: Mutex::default(),
             commits: AtomicU64::new(0),
             commit_inputs: AtomicU64::new(0),
             amnesia: AtomicBool::new(false),
-            lane_calls: (0..lane_count).map(|_| Calls::default()).collect(),
-            keeper_calls: Calls::default(),
+            lane_calls: (0..lane_count).map(|_| StoreCalls::default()).collect(),
+            keeper_calls: StoreCalls::default(),
             came_back: Arc::default(),
             left: (0..lane_count).map(|_| AtomicBool::new(false)).collect(),
-            attention: Attention::new(config.swim.probe_period_ms),
+            attention: StallDetector::new(config.swim.probe_period_ms),
         });
         let (timekeeper, mut settled) =
             Timekeeper::start(Clocks::new(config.layout.members.len(), config.clock_ahead_max_ms));
@@ -175,48 +204,54 @@ impl Host {
             let mut turn = Turn::new(&*store as &dyn Storage);
             let shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut turn)?;
             drop(turn);
-            let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), common.clone());
+            let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
             lanes.push(lane);
         }
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
-        let handle = Handle::new(me, incarnation, senders, view, common.clone(), requests_max, waiting_bytes_max);
-        let keeper = Keeper::start(common.clone(), gossip_sender.clone(), config.fsync_interval_ms)
+        let handle = Handle::new(me, incarnation, senders, view, shared.clone(), requests_max, waiting_bytes_max);
+        let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
-        reception.ready(&handle);
+        dispatcher.ready(&handle);
         let members: Vec<_> = config.layout.members.iter().map(|member| member.id).collect();
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
         let membership = Membership::new(me, generation, store_id, &members, config.swim.clone(), clock::random_u64());
-        tokio::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), common.clone()));
+        tokio::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
         peers.set_members(config.layout.members.iter().map(|member| PeerMember {
             id: member.id,
             name: member.name.clone(),
             addr: member.quic.clone(),
         }));
-        if tokio::time::timeout(SETTLE, settled.wait_for(|settled| *settled)).await.is_err() {
-            tracing::info!("too few members answer to say what time it is: going by this machine's clock");
+        if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
+            tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
-        handle.start_taking();
+        handle.start_accepting();
         tokio::spawn(watch_certificate(endpoint.identity().clone()));
-        Ok(Self { handle, folder, incarnation, common, endpoint, gossip: gossip_sender, lanes, keeper })
+        Ok(Self { handle, folder, incarnation, shared, endpoint, gossip: gossip_sender, lanes, disk_monitor })
     }
 
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
+    /// The node's TLS identity, shared with its QUIC endpoint.
+    #[allow(dead_code)]
+    pub(crate) fn identity(&self) -> &Identity {
+        self.endpoint.identity()
+    }
+
     /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
     /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
-        let Self { handle, folder, incarnation, common, endpoint, gossip, lanes, keeper } = self;
+        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, disk_monitor } = self;
         let (done, left) = oneshot::channel();
         if gossip.send(GossipInput::Leave(done)).await.is_ok() {
             drop(tokio::time::timeout(Duration::from_millis(500), left).await);
         }
-        handle.stop_taking();
+        handle.stop_accepting();
         // Give requests in flight a moment to finish.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let ended = async {
@@ -227,29 +262,29 @@ impl Host {
                 drop(lane.await);
             }
         };
-        let wait = if common.store.fenced().is_some() { STOP_WAIT_FENCED } else { STOP_WAIT };
+        let wait = if shared.store.fenced().is_some() { STOP_WAIT_FENCED } else { STOP_WAIT };
         if tokio::time::timeout(wait, ended).await.is_err() {
-            tracing::warn!("a lane hangs with its disk: it is left behind");
+            tracing::warn!("a lane is blocked on its disk; shutting down without it");
         }
-        drop(tokio::task::spawn_blocking(move || keeper.stop()).await);
-        endpoint.close(CloseCode::Shutdown, "the node stops", 500).await;
-        let resumable = !common.amnesia.load(Ordering::Relaxed) && common.store.fenced().is_none();
-        common.store.flush()?;
+        drop(tokio::task::spawn_blocking(move || disk_monitor.stop()).await);
+        endpoint.close(CloseCode::Shutdown, "the node is shutting down", 500).await;
+        let resumable = !shared.amnesia.load(Ordering::Relaxed) && shared.store.fenced().is_none();
+        shared.store.flush()?;
         drop(handle);
         // The store closes when its last reference is dropped. The clean-shutdown mark must not be written earlier.
         for _ in 0..200 {
-            if Arc::strong_count(&common) == 1 {
+            if Arc::strong_count(&shared) == 1 {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let alone = Arc::strong_count(&common) == 1;
-        drop(common);
+        let alone = Arc::strong_count(&shared) == 1;
+        drop(shared);
         if resumable && alone {
             folder.mark_clean(incarnation)?;
-            tracing::info!("stopped in order");
+            tracing::info!("stopped cleanly");
         } else {
-            tracing::warn!("stopped, but not in order: the next start takes a new incarnation");
+            tracing::warn!("unclean stop; the next start will use a new incarnation");
         }
         Ok(())
     }
@@ -262,11 +297,11 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     match open() {
         Err(FolderError::OtherLayout { path, differences }) => {
             let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
-            if !holds_nothing(&*store)? {
+            if !is_store_empty(&*store)? {
                 return Err(FolderError::OtherLayout { path, differences }.into());
             }
             drop(store);
-            tracing::info!(%differences, "the layout has changed, and the store is empty: going by the new one");
+            tracing::info!(%differences, "the layout has changed and the store is empty; adopting the new layout");
             DataFolder::forget_layout(&path, &config.name, &config.cluster)?;
             Ok(open()?)
         }
@@ -274,7 +309,7 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     }
 }
 
-fn holds_nothing(store: &dyn Storage) -> Result<bool, StoreError> {
+fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
     let mut is_empty = true;
     for space in [Space::Rows, Space::Log, Space::Hints] {
         store.scan(space, &[], &[0xff; 16], &mut |_, _| {
@@ -292,19 +327,19 @@ pub(crate) fn identity(tls: &TlsConfig) -> Result<Identity, TlsError> {
 
 /// Returns an error message if the certificate was not issued to this node. Peers identify a node by its certificate,
 /// so it would impersonate another member.
-pub(crate) fn foreign_certificate(config: &NodeConfig, bearer: &PeerIdentity, cluster: &str) -> Option<String> {
+pub(crate) fn foreign_certificate(config: &NodeConfig, subject: &PeerIdentity, cluster: &str) -> Option<String> {
     let name = &config.name;
     if cluster != config.cluster {
         // Not fatal: nodes check each other against the cluster name in their certificates.
         tracing::warn!(
             certificate = cluster,
             setting = config.cluster,
-            "the certificate names another cluster than the settings do"
+            "the cluster name in the certificate differs from the `cluster` setting"
         );
     }
-    (*bearer != PeerIdentity::Node(name.clone())).then(|| {
+    (*subject != PeerIdentity::Node(name.clone())).then(|| {
         format!(
-            "tls.certificate {} is that of {bearer}, but this is node {name}: give it its own (`tidewater tls issue --dir DIR --name {name} \
+            "tls.certificate {} is that of {subject}, but this is node {name}: give it its own (`tidewater tls issue --dir DIR --name {name} \
              --role node`)",
             config.tls.certificate.display()
         )
@@ -316,7 +351,7 @@ async fn watch_certificate(identity: Identity) {
     loop {
         let days = identity.days_left(clock::wall_ms());
         if days < CERTIFICATE_DAYS_TOLD.cast_signed() {
-            tracing::warn!(days, "this node's certificate expires soon: issue a new one and restart the node");
+            tracing::warn!(days, "this node's certificate expires soon: issue a new one and send the node SIGHUP");
         }
         tokio::time::sleep(Duration::from_secs(86_400)).await;
     }
@@ -355,12 +390,12 @@ const RESTART_MS_MAX: u64 = 30_000;
 
 /// Returns true if the node stopped recently enough to resume its incarnation. A restored snapshot carries a valid
 /// clean-shutdown mark, and only the age of the mark gives it away.
-fn is_just_stopped(stopped_ms: u64, now_ms: u64) -> bool {
+fn stopped_recently(stopped_ms: u64, now_ms: u64) -> bool {
     now_ms.checked_sub(stopped_ms).is_some_and(|gone_ms| gone_ms <= RESTART_MS_MAX)
 }
 
 /// Memory a busy node needs outside its caches: code, requests in flight, recent operation IDs and compaction.
-const BESIDE_BYTES: u64 = 128 << 20;
+const WORKING_BYTES: u64 = 128 << 20;
 const STORE_BYTES_MIN: u64 = 32 << 20;
 const OBJECTS_BYTES_MIN: u64 = 4 << 20;
 
@@ -379,7 +414,7 @@ struct MemoryShares {
 /// a store that also holds sets or counters would have to read the value it replaces.
 fn memory_shares(config: &NodeConfig) -> MemoryShares {
     // Allocator overhead adds about an eighth.
-    let caches_bytes = config.memory_bytes.saturating_sub(BESIDE_BYTES) / 8 * 7;
+    let caches_bytes = config.memory_bytes.saturating_sub(WORKING_BYTES) / 8 * 7;
     let objects_bytes = (caches_bytes / 4).min(caches_bytes.saturating_sub(STORE_BYTES_MIN)).max(OBJECTS_BYTES_MIN);
     MemoryShares { objects_bytes, store_bytes: caches_bytes.saturating_sub(objects_bytes).max(STORE_BYTES_MIN) }
 }
@@ -416,7 +451,7 @@ fn open_store(path: &Path, memory_bytes: u64) -> Result<SharedStorage, StoreErro
 /// Without the `rocks` feature a node keeps its data in memory, which is only useful for trying out the frontends.
 #[cfg(not(feature = "rocks"))]
 fn open_store(_: &Path, _: u64) -> Result<SharedStorage, StoreError> {
-    tracing::warn!("built without RocksDB: the data is in memory and ends with the process");
+    tracing::warn!("built without RocksDB: data is kept in memory and lost when the process exits");
     Ok(Arc::new(crate::storage::MemoryStore::default()))
 }
 
@@ -426,31 +461,31 @@ mod tests {
     use crate::ring::layout::Layout;
 
     #[test]
-    fn only_what_was_stopped_a_moment_ago_is_resumed() {
-        assert!(is_just_stopped(1_000, 1_000) && is_just_stopped(1_000, 1_000 + RESTART_MS_MAX));
-        assert!(!is_just_stopped(1_000, 1_001 + RESTART_MS_MAX), "a disk may have been put back meanwhile");
-        assert!(!is_just_stopped(1_000, 999), "no clock that goes backwards may say otherwise");
+    fn only_a_recently_stopped_node_resumes_its_incarnation() {
+        assert!(stopped_recently(1_000, 1_000) && stopped_recently(1_000, 1_000 + RESTART_MS_MAX));
+        assert!(!stopped_recently(1_000, 1_001 + RESTART_MS_MAX), "a snapshot may have been restored meanwhile");
+        assert!(!stopped_recently(1_000, 999), "a clock that went backwards proves nothing");
     }
 
     #[test]
-    fn a_node_takes_only_its_own_certificate() {
+    fn a_node_accepts_only_its_own_certificate() {
         let files = TlsConfig::default();
         let layout = Layout { version: 1, parent: 0, replicas: 1, partitions: 1, members: Vec::new() };
         let config = NodeConfig::new("shop".into(), "n1".into(), "store".into(), files, layout);
         let node = |name: &str| PeerIdentity::Node(name.into());
         assert_eq!(foreign_certificate(&config, &node("n1"), "shop"), None);
-        assert_eq!(foreign_certificate(&config, &node("n1"), "stage"), None, "the settings may call it otherwise");
-        for (bearer, cluster, told) in [
+        assert_eq!(foreign_certificate(&config, &node("n1"), "stage"), None, "another cluster name only warns");
+        for (bearer, cluster, expected) in [
             (node("n2"), "shop", "is that of node n2, but this is node n1"),
             (PeerIdentity::Client("n1".into()), "shop", "is that of client n1"),
         ] {
-            let fault = foreign_certificate(&config, &bearer, cluster).expect(told);
-            assert!(fault.contains(told) && fault.contains("tls issue --dir DIR --name n1 --role node"), "{fault}");
+            let fault = foreign_certificate(&config, &bearer, cluster).expect(expected);
+            assert!(fault.contains(expected) && fault.contains("tls issue --dir DIR --name n1 --role node"), "{fault}");
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_node_whose_store_failed_still_tells_what_lies_there() {
+    async fn a_node_with_a_failed_store_still_reports_status() {
         use crate::data::op::{Condition, Key, Op, Request, SetExpiry};
         use crate::net::tls::Role;
         use crate::ring::layout::Member;
@@ -476,7 +511,7 @@ mod tests {
             host.handle().submit(Request::new(Key::new("k"), op))
         };
         assert!(set().await.result.is_ok());
-        host.common.store.fence("the disk is gone");
+        host.shared.store.fence("the disk is gone");
         // The lane notices the failure in its next batch, so ask twice.
         for _ in 0..2 {
             let status = host.handle().status().await;

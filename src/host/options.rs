@@ -151,7 +151,7 @@ impl fmt::Debug for Password {
 
 /// A problem found by validating the settings against each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ConfigError {
     /// The name of the setting or section in the configuration file. Member settings are named
     /// `layout.members.<name>.<setting>`.
     pub field: String,
@@ -178,8 +178,8 @@ impl NodeConfig {
     /// [`faults`](Self::faults) reports it.
     pub fn new(cluster: String, name: String, data: PathBuf, tls: TlsConfig, layout: Layout) -> Self {
         let member = layout.members.iter().find(|member| member.name == name);
-        let listen = |door: fn(&Member) -> &String| {
-            let (host, port) = member.and_then(|member| door(member).rsplit_once(':')).unwrap_or_default();
+        let listen = |listener: fn(&Member) -> &String| {
+            let (host, port) = member.and_then(|member| listener(member).rsplit_once(':')).unwrap_or_default();
             // The IPv6 wildcard also accepts IPv4, but some machines lack IPv6.
             let all = if host.starts_with('[') {
                 IpAddr::from(Ipv6Addr::UNSPECIFIED)
@@ -233,12 +233,12 @@ impl NodeConfig {
     }
 
     /// Validates the settings against each other. The node may start if the result is empty.
-    pub fn faults(&self) -> Vec<Fault> {
-        let mut faults = Faults::default();
-        self.judge_layout(&mut faults);
-        self.judge_doors(&mut faults);
-        self.judge_limits(&mut faults);
-        self.judge_times(&mut faults);
+    pub fn faults(&self) -> Vec<ConfigError> {
+        let mut faults = ConfigErrors::default();
+        self.check_layout(&mut faults);
+        self.check_listeners(&mut faults);
+        self.check_limits(&mut faults);
+        self.check_times(&mut faults);
         if let Err(message) = self.consistency.check(self.layout.replicas) {
             faults.add("consistency", message);
         }
@@ -251,10 +251,10 @@ impl NodeConfig {
         faults.0
     }
 
-    fn judge_layout(&self, faults: &mut Faults) {
+    fn check_layout(&self, faults: &mut ConfigErrors) {
         let members = &self.layout.members;
         if members.is_empty() {
-            faults.add("layout.members", "there are none: give each node of the cluster as one [[layout.members]]");
+            faults.add("layout.members", "no members are listed: add one [[layout.members]] entry for each node");
             return;
         }
         if usize::from(self.layout.replicas) > members.len() {
@@ -286,25 +286,26 @@ impl NodeConfig {
             for (kind, name, address) in
                 [("udp", "quic", &member.quic), ("tcp", "resp", &member.resp), ("tcp", "http", &member.http)]
             {
-                if let Some((other, door)) = addresses.insert((kind, address.clone()), (&member.name, name)) {
-                    let message =
-                        format!("{address} is taken already by '{other}' ({door}): give each door its own port");
+                if let Some((other, listener)) = addresses.insert((kind, address.clone()), (&member.name, name)) {
+                    let message = format!(
+                        "{address} is taken already by '{other}' ({listener}): give each listener its own port"
+                    );
                     faults.add(field(name), message);
                 }
             }
         }
     }
 
-    fn judge_doors(&self, faults: &mut Faults) {
+    fn check_listeners(&self, faults: &mut ConfigErrors) {
         let (resp, http) = (self.resp.listen, self.http.listen);
         let overlap = resp.ip() == http.ip() || resp.ip().is_unspecified() || http.ip().is_unspecified();
         if resp.port() == http.port() && overlap && resp.port() != 0 {
             faults.add("http.listen", format!("{http} clashes with resp.listen {resp}: use another port"));
         }
-        if self.resp.passwords.is_empty() && !self.resp.open && !is_this_machine(resp.ip()) {
+        if self.resp.passwords.is_empty() && !self.resp.open && !is_loopback(resp.ip()) {
             let message = format!(
                 "{resp} can be reached from other machines and asks for no password: set resp.passwords, listen on 127.0.0.1, \
-                 or say resp.open = true"
+                 or set resp.open = true"
             );
             faults.add("resp.listen", message);
         }
@@ -313,7 +314,7 @@ impl NodeConfig {
         }
     }
 
-    fn judge_limits(&self, faults: &mut Faults) {
+    fn check_limits(&self, faults: &mut ConfigErrors) {
         let limits = &self.limits;
         let largest = limits.key_bytes_max.saturating_add(limits.value_bytes_max).saturating_add(FRAME_OVERHEAD_BYTES);
         if largest > self.quic.frame_bytes_max {
@@ -330,16 +331,16 @@ impl NodeConfig {
         let lanes = u64::from(super::lane_count(self));
         if limits.hint_bytes_max / lanes < limits.value_bytes_max {
             let message = format!(
-                "is less than limits.value_size_max for each of {lanes} lanes: one hint could not be kept; raise it"
+                "is less than limits.value_size_max for each of {lanes} lanes: a lane could not store a single hint; raise it"
             );
             faults.add("limits.hints_size_max", message);
         }
     }
 
-    fn judge_times(&self, faults: &mut Faults) {
+    fn check_times(&self, faults: &mut ConfigErrors) {
         if self.op_id_window_ms < self.timeout_ms.saturating_mul(2) {
             let message = format!(
-                "{} ms is less than twice consistency.timeout ({} ms): a retry could come too late to be known; raise it",
+                "{} ms is less than twice consistency.timeout ({} ms): a retry could arrive after its operation ID is forgotten; raise it",
                 self.op_id_window_ms, self.timeout_ms
             );
             faults.add("op_id_window", message);
@@ -356,7 +357,7 @@ impl NodeConfig {
     }
 }
 
-fn is_this_machine(address: IpAddr) -> bool {
+fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
 
@@ -374,20 +375,23 @@ impl Default for Limits {
 }
 
 #[derive(Default)]
-struct Faults(Vec<Fault>);
+struct ConfigErrors(Vec<ConfigError>);
 
-impl Faults {
+impl ConfigErrors {
     fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
-        self.0.push(Fault { field: field.into(), message: message.into() });
+        self.0.push(ConfigError { field: field.into(), message: message.into() });
     }
 }
+
+#[doc(hidden)]
+pub use ConfigError as Fault;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_member_listens_where_the_others_look_for_it() {
+    fn a_member_listens_on_its_advertised_port_and_address_family() {
         for (host, all) in [("10.0.0.1", "0.0.0.0"), ("n1.example.net", "0.0.0.0"), ("[2001:db8::1]", "[::]")] {
             let at = |port: u16| format!("{host}:{port}");
             let member = Member {

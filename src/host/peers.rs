@@ -39,7 +39,7 @@ use crate::wire::frame::{Class, FrameError};
 use layouts::Layouts;
 
 /// A link that lasted this long resets the redial backoff.
-const LIVED_US: u64 = 1_000_000;
+const STABLE_LINK_US: u64 = 1_000_000;
 
 /// Receives incoming traffic and link events. Methods run on network tasks: they must not block or call
 /// [`Peers::set_members`].
@@ -105,11 +105,11 @@ impl Default for PeersOptions {
 pub enum SendError {
     #[error("no such member")]
     NotMember,
-    #[error("no link to this member now")]
+    #[error("not connected to this member")]
     NotConnected,
-    #[error("this member has taken nothing for a while; its circuit is open")]
+    #[error("this member has stopped reading; its circuit breaker is open")]
     CircuitOpen,
-    #[error("too much waits for this member already")]
+    #[error("the send queue to this member is full")]
     Full,
     #[error("cannot be sent: {0}")]
     Unframeable(#[from] FrameError),
@@ -171,14 +171,14 @@ struct Peer {
     /// The link used for sending. It is a copy from `links` under its own lock, because every send reads it.
     current: RwLock<Option<Link>>,
     /// The state last reported to `Inbound`: `None` for down, or the value of `Links::ended` when reported up.
-    told: Mutex<Option<u64>>,
+    reported: Mutex<Option<u64>>,
     /// True if the breaker must be consulted before sending.
     troubled: AtomicBool,
     breaker: Mutex<Breaker>,
     /// The time since which the send queue has been full, or 0 if it is not full.
     full_since_us: AtomicU64,
     /// Wakes the peer's dialling task.
-    look: Notify,
+    wake: Notify,
     /// True if the next dial should skip its backoff.
     kicked: AtomicBool,
     removed: AtomicBool,
@@ -226,7 +226,7 @@ impl Peers {
         let mut wanted: BTreeMap<NodeId, PeerMember> =
             members.into_iter().filter(|member| member.id != self.0.me).map(|member| (member.id, member)).collect();
         let mut gone = Vec::new();
-        let mut peers = self.0.peers.write().expect("nothing that can panic happens under the lock");
+        let mut peers = self.0.peers.write().expect("no code panics under the lock");
         peers.retain(|id, peer| {
             let stays = wanted.get(id) == Some(&peer.member);
             if stays {
@@ -238,15 +238,15 @@ impl Peers {
         });
         for (id, member) in wanted {
             let peer = Arc::new(Peer::new(member, self.0.me, &self.0.options));
-            tokio::spawn(keep(Arc::downgrade(&self.0), peer.clone()));
+            tokio::spawn(maintain_link(Arc::downgrade(&self.0), peer.clone()));
             peers.insert(id, peer);
         }
         drop(peers);
         for peer in gone {
-            self.0.part(&peer);
+            self.0.remove_member(&peer);
         }
         let accept = || tokio::spawn(accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
-        hold(&self.0.acceptor).get_or_insert_with(accept);
+        lock(&self.0.acceptor).get_or_insert_with(accept);
     }
 
     /// Queues one frame for a member without blocking.
@@ -287,22 +287,22 @@ impl Peers {
     /// its listening socket.
     pub fn remotes(&self, node: NodeId) -> Vec<SocketAddr> {
         let Some(peer) = self.0.peer(node) else { return Vec::new() };
-        let links = hold(&peer.links);
+        let links = lock(&peer.links);
         [&links.dialled, &links.accepted].into_iter().flatten().map(Link::remote).collect()
     }
 
     /// Closes the member's circuit and dials it without waiting for the backoff.
     pub fn kick(&self, node: NodeId) {
         if let Some(peer) = self.0.peer(node) {
-            peer.trust();
+            peer.close_circuit();
             peer.kicked.store(true, Ordering::Relaxed);
-            peer.look.notify_one();
+            peer.wake.notify_one();
         }
     }
 
     /// Returns a report for each member, sorted by ID.
     pub fn report(&self) -> Vec<PeerReport> {
-        let peers = self.0.peers.read().expect("nothing that can panic happens under the lock");
+        let peers = self.0.peers.read().expect("no code panics under the lock");
         peers.values().map(|peer| peer.report()).collect()
     }
 
@@ -328,13 +328,13 @@ impl Peers {
 
     /// Stops dialling and accepting, closes all links and waits up to `wait_ms` for the peers to be notified.
     pub async fn shutdown(&self, wait_ms: u64) {
-        if let Some(acceptor) = hold(&self.0.acceptor).take() {
+        if let Some(acceptor) = lock(&self.0.acceptor).take() {
             acceptor.abort();
         }
-        let peers = std::mem::take(&mut *self.0.peers.write().expect("nothing that can panic happens under the lock"));
+        let peers = std::mem::take(&mut *self.0.peers.write().expect("no code panics under the lock"));
         for peer in peers.values() {
             peer.removed.store(true, Ordering::Relaxed);
-            peer.look.notify_one();
+            peer.wake.notify_one();
         }
         self.0.endpoint.close(CloseCode::Shutdown, "this node is shutting down", wait_ms).await;
     }
@@ -342,7 +342,7 @@ impl Peers {
 
 impl Inner {
     fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().expect("nothing that can panic happens under the lock").get(&node).cloned()
+        self.peers.read().expect("no code panics under the lock").get(&node).cloned()
     }
 
     /// The member at the other end of `link`.
@@ -357,7 +357,7 @@ impl Inner {
 
     /// Registers a new link to or from a member.
     fn join(&self, peer: &Peer, link: Link) {
-        let mut links = hold(&peer.links);
+        let mut links = lock(&peer.links);
         if peer.removed.load(Ordering::Relaxed) {
             return link.close(CloseCode::NotMember, "no longer a member");
         }
@@ -379,63 +379,63 @@ impl Inner {
         peer.choose(&mut links);
         drop(links);
         for replaced in [replaced, lost].into_iter().flatten() {
-            replaced.close(CloseCode::Replaced, "a newer link takes its place");
+            replaced.close(CloseCode::Replaced, "replaced by a newer link");
         }
-        self.tell(peer, "it ended as soon as it had begun");
+        self.report_change(peer, "the link closed immediately after opening");
     }
 
     /// Unregisters a member's closed link.
     fn leave(&self, peer: &Peer, link: &Link, why: &str) {
-        let mut links = hold(&peer.links);
+        let mut links = lock(&peer.links);
         links.remove(link);
         peer.choose(&mut links);
         drop(links);
-        self.tell(peer, why);
+        self.report_change(peer, why);
     }
 
     /// Reports to `Inbound` any change since the last report. Comparing states keeps up and down alternating,
     /// regardless of which task runs first.
-    fn tell(&self, peer: &Peer, why: &str) {
-        let mut told = hold(&peer.told);
-        let links = hold(&peer.links);
+    fn report_change(&self, peer: &Peer, why: &str) {
+        let mut reported = lock(&peer.reported);
+        let links = lock(&peer.links);
         let now = peer.current().map(|_| links.ended);
         drop(links);
         // Always wake the dialling task: it may be waiting on a link that opened and closed between two reports.
-        peer.look.notify_one();
-        if *told == now {
+        peer.wake.notify_one();
+        if *reported == now {
             return;
         }
-        if told.is_some() {
-            *hold(&peer.trouble) = why.to_owned();
+        if reported.is_some() {
+            *lock(&peer.trouble) = why.to_owned();
             self.inbound.on_down(peer.member.id, why);
         }
         if now.is_some() {
             count(&peer.ups, 1);
-            peer.trust();
-            hold(&peer.trouble).clear();
+            peer.close_circuit();
+            lock(&peer.trouble).clear();
             self.layouts.meet(peer.member.id, true);
             self.inbound.on_up(peer.member.id);
         }
-        *told = now;
+        *reported = now;
     }
 
     /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
     /// stale, or the link closes soon and the next dial repeats it.
-    fn differs(&self, peer: &Peer) {
+    fn note_other_layout(&self, peer: &Peer) {
         if peer.current().is_none() {
             self.layouts.meet(peer.member.id, false);
         }
     }
 
     /// Closes the links of a member that was removed or readdressed.
-    fn part(&self, peer: &Peer) {
+    fn remove_member(&self, peer: &Peer) {
         peer.removed.store(true, Ordering::Relaxed);
-        peer.look.notify_one();
-        let mut held = hold(&peer.links);
+        peer.wake.notify_one();
+        let mut held = lock(&peer.links);
         let links = std::mem::take(&mut *held);
         peer.choose(&mut held);
         drop(held);
-        self.tell(peer, "no longer a member");
+        self.report_change(peer, "no longer a member");
         for link in [links.dialled, links.accepted].into_iter().flatten() {
             link.close(CloseCode::NotMember, "the layout has changed");
         }
@@ -507,11 +507,11 @@ impl Peer {
             member,
             links: Mutex::default(),
             current: RwLock::default(),
-            told: Mutex::default(),
+            reported: Mutex::default(),
             troubled: AtomicBool::new(false),
             breaker: Mutex::new(Breaker::new(options.failures_max, options.backoff)),
             full_since_us: AtomicU64::new(0),
-            look: Notify::new(),
+            wake: Notify::new(),
             kicked: AtomicBool::new(false),
             removed: AtomicBool::new(false),
             sent_frames: AtomicU64::new(0),
@@ -527,13 +527,13 @@ impl Peer {
     }
 
     fn send_all(&self, class: Class, frames: &[Bytes], stalled_ms: u64) -> (usize, Result<(), SendError>) {
-        let current = self.current.read().expect("nothing that can panic happens under the lock");
+        let current = self.current.read().expect("no code panics under the lock");
         let Some(link) = current.as_ref() else {
             count(&self.not_connected, frames.len() as u64);
             return (0, Err(SendError::NotConnected));
         };
         let troubled = self.troubled.load(Ordering::Relaxed);
-        if troubled && !hold(&self.breaker).admit(clock::mono_us()) {
+        if troubled && !lock(&self.breaker).admit(clock::mono_us()) {
             count(&self.circuit_open, frames.len() as u64);
             return (0, Err(SendError::CircuitOpen));
         }
@@ -546,7 +546,7 @@ impl Peer {
         match outcome {
             Ok(()) => {
                 if troubled {
-                    self.trust();
+                    self.close_circuit();
                 }
                 (taken, Ok(()))
             }
@@ -569,7 +569,7 @@ impl Peer {
             self.full_since_us.store(now_us, Ordering::Relaxed);
             return;
         }
-        let mut breaker = hold(&self.breaker);
+        let mut breaker = lock(&self.breaker);
         // The trial of a half-open circuit fails immediately.
         if breaker.circuit() == Circuit::HalfOpen || now_us.saturating_sub(since_us) >= stalled_ms * 1000 {
             self.full_since_us.store(now_us, Ordering::Relaxed);
@@ -578,9 +578,9 @@ impl Peer {
     }
 
     /// Closes the peer's circuit and clears its failure state.
-    fn trust(&self) {
+    fn close_circuit(&self) {
         self.full_since_us.store(0, Ordering::Relaxed);
-        let mut breaker = hold(&self.breaker);
+        let mut breaker = lock(&self.breaker);
         breaker.succeed();
         self.troubled.store(false, Ordering::Relaxed);
     }
@@ -599,7 +599,7 @@ impl Peer {
     }
 
     fn current(&self) -> Option<Link> {
-        self.current.read().expect("nothing that can panic happens under the lock").clone()
+        self.current.read().expect("no code panics under the lock").clone()
     }
 
     /// Selects the link for sending. Both ends prefer the one dialled by the node with the smaller ID.
@@ -609,7 +609,7 @@ impl Peer {
             false => (&links.accepted, &links.dialled),
         };
         let chosen = first.as_ref().or(second.as_ref()).cloned();
-        let mut current = self.current.write().expect("nothing that can panic happens under the lock");
+        let mut current = self.current.write().expect("no code panics under the lock");
         // A link that was only superseded stays open and delivers its frames, so it does not count as ended.
         if current.is_some() && *current != links.dialled && *current != links.accepted {
             links.ended += 1;
@@ -625,7 +625,7 @@ impl Peer {
             name: self.member.name.clone(),
             addr: self.member.addr.clone(),
             connected: current.is_some(),
-            circuit: hold(&self.breaker).circuit(),
+            circuit: lock(&self.breaker).circuit(),
             sent_frames: read(&self.sent_frames),
             sent_bytes: read(&self.sent_bytes),
             dropped: Dropped {
@@ -637,7 +637,7 @@ impl Peer {
             reconnects: read(&self.ups).saturating_sub(1),
             dials_failed: read(&self.dials_failed),
             round_trip_us: current.map_or(0, |link| link.path().round_trip_us),
-            trouble: hold(&self.trouble).clone(),
+            trouble: lock(&self.trouble).clone(),
         }
     }
 }
@@ -664,7 +664,7 @@ async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
             Some(misfit) = endpoint.misfit() => {
                 let Some(inner) = inner.upgrade() else { return };
                 if let Some(peer) = inner.member(&misfit) {
-                    inner.differs(&peer);
+                    inner.note_other_layout(&peer);
                 }
             }
             else => return,
@@ -673,18 +673,18 @@ async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
 }
 
 /// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
-async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
+async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
     let mut wait_ms = 0;
     let mut short_lived = 0;
     while !peer.removed.load(Ordering::Relaxed) {
         if peer.current().is_some() {
             let since_us = clock::mono_us();
             while peer.current().is_some() && !peer.removed.load(Ordering::Relaxed) {
-                peer.look.notified().await;
+                peer.wake.notified().await;
             }
             let Some(peers) = inner.upgrade() else { return };
             // A link that breaks immediately is likely to break again, so back off as after a failed dial.
-            let lived = clock::mono_us().saturating_sub(since_us) >= LIVED_US;
+            let lived = clock::mono_us().saturating_sub(since_us) >= STABLE_LINK_US;
             short_lived = if lived { 0 } else { short_lived + 1 };
             wait_ms = if lived { 0 } else { peers.options.backoff.wait_ms(short_lived, clock::random_u64()) };
             continue;
@@ -695,7 +695,7 @@ async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
         // A kick ends the wait early. An incoming link is noticed after the wait.
         let kicked = async {
             while !peer.kicked.load(Ordering::Relaxed) && !peer.removed.load(Ordering::Relaxed) {
-                peer.look.notified().await;
+                peer.wake.notified().await;
             }
         };
         let _ = timeout(Duration::from_millis(wait_ms + courtesy_ms), kicked).await;
@@ -710,7 +710,7 @@ async fn keep(inner: Weak<Inner>, peer: Arc<Peer>) {
 /// Dials once and returns the wait in milliseconds before the next attempt.
 async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
     // The backoff has already elapsed; this call only marks the dial as the breaker's trial.
-    let _ = hold(&peer.breaker).admit(clock::mono_us());
+    let _ = lock(&peer.breaker).admit(clock::mono_us());
     match peers.endpoint.dial(&peer.member.addr, &peer.member.name, peers.clone()).await {
         Ok(link) => {
             peers.join(peer, link);
@@ -718,11 +718,11 @@ async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
         }
         Err(error) => {
             if matches!(error, NetError::Tls(TlsError::OtherLayout { .. })) {
-                peers.differs(peer);
+                peers.note_other_layout(peer);
             }
             let text = error.to_string();
             count(&peer.dials_failed, 1);
-            let mut trouble = hold(&peer.trouble);
+            let mut trouble = lock(&peer.trouble);
             if *trouble != text {
                 match error {
                     // The peer is reachable, but the error persists until an operator changes a setting.
@@ -733,15 +733,15 @@ async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
             }
             drop(trouble);
             let random = clock::random_u64();
-            let mut breaker = hold(&peer.breaker);
+            let mut breaker = lock(&peer.breaker);
             breaker.fail(clock::mono_us(), random);
             peers.options.backoff.wait_ms(breaker.failures(), random)
         }
     }
 }
 
-fn hold<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing that can panic happens under the lock")
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics under the lock")
 }
 
 fn count(counter: &AtomicU64, more: u64) {

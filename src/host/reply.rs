@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::handle::Handle;
-use super::requests::UnderWay;
-use super::{clock, large};
+use super::request_metrics::InFlight;
+use super::{clock, paged_delete};
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
@@ -89,7 +89,7 @@ impl Answered for Awaited {
 pub enum ReplyTo {
     Door {
         reply: Reply,
-        under_way: UnderWay,
+        under_way: InFlight,
         /// True if the client waits for this response indefinitely and does not retry on another node meanwhile. Other
         /// clients stop waiting at the request's timeout.
         sole: bool,
@@ -97,7 +97,7 @@ pub enum ReplyTo {
     Native {
         link: Link,
         ticket: u64,
-        under_way: UnderWay,
+        under_way: InFlight,
     },
     /// Wraps the destination of a delete. If the key is too large for one write, it is deleted page by page before the
     /// response is sent.
@@ -123,21 +123,24 @@ impl ReplyTo {
             }
             ReplyTo::Native { link, ticket, under_way } => {
                 under_way.end(&response.result, now_us);
-                let is_vast = response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX);
-                let response = if is_vast { response.too_large(ANSWER_BYTES_MAX as u64) } else { response };
+                let is_too_large = response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX);
+                let response = if is_too_large { response.too_large(ANSWER_BYTES_MAX as u64) } else { response };
                 let message = ServerMessage::Response { ticket, response };
-                if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_say(&link, &message)
+                if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) =
+                    try_send_to_client(&link, &message)
                     && let ServerMessage::Response { response, .. } = message
                 {
-                    say(&link, &ServerMessage::Response { ticket, response: response.too_large(max as u64) });
+                    send_to_client(
+                        &link,
+                        &ServerMessage::Response { ticket, response: response.too_large(max as u64) },
+                    );
                 }
             }
             ReplyTo::Delete { request, handle, reply } => match response.result {
                 Err(RequestError::CollectionTooLarge { .. }) => {
                     let until_us = reply.until_us(request.timeout_us);
-                    tokio::spawn(async move {
-                        let response = large::delete(&handle, *request, until_us).await;
-                        reply.answer(response, clock::mono_us());
+                    paged_delete::spawn(handle, *request, until_us, |response| {
+                        reply.answer(response, clock::mono_us())
                     });
                 }
                 _ => reply.answer(response, now_us),
@@ -188,20 +191,20 @@ impl ScanReplyTo {
         match self {
             // The caller may have stopped waiting.
             ScanReplyTo::Door(reply) => drop(reply.send(page)),
-            ScanReplyTo::Native { link, ticket } => say(&link, &ServerMessage::ScanPage { ticket, page }),
+            ScanReplyTo::Native { link, ticket } => send_to_client(&link, &ServerMessage::ScanPage { ticket, page }),
         }
     }
 }
 
 /// Sends a message to a native client. If the link's queue is full, the message is dropped and the client times out.
-pub fn say(link: &Link, message: &ServerMessage) {
+pub fn send_to_client(link: &Link, message: &ServerMessage) {
     // The error has already been logged.
-    let _ = try_say(link, message);
+    let _ = try_send_to_client(link, message);
 }
 
-fn try_say(link: &Link, message: &ServerMessage) -> Result<(), SendError> {
+fn try_send_to_client(link: &Link, message: &ServerMessage) -> Result<(), SendError> {
     link.send(Class::Foreground, &codec::encode(message)).inspect_err(|error| {
-        tracing::debug!(peer = link.peer().name(), %error, "an answer was not sent");
+        tracing::debug!(peer = link.peer().name(), %error, "a reply was not sent");
     })
 }
 
@@ -219,3 +222,6 @@ pub fn reply_bytes(reply: &op::Reply) -> usize {
         _ => 0,
     }
 }
+
+#[doc(hidden)]
+pub use send_to_client as say;

@@ -189,7 +189,7 @@ async fn rubbish_from_a_client_ends_its_link_and_is_counted() {
             assert!(!end.text.is_empty());
         }
         assert_eq!(cluster.metric(1, "frames_refused_total").await, 3);
-        told(&cluster.log(1), &["a client's frame is no message", "client=\"client\""]);
+        told(&cluster.log(1), &["cannot decode a client's frame", "client=\"client\""]);
 
         let end = send_frames(cluster.identity(), &address, &[Bytes::from(vec![0; 17 << 20])]).await;
         assert_eq!(end.code, Some(2), "{end:?}");
@@ -227,7 +227,7 @@ async fn rubbish_from_a_peer_is_dropped_and_counted() {
             link.send_datagram(Bytes::from(vec![byte; 100])).expect("taken");
         }
         until("the frames are counted", PATIENCE, async || cluster.metric(1, "frames_refused_total").await == 32).await;
-        told(&cluster.log(1), &["a peer's frame is no message"]);
+        told(&cluster.log(1), &["cannot decode a peer's frame"]);
         goes_on(&mut cluster, 1, pid).await;
         link.close(tidewater::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;

@@ -153,7 +153,7 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
         run(&cluster, "faults wipe n3").await.expect(0);
         cluster.until_gone(3).await;
         cluster.restart(3).await;
-        assert!(cluster.log(3).contains("the store has been wiped, as was ordered"), "{}", cluster.log(3));
+        assert!(cluster.log(3).contains("the store has been wiped by an injected fault"), "{}", cluster.log(3));
         cluster.level(&client).await;
         let mut three = cluster.resp(3).await;
         for at in 0..50 {
@@ -181,7 +181,7 @@ async fn a_node_that_does_not_allow_faults_refuses_each_and_says_how_to_allow_th
             "faults heal n1",
         ] {
             let refused = run(&cluster, line).await.expect(1);
-            told(&refused, &["n1  NOT DONE", "n1 takes no such orders: start it with --allow-faults"]);
+            told(&refused, &["n1  NOT DONE", "n1 does not allow fault injection: start it with --allow-faults"]);
         }
         told(&run(&cluster, "faults show").await.expect(0), &["n1  takes no orders for faults"]);
         assert_eq!(cluster.pid(1), pid);

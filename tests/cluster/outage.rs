@@ -327,7 +327,7 @@ async fn a_node_stopped_in_order_resumes_and_a_killed_one_does_not() {
         client.set("a", "x").await.expect("written");
         let incarnation = client.status(member.id).await.expect("it answers").incarnation;
         cluster.stop(2).await;
-        assert!(cluster.log(2).contains("stopped in order"), "{}", cluster.log(2));
+        assert!(cluster.log(2).contains("stopped cleanly"), "{}", cluster.log(2));
         cluster.restart(2).await;
         let client = cluster.client().await;
         assert_eq!(client.status(member.id).await.expect("it answers").incarnation, incarnation);

@@ -38,15 +38,15 @@ use crate::wire::frame::Class;
 use plan::Plan;
 
 /// How often links are checked for changed peer addresses.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for resolving a peer's host name.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 /// The most resolved addresses kept per peer.
 const ADDRESSES_MAX: usize = 16;
 /// Time allowed for a reply to leave the machine after it has left the link's queue.
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const REPLY_SEND_TIME: Duration = Duration::from_millis(50);
 /// The longest wait for a reply to leave the link's queue.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(500);
+const REPLY_QUEUE_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Applies and tracks the faults injected into one node.
 pub struct Faults {
@@ -82,7 +82,7 @@ impl Faults {
             state: Mutex::default(),
             changed: changed.clone(),
         });
-        tokio::spawn(keep(Arc::downgrade(&faults), changed));
+        tokio::spawn(expire_faults(Arc::downgrade(&faults), changed));
         faults
     }
 
@@ -100,7 +100,7 @@ impl Faults {
             let (folder, name) = (self.folder.clone(), self.name.clone());
             let marked = tokio::task::spawn_blocking(move || wipe::mark(&folder, &name)).await;
             let marked = marked.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-            marked.map_err(|error| refuse(format!("the mark that has the store wiped cannot be written: {error}")))?;
+            marked.map_err(|error| refuse(format!("cannot write the wipe marker: {error}")))?;
         }
         let is_peer = |node| found.contains_key(&node);
         let doom = {
@@ -110,7 +110,7 @@ impl Faults {
             self.apply(&mut state);
             doom
         };
-        tracing::warn!(client, "a fault was ordered: {order:?}");
+        tracing::warn!(client, "fault injected: {order:?}");
         self.changed.notify_one();
         Ok(FaultStatus { soon: doom, ..self.status(view) })
     }
@@ -137,21 +137,21 @@ impl Faults {
         };
         match found {
             // A failed lookup is harmless if a link supplied an address.
-            Err(why) if addresses.is_empty() => Err(format!("the address {quic} cannot be found: {why}")),
+            Err(why) if addresses.is_empty() => Err(format!("cannot resolve {quic}: {why}")),
             _ => Ok(addresses),
         }
     }
 
     /// Expires faults, refreshes peer addresses and returns the time until the next check.
-    fn tend(&self) -> Duration {
+    fn refresh(&self) -> Duration {
         let mut state = self.lock();
         let now_us = clock::mono_us();
         if state.plan.expire(now_us) {
-            tracing::warn!("a fault that had been ordered has ended");
+            tracing::warn!("an injected fault has expired");
         }
         self.apply(&mut state);
         let left = state.plan.poll_timeout().map(|at_us| Duration::from_micros(at_us.saturating_sub(now_us)));
-        left.map_or(LOOK_EVERY, |left| left.min(LOOK_EVERY))
+        left.map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL))
     }
 
     fn apply(&self, state: &mut State) {
@@ -172,14 +172,14 @@ impl Faults {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing that can panic happens under the lock")
+        self.state.lock().expect("no code panics under the lock")
     }
 }
 
 /// Expires faults until the node stops.
-async fn keep(faults: Weak<Faults>, changed: Arc<Notify>) {
+async fn expire_faults(faults: Weak<Faults>, changed: Arc<Notify>) {
     loop {
-        let Some(wait) = faults.upgrade().map(|faults| faults.tend()) else { return };
+        let Some(wait) = faults.upgrade().map(|faults| faults.refresh()) else { return };
         // A new command ends the wait early.
         let _ = tokio::time::timeout(wait, changed.notified()).await;
     }
@@ -187,19 +187,19 @@ async fn keep(faults: Weak<Faults>, changed: Arc<Notify>) {
 
 /// Pauses or kills the process once the reply queued on `link` has been sent.
 pub async fn meet(doom: Doom, link: &Link) {
-    let said = async {
+    let sent = async {
         while link.end().is_none() && link.waiting(Class::Foreground) != (0, 0) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let _ = tokio::time::timeout(LAST_WORDS_MAX, said).await;
-    tokio::time::sleep(LAST_WORDS).await;
+    let _ = tokio::time::timeout(REPLY_QUEUE_TIME_MAX, sent).await;
+    tokio::time::sleep(REPLY_SEND_TIME).await;
     match doom {
         Doom::Pause { for_ms } => {
             let paused = tokio::task::spawn_blocking(move || process::pause(for_ms)).await;
             match paused.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
-                Ok(()) => tracing::warn!(for_ms, "goes on after a pause that had been ordered"),
-                Err(error) => tracing::error!(%error, "the pause that had been ordered cannot be made"),
+                Ok(()) => tracing::warn!(for_ms, "resumed after an injected pause"),
+                Err(error) => tracing::error!(%error, "cannot inject the pause"),
             }
         }
         Doom::Kill | Doom::Wipe => process::kill(),

@@ -14,13 +14,13 @@ const FAULTS_MAX: usize = 16;
 /// The active faults: at most one per peer and kind, plus one clock offset.
 #[derive(Debug, Default)]
 pub struct Plan {
-    network: BTreeMap<(NodeId, Kind), Held<NetworkFault>>,
-    clock: Option<Held<i64>>,
+    network: BTreeMap<(NodeId, Kind), Active<NetworkFault>>,
+    clock: Option<Active<i64>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held<T> {
-    what: T,
+struct Active<T> {
+    value: T,
     /// The monotonic expiry time, or `None` if the fault lasts until it is healed.
     until_us: Option<u64>,
 }
@@ -64,17 +64,17 @@ impl Plan {
                 if peers.is_empty() || faults.is_empty() || faults.len() > FAULTS_MAX {
                     return Err(format!("name at least one peer and 1 to {FAULTS_MAX} faults"));
                 }
-                if let Some(stranger) = peers.iter().find(|peer| !is_peer(**peer)) {
-                    return Err(format!("{stranger} is no other member of the layout"));
+                if let Some(unknown) = peers.iter().find(|peer| !is_peer(**peer)) {
+                    return Err(format!("{unknown} is not a peer in the layout"));
                 }
-                faults.iter().try_for_each(|fault| judge(*fault))?;
+                faults.iter().try_for_each(|fault| validate(*fault))?;
                 for peer in peers {
                     for fault in faults {
                         let at = (*peer, Kind::of(*fault));
                         if is_off(*fault) {
                             self.network.remove(&at);
                         } else {
-                            self.network.insert(at, Held { what: *fault, until_us });
+                            self.network.insert(at, Active { value: *fault, until_us });
                         }
                     }
                 }
@@ -91,9 +91,9 @@ impl Plan {
             FaultOrder::Clock { offset_ms, for_ms } => {
                 let until_us = until_us(now_us, *for_ms)?;
                 if offset_ms.unsigned_abs() > CLOCK_MAX_MS.unsigned_abs() {
-                    return Err(format!("the clock is put at most {CLOCK_MAX_MS} ms off, not {offset_ms}"));
+                    return Err(format!("the clock can be set at most {CLOCK_MAX_MS} ms off, not {offset_ms}"));
                 }
-                self.clock = (*offset_ms != 0).then_some(Held { what: *offset_ms, until_us });
+                self.clock = (*offset_ms != 0).then_some(Active { value: *offset_ms, until_us });
                 Ok(None)
             }
             FaultOrder::Pause { for_ms } if *for_ms == 0 || *for_ms > PAUSE_MAX_MS => {
@@ -108,23 +108,23 @@ impl Plan {
     /// Removes expired faults. Returns true if any was removed.
     pub fn expire(&mut self, now_us: u64) -> bool {
         let before = (self.network.len(), self.clock.is_some());
-        self.network.retain(|_, held| held.until_us.is_none_or(|until_us| until_us > now_us));
-        self.clock = self.clock.filter(|held| held.until_us.is_none_or(|until_us| until_us > now_us));
+        self.network.retain(|_, active| active.until_us.is_none_or(|until_us| until_us > now_us));
+        self.clock = self.clock.filter(|active| active.until_us.is_none_or(|until_us| until_us > now_us));
         before != (self.network.len(), self.clock.is_some())
     }
 
     /// The monotonic time at which the next fault expires.
     pub fn poll_timeout(&self) -> Option<u64> {
-        let network = self.network.values().filter_map(|held| held.until_us);
-        network.chain(self.clock.and_then(|held| held.until_us)).min()
+        let network = self.network.values().filter_map(|active| active.until_us);
+        network.chain(self.clock.and_then(|active| active.until_us)).min()
     }
 
     /// The packet rules for each affected peer.
     pub fn rules(&self) -> BTreeMap<NodeId, Rule> {
         let mut rules: BTreeMap<NodeId, Rule> = BTreeMap::new();
-        for ((peer, _), held) in &self.network {
+        for ((peer, _), active) in &self.network {
             let rule = rules.entry(*peer).or_default();
-            match held.what {
+            match active.value {
                 NetworkFault::CutOut => rule.cut_out = true,
                 NetworkFault::CutIn => rule.cut_in = true,
                 NetworkFault::Loss { ppm } => rule.loss_ppm = ppm,
@@ -138,19 +138,19 @@ impl Plan {
 
     /// Each active network fault, with its peer and its remaining milliseconds.
     pub fn network(&self, now_us: u64) -> impl Iterator<Item = (NodeId, NetworkFault, Option<u64>)> {
-        self.network.iter().map(move |((peer, _), held)| (*peer, held.what, held.left_ms(now_us)))
+        self.network.iter().map(move |((peer, _), active)| (*peer, active.value, active.left_ms(now_us)))
     }
 
     pub fn clock(&self, now_us: u64) -> Option<ClockFault> {
-        self.clock.map(|held| ClockFault { offset_ms: held.what, left_ms: held.left_ms(now_us) })
+        self.clock.map(|active| ClockFault { offset_ms: active.value, left_ms: active.left_ms(now_us) })
     }
 
     pub fn clock_offset_ms(&self) -> i64 {
-        self.clock.map_or(0, |held| held.what)
+        self.clock.map_or(0, |active| active.value)
     }
 }
 
-impl<T> Held<T> {
+impl<T> Active<T> {
     fn left_ms(&self, now_us: u64) -> Option<u64> {
         self.until_us.map(|until_us| until_us.saturating_sub(now_us).div_ceil(1_000))
     }
@@ -158,14 +158,14 @@ impl<T> Held<T> {
 
 fn until_us(now_us: u64, for_ms: Option<u64>) -> Result<Option<u64>, String> {
     match for_ms {
-        Some(for_ms) if for_ms == 0 || for_ms > FAULT_MAX_MS => {
-            Err(format!("a fault lasts 1 to {FAULT_MAX_MS} ms, or without a time until it is healed; not {for_ms}"))
-        }
+        Some(for_ms) if for_ms == 0 || for_ms > FAULT_MAX_MS => Err(format!(
+            "a fault lasts 1 to {FAULT_MAX_MS} ms, or until it is healed if no duration is given; not {for_ms}"
+        )),
         for_ms => Ok(for_ms.map(|for_ms| now_us + for_ms * 1_000)),
     }
 }
 
-fn judge(fault: NetworkFault) -> Result<(), String> {
+fn validate(fault: NetworkFault) -> Result<(), String> {
     match fault {
         NetworkFault::Loss { ppm } | NetworkFault::Duplicate { ppm } if ppm > PPM_MAX => {
             Err(format!("{ppm} of a million packets is more than all"))
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_fault_stands_by_itself_and_a_later_one_takes_its_place() {
+    fn fault_kinds_are_independent_and_a_later_fault_replaces_its_kind() {
         let mut plan = Plan::default();
         take(&mut plan, 0, network([NetworkFault::Loss { ppm: 10 }, NetworkFault::Delay { us: 5 }], None)).unwrap();
         take(&mut plan, 0, network([NetworkFault::Loss { ppm: 20 }], None)).unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_a_time_ends_by_itself_and_the_rest_stays() {
+    fn only_faults_with_a_duration_expire() {
         let mut plan = Plan::default();
         take(&mut plan, 1_000, FaultOrder::cut([PEER], Some(20))).unwrap();
         take(&mut plan, 1_000, network([NetworkFault::Loss { ppm: 7 }], None)).unwrap();
@@ -237,14 +237,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_order_changes_nothing_and_says_what_is_right() {
+    fn an_invalid_command_is_explained_and_changes_nothing() {
         let mut plan = Plan::default();
         take(&mut plan, 0, FaultOrder::cut([PEER], None)).unwrap();
         let before = plan.rules();
-        for (order, told) in [
+        for (order, expected) in [
             (FaultOrder::cut([], None), "at least one peer"),
             (network([], None), "at least one peer"),
-            (FaultOrder::cut([NodeId(1)], None), "no other member"),
+            (FaultOrder::cut([NodeId(1)], None), "not a peer"),
             (FaultOrder::cut([OTHER], Some(0)), "a fault lasts 1 to 86400000 ms"),
             (FaultOrder::cut([OTHER], Some(FAULT_MAX_MS + 1)), "a fault lasts 1 to 86400000 ms"),
             (network([NetworkFault::Loss { ppm: PPM_MAX + 1 }], None), "more than all"),
@@ -256,13 +256,13 @@ mod tests {
             (FaultOrder::Clock { offset_ms: 1, for_ms: Some(0) }, "a fault lasts"),
         ] {
             let error = take(&mut plan, 0, order.clone()).expect_err(&format!("{order:?}"));
-            assert!(error.contains(told), "{order:?}: {error}");
+            assert!(error.contains(expected), "{order:?}: {error}");
             assert_eq!((plan.rules(), plan.clock_offset_ms()), (before.clone(), 0), "{order:?}");
         }
     }
 
     #[test]
-    fn what_is_done_at_once_is_given_back_and_no_state() {
+    fn process_faults_are_returned_and_leave_no_state() {
         let mut plan = Plan::default();
         assert_eq!(take(&mut plan, 0, FaultOrder::Pause { for_ms: 9 }), Ok(Some(Doom::Pause { for_ms: 9 })));
         assert_eq!(take(&mut plan, 0, FaultOrder::Kill), Ok(Some(Doom::Kill)));

@@ -26,14 +26,14 @@ pub struct Layouts {
 impl Layouts {
     /// Records whether `member` has the same layout as this node.
     pub fn meet(&self, member: NodeId, alike: bool) {
-        let mut met = self.met.lock().expect("nothing that can panic happens under the lock");
+        let mut met = self.met.lock().expect("no code panics under the lock");
         met.insert(member, alike);
         let outvoted = is_outvoted(&met);
         let before = self.outvoted.swap(outvoted, Ordering::Relaxed);
         drop(met);
         match (before, outvoted) {
-            (false, true) => tracing::error!("no requests are taken here: {OUTVOTED_TEXT}"),
-            (true, false) => tracing::info!("enough members have the same [layout]: requests are taken again"),
+            (false, true) => tracing::error!("refusing requests: {OUTVOTED_TEXT}"),
+            (true, false) => tracing::info!("enough members have the same [layout]: accepting requests again"),
             _ => {}
         }
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greater_number_goes_on() {
+    fn only_the_larger_group_keeps_serving() {
         let outvoted = |met: &[(u64, bool)]| {
             let layouts = Layouts::default();
             for (member, alike) in met {
@@ -67,11 +67,11 @@ mod tests {
             layouts.is_outvoted()
         };
         assert!(!outvoted(&[]), "the others are down");
-        assert!(outvoted(&[(1, false), (2, false)]), "the one that is wrong");
+        assert!(outvoted(&[(1, false), (2, false)]), "the misconfigured node");
         assert!(outvoted(&[(1, false)]), "it has met one of them, or there are only two");
         assert!(!outvoted(&[(2, true), (3, false)]) && !outvoted(&[(3, false), (2, true)]), "the others of three");
-        assert!(!outvoted(&[(2, false), (2, true)]), "it was set right");
-        assert!(outvoted(&[(2, true), (3, true), (2, false), (3, false)]), "all others were given another");
-        assert!(outvoted(&[(2, true), (3, false), (4, false)]), "of two halves neither goes on");
+        assert!(!outvoted(&[(2, false), (2, true)]), "the member was corrected");
+        assert!(outvoted(&[(2, true), (3, true), (2, false), (3, false)]), "all other members changed layout");
+        assert!(outvoted(&[(2, true), (3, false), (4, false)]), "in a tie neither half serves");
     }
 }

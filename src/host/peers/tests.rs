@@ -21,40 +21,40 @@ enum Seen {
 }
 
 /// Reports every event to the test and echoes client frames.
-struct Tell(mpsc::UnboundedSender<Seen>);
+struct Recorder(mpsc::UnboundedSender<Seen>);
 
-impl Tell {
-    fn say(&self, seen: Seen) {
+impl Recorder {
+    fn record(&self, seen: Seen) {
         let _ = self.0.send(seen);
     }
 }
 
-impl Inbound for Tell {
+impl Inbound for Recorder {
     fn on_frames(&self, from: NodeId, class: Class, frames: Vec<Bytes>) {
-        self.say(Seen::Frames(from, class, frames));
+        self.record(Seen::Frames(from, class, frames));
     }
     fn on_datagram(&self, from: NodeId, datagram: Bytes) {
-        self.say(Seen::Datagram(from, datagram));
+        self.record(Seen::Datagram(from, datagram));
     }
     fn on_up(&self, node: NodeId) {
-        self.say(Seen::Up(node));
+        self.record(Seen::Up(node));
     }
     fn on_down(&self, node: NodeId, _: &str) {
-        self.say(Seen::Down(node));
+        self.record(Seen::Down(node));
     }
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>) {
         link.send_all(Class::Foreground, &frames).1.unwrap();
-        self.say(Seen::Client(frames));
+        self.record(Seen::Client(frames));
     }
     fn on_client_gone(&self, _: &Link) {
-        self.say(Seen::ClientGone);
+        self.record(Seen::ClientGone);
     }
 }
 
 struct Node {
     member: PeerMember,
     peers: Peers,
-    told: mpsc::UnboundedReceiver<Seen>,
+    events_seen: mpsc::UnboundedReceiver<Seen>,
 }
 
 impl Node {
@@ -85,14 +85,14 @@ impl Node {
         let id = NodeId::from_name(&name);
         let socket = FaultSocket::wrap(socket, 1 << 20, control).unwrap();
         let endpoint = Endpoint::bind_with_socket(socket, identity, options).unwrap();
-        let (tell, told) = mpsc::unbounded_channel();
-        let peers = Peers::start(id, endpoint, Arc::new(Tell(tell)), peers_options);
-        Self { member: PeerMember { id, name, addr }, peers, told }
+        let (events, events_seen) = mpsc::unbounded_channel();
+        let peers = Peers::start(id, endpoint, Arc::new(Recorder(events)), peers_options);
+        Self { member: PeerMember { id, name, addr }, peers, events_seen }
     }
 
     /// Waits for the `wanted` event and skips all others.
     async fn sees(&mut self, wanted: Seen) {
-        let found = async { while self.told.recv().await.expect("open") != wanted {} };
+        let found = async { while self.events_seen.recv().await.expect("open") != wanted {} };
         let found = timeout(Duration::from_secs(15), found).await;
         found.unwrap_or_else(|_| panic!("{} never saw {wanted:?}", self.member.name));
     }
@@ -119,7 +119,7 @@ fn introduce(nodes: &[&Node]) {
 }
 
 #[tokio::test]
-async fn members_find_each_other_and_speak() {
+async fn members_connect_and_exchange_frames() {
     let authority = authority("shop");
     let (mut a, mut b) = two(&authority);
     let (a_id, b_id) = (a.member.id, b.member.id);
@@ -176,24 +176,24 @@ async fn either_side_may_dial_when_the_other_cannot() {
 }
 
 #[tokio::test]
-async fn one_with_another_layout_finds_out_though_it_reaches_nobody_and_stops_no_others() {
+async fn a_node_with_another_layout_is_outvoted_even_if_it_cannot_dial() {
     let authority = authority("shop");
     let placed = |name: &str, layout: u64| {
         let identity = identity(&authority, name, Role::Node).with_layout(layout);
         Node::start_as(identity, free_socket(), FaultControl::new(0), NetOptions::default(), PeersOptions::default())
     };
-    let (mut a, mut b, stray) = (placed("n1", 7), placed("n2", 7), placed("n3", 8));
+    let (mut a, mut b, outlier) = (placed("n1", 7), placed("n2", 7), placed("n3", 8));
     introduce(&[&a, &b]);
     a.sees(Seen::Up(b.member.id)).await;
     b.sees(Seen::Up(a.member.id)).await;
     let nowhere = |node: &Node| PeerMember { addr: "127.0.0.1:1".to_owned(), ..node.member.clone() };
-    stray.peers.set_members([nowhere(&a), nowhere(&b)]);
+    outlier.peers.set_members([nowhere(&a), nowhere(&b)]);
     for node in [&a, &b] {
-        node.peers.set_members([a.member.clone(), b.member.clone(), stray.member.clone()]);
+        node.peers.set_members([a.member.clone(), b.member.clone(), outlier.member.clone()]);
     }
     let has_met_it = |node: &Node| node.peers.report().iter().any(|peer| peer.trouble.contains("different layouts"));
     timeout(Duration::from_secs(15), async {
-        while !(stray.peers.is_outvoted() && has_met_it(&a) && has_met_it(&b)) {
+        while !(outlier.peers.is_outvoted() && has_met_it(&a) && has_met_it(&b)) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
@@ -243,7 +243,7 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
             loop {
                 // Sending on the old link makes node a discover that it is dead.
                 let _ = a.peers.send(b_id, Class::Foreground, &frame);
-                match timeout(Duration::from_millis(20), b.told.recv()).await {
+                match timeout(Duration::from_millis(20), b.events_seen.recv()).await {
                     Ok(Some(Seen::Frames(from, ..))) => return assert_eq!(from, a_id),
                     _ => continue,
                 }
@@ -255,7 +255,7 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
 }
 
 #[tokio::test]
-async fn a_link_that_takes_over_from_one_that_has_ended_is_told() {
+async fn failover_to_a_spare_link_is_reported() {
     let authority = authority("shop");
     let (mut a, b) = two(&authority);
     introduce(&[&a, &b]);
@@ -267,7 +267,7 @@ async fn a_link_that_takes_over_from_one_that_has_ended_is_told() {
     link.send(Class::Foreground, &Bytes::from_static(b"hello")).unwrap();
     a.sees(Seen::Frames(b_id, Class::Foreground, vec![Bytes::from_static(b"hello")])).await;
     assert_eq!(a.peers.remotes(b_id).len(), 2);
-    assert!(a.told.try_recv().is_err(), "both live, and nothing is lost");
+    assert!(a.events_seen.try_recv().is_err(), "both links are open, so no event is due");
     b.peers.shutdown(0).await;
     a.sees(Seen::Down(b_id)).await;
     a.sees(Seen::Up(b_id)).await;
@@ -298,7 +298,7 @@ async fn dials_back_off_and_the_circuit_shows_it() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_opens_its_circuit() {
+async fn a_peer_that_stops_reading_opens_its_circuit() {
     let authority = authority("shop");
     let mut a = {
         let options = NetOptions { queue_bytes_max: 64 << 10, stream_window_bytes: 64 << 10, ..NetOptions::default() };
@@ -350,8 +350,8 @@ async fn clients_are_answered_on_their_link_and_bounded() {
     let addr = socket.local_addr().unwrap().to_string();
     let options = PeersOptions { clients_max: 1, ..PeersOptions::default() };
     let endpoint = Endpoint::bind_socket(socket, identity(&authority, "n1", Role::Node), NetOptions::default());
-    let (tell, mut told) = mpsc::unbounded_channel();
-    let peers = Peers::start(NodeId::from_name("n1"), endpoint.unwrap(), Arc::new(Tell(tell)), options);
+    let (events, mut events_seen) = mpsc::unbounded_channel();
+    let peers = Peers::start(NodeId::from_name("n1"), endpoint.unwrap(), Arc::new(Recorder(events)), options);
     peers.set_members([]);
     let client = Endpoint::client(identity(&authority, "ops", Role::Client), NetOptions::default()).unwrap();
     let (answer, mut answers) = mpsc::unbounded_channel();
@@ -360,12 +360,12 @@ async fn clients_are_answered_on_their_link_and_bounded() {
     let ask = Bytes::from_static(b"ask");
     link.send(Class::Foreground, &ask).unwrap();
     assert_eq!(answers.recv().await, Some(vec![ask.clone()]));
-    assert_eq!(told.recv().await, Some(Seen::Client(vec![ask])));
+    assert_eq!(events_seen.recv().await, Some(Seen::Client(vec![ask])));
     let error = client.dial(&addr, "n1", sink.clone()).await.unwrap_err();
     assert!(error.to_string().contains("too many clients"), "{error}");
     assert_eq!(peers.refused().0, 1);
     link.close(CloseCode::Done, "");
-    assert_eq!(told.recv().await, Some(Seen::ClientGone));
+    assert_eq!(events_seen.recv().await, Some(Seen::ClientGone));
     assert_eq!(peers.clients(), 0);
     client.dial(&addr, "n1", sink).await.unwrap();
 }

@@ -13,7 +13,7 @@ use crate::host::handle::Handle;
 use crate::wire::message::{Collection, PAGE_PLACES};
 
 /// Runs the steps of a multi-step operation, one request at a time.
-pub trait Steps: Sync {
+pub trait StepExecutor: Sync {
     fn step(&self, request: Request) -> impl Future<Output = Response> + Send;
 
     /// Returns a new operation ID.
@@ -25,7 +25,7 @@ pub trait Steps: Sync {
     }
 }
 
-impl Steps for Handle {
+impl StepExecutor for Handle {
     async fn step(&self, request: Request) -> Response {
         self.submit_step(request).await
     }
@@ -39,28 +39,33 @@ impl Steps for Handle {
 ///
 /// Stops early at the monotonic time `until_us` or when the client gives up, because the client may then add new
 /// entries that must not be removed. A retry continues with the remaining entries.
-pub async fn delete(steps: &impl Steps, request: Request, until_us: u64) -> Response {
-    let mut emptied = Emptied { any: false, receipt: None, until_us };
+pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) -> Response {
+    let mut progress = Progress { any: false, receipt: None, until_us };
     for of in [Collection::Members, Collection::Fields] {
-        if let Err(error) = emptied.empty(steps, &request, of).await {
-            return emptied.answer(Err(error));
+        if let Err(error) = progress.empty(steps, &request, of).await {
+            return progress.answer(Err(error));
         }
     }
     // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
-    let fresh = request.fresh && !emptied.any;
-    let last = emptied.step(steps, Request { op: Op::DeleteRest, fresh, ..request }).await;
-    emptied.answer(last)
+    let fresh = request.fresh && !progress.any;
+    let last = progress.step(steps, Request { op: Op::DeleteRest, fresh, ..request }).await;
+    progress.answer(last)
 }
 
-struct Emptied {
+/// Runs [`delete`] on a task of its own and passes the response to `done`.
+pub(super) fn spawn(handle: Handle, request: Request, until_us: u64, done: impl FnOnce(Response) + Send + 'static) {
+    tokio::spawn(async move { done(delete(&handle, request, until_us).await) });
+}
+
+struct Progress {
     /// True once at least one entry has been removed.
     any: bool,
     receipt: Option<Receipt>,
     until_us: u64,
 }
 
-impl Emptied {
-    async fn step(&mut self, steps: &impl Steps, request: Request) -> Result<Reply, RequestError> {
+impl Progress {
+    async fn step(&mut self, steps: &impl StepExecutor, request: Request) -> Result<Reply, RequestError> {
         let left_us = self.until_us.saturating_sub(clock::mono_us());
         if left_us == 0 || steps.is_given_up() {
             return Err(RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: self.any });
@@ -73,7 +78,12 @@ impl Emptied {
         response.result
     }
 
-    async fn empty(&mut self, steps: &impl Steps, request: &Request, of: Collection) -> Result<(), RequestError> {
+    async fn empty(
+        &mut self,
+        steps: &impl StepExecutor,
+        request: &Request,
+        of: Collection,
+    ) -> Result<(), RequestError> {
         let (mut from, mut limit) = (Some(0), PAGE_PLACES);
         while let Some(start) = from {
             let op = match of {
@@ -85,7 +95,7 @@ impl Emptied {
             let (count, next) = match self.step(steps, page).await {
                 Ok(Reply::MemberPage { members, next }) => (members.len(), next),
                 Ok(Reply::PairPage { pairs, next }) => (pairs.len(), next),
-                Ok(other) => return Err(RequestError::Protocol(format!("a page was asked for and {other:?} came"))),
+                Ok(other) => return Err(RequestError::Protocol(format!("expected a page, got {other:?}"))),
                 Err(RequestError::WrongType) => return Ok(()),
                 // The page contains very long members; retry with a smaller page.
                 Err(RequestError::CollectionTooLarge { .. }) if limit > 1 => {
@@ -110,3 +120,6 @@ impl Emptied {
         Response { result, receipt: self.receipt.unwrap_or_default() }
     }
 }
+
+#[doc(hidden)]
+pub use StepExecutor as Steps;

@@ -1,6 +1,6 @@
 //! Dispatches incoming QUIC traffic: peer frames to lanes, client frames to the handle and datagrams to gossip.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,7 +11,9 @@ use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
 use crate::host::inbox::LaneInput;
 use crate::host::peers::Inbound;
-use crate::host::reply::{ScanReplyTo, say};
+use crate::host::reply::{ScanReplyTo, send_to_client};
+#[doc(hidden)]
+pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::codec;
@@ -21,22 +23,9 @@ use crate::wire::message::PeerMessage;
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
 
-/// Counters of the bytes sent to peers and of discarded input.
-#[derive(Debug, Default)]
-pub struct TrafficCounts {
-    /// Bytes sent to peers on behalf of client requests.
-    pub foreground_sent_bytes: AtomicU64,
-    /// Bytes sent to peers for anti-entropy, hinted handoff, full syncs and scrubs.
-    pub background_sent_bytes: AtomicU64,
-    /// Frames that could not be decoded.
-    pub refused: AtomicU64,
-    /// Peer messages dropped because a lane's inbox was full.
-    pub dropped: AtomicU64,
-}
-
 /// Routes a node's incoming QUIC traffic. Frames that arrive before the node is ready or after it has stopped are
 /// dropped.
-pub struct Reception {
+pub struct QuicDispatcher {
     /// Weak because the node owns the network: a reference cycle would keep the store open forever.
     handle: OnceLock<WeakHandle>,
     gossip: GossipSender,
@@ -45,7 +34,7 @@ pub struct Reception {
     traffic: Arc<TrafficCounts>,
 }
 
-impl Reception {
+impl QuicDispatcher {
     pub fn new(gossip: GossipSender, frame_bytes_max: usize, traffic: Arc<TrafficCounts>) -> Self {
         let runtime = tokio::runtime::Handle::current();
         Self { handle: OnceLock::new(), gossip, frame_bytes_max, runtime, traffic }
@@ -66,12 +55,12 @@ impl Reception {
         refused.is_power_of_two().then_some(refused)
     }
 
-    fn tell_gossip(&self, input: GossipInput) {
+    fn send_to_gossip(&self, input: GossipInput) {
         // Gossip tolerates loss, so drop the input if the queue is full.
         drop(self.gossip.try_send(input));
     }
 
-    fn take_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage) {
+    fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage) {
         match message {
             ClientMessage::Request { ticket, request } => {
                 handle.submit_to(request, link.clone(), ticket);
@@ -80,7 +69,7 @@ impl Reception {
                 handle.scan_to(scan, ScanReplyTo::Native { link: link.clone(), ticket });
             }
             ClientMessage::Where { ticket, key } => {
-                say(link, &ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) });
+                send_to_client(link, &ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) });
             }
             ClientMessage::Status { ticket } | ClientMessage::Scrub { ticket } => {
                 let scrub = matches!(message, ClientMessage::Scrub { .. });
@@ -90,14 +79,14 @@ impl Reception {
                         lane.tell(LaneInput::Scrub);
                     }
                     let status = Box::new(handle.status().await);
-                    say(&link, &ServerMessage::Status { ticket, status });
+                    send_to_client(&link, &ServerMessage::Status { ticket, status });
                 });
             }
             ClientMessage::Explain { ticket, key } => {
                 let (handle, link) = (handle.clone(), link.clone());
                 self.runtime.spawn(async move {
                     let known = handle.explain(key).await.map(Box::new);
-                    say(&link, &ServerMessage::Explained { ticket, known });
+                    send_to_client(&link, &ServerMessage::Explained { ticket, known });
                 });
             }
             ClientMessage::Fault { ticket, order } => {
@@ -105,7 +94,7 @@ impl Reception {
                 self.runtime.spawn(async move {
                     let status = handle.fault(order, link.peer().name()).await.map(Box::new);
                     let doom = status.as_ref().ok().and_then(|status| status.soon);
-                    say(&link, &ServerMessage::Fault { ticket, status });
+                    send_to_client(&link, &ServerMessage::Fault { ticket, status });
                     if let Some(doom) = doom {
                         faults::meet(doom, &link).await;
                     }
@@ -114,13 +103,13 @@ impl Reception {
             ClientMessage::Layout { ticket } => {
                 let view = handle.view();
                 let up = view.layout.members.iter().map(|member| view.is_up(member.id)).collect();
-                say(link, &ServerMessage::Layout { ticket, layout: (*view.layout).clone(), up });
+                send_to_client(link, &ServerMessage::Layout { ticket, layout: (*view.layout).clone(), up });
             }
         }
     }
 }
 
-impl Inbound for Reception {
+impl Inbound for QuicDispatcher {
     fn on_frames(&self, from: NodeId, _: Class, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
         let lanes = handle.lanes();
@@ -128,12 +117,13 @@ impl Inbound for Reception {
         for frame in frames {
             match codec::decode::<Vec<PeerMessage>>(&frame, self.frame_bytes_max) {
                 Ok(messages) => {
-                    let messages = if handle.is_starting() { handle.turn_away(from, messages) } else { messages };
+                    let messages =
+                        if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
                     Parcel::sort(messages, frame.len(), &mut by_lane);
                 }
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
-                        tracing::warn!(?from, refused, %error, "a peer's frame is no message");
+                        tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");
                     }
                 }
             }
@@ -151,27 +141,27 @@ impl Inbound for Reception {
     }
 
     fn on_datagram(&self, from: NodeId, datagram: Bytes) {
-        self.tell_gossip(GossipInput::Datagram { from, bytes: datagram });
+        self.send_to_gossip(GossipInput::Datagram { from, bytes: datagram });
     }
 
     fn on_up(&self, node: NodeId) {
-        self.tell_gossip(GossipInput::LinkUp(node));
+        self.send_to_gossip(GossipInput::LinkUp(node));
     }
 
     fn on_down(&self, node: NodeId, why: &str) {
         tracing::debug!(?node, why, "the link is down");
-        self.tell_gossip(GossipInput::LinkDown(node));
+        self.send_to_gossip(GossipInput::LinkDown(node));
     }
 
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
         for frame in frames {
             match codec::decode::<ClientMessage>(&frame, self.frame_bytes_max) {
-                Ok(message) => self.take_client_message(&handle, link, message),
+                Ok(message) => self.handle_client_message(&handle, link, message),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         let client = link.peer().name();
-                        tracing::warn!(client, remote = %link.remote(), refused, %error, "a client's frame is no message");
+                        tracing::warn!(client, remote = %link.remote(), refused, %error, "cannot decode a client's frame");
                     }
                     link.close(CloseCode::BadFrame, &error.to_string());
                     return;
@@ -209,6 +199,9 @@ impl Parcel {
     }
 }
 
+#[doc(hidden)]
+pub use QuicDispatcher as Reception;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -217,7 +210,7 @@ mod tests {
     use crate::wire::message::Body;
 
     #[test]
-    fn messages_go_to_the_lanes_of_their_partitions_and_weigh_what_their_frames_do() {
+    fn messages_are_routed_by_partition_and_charged_their_frame_size() {
         let message =
             |partition| PeerMessage { partition: Partition(partition), body: Body::Pull { have: Context::default() } };
         for lanes in [1, 2] {

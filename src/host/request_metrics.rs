@@ -11,7 +11,7 @@ use crate::wire::status::{RequestStatus, TOOK_US};
 /// The request counters of one lane.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct Requests {
+pub struct RequestMetrics {
     under_way: AtomicUsize,
     done: AtomicU64,
     /// Failed requests per error code, indexed like [`WORDS`].
@@ -21,11 +21,11 @@ pub struct Requests {
     took_us: AtomicU64,
 }
 
-impl Requests {
+impl RequestMetrics {
     /// Counts a request that arrived at the monotonic time `since_us` as in flight until the returned guard is dropped.
-    pub fn begin(self: &Arc<Self>, since_us: u64) -> UnderWay {
+    pub fn begin(self: &Arc<Self>, since_us: u64) -> InFlight {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        UnderWay { requests: self.clone(), since_us }
+        InFlight { requests: self.clone(), since_us }
     }
 
     pub fn under_way(&self) -> usize {
@@ -66,12 +66,12 @@ impl Requests {
 }
 
 /// Counts a request as in flight until it is dropped.
-pub struct UnderWay {
-    requests: Arc<Requests>,
+pub struct InFlight {
+    requests: Arc<RequestMetrics>,
     since_us: u64,
 }
 
-impl UnderWay {
+impl InFlight {
     /// Records the request's result and latency.
     pub fn end(self, result: &Result<Reply, RequestError>, now_us: u64) {
         self.requests.count(result, self.waited_us(now_us));
@@ -82,19 +82,22 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.requests.under_way.fetch_sub(1, Ordering::Relaxed);
     }
 }
+
+#[doc(hidden)]
+pub use {InFlight as UnderWay, RequestMetrics as Requests};
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_counted_by_their_word_and_the_time_of_those_that_took_some() {
-        let requests = Arc::new(Requests::default());
+    fn responses_are_counted_by_error_code_and_refusals_skip_the_histogram() {
+        let requests = Arc::new(RequestMetrics::default());
         let waits = requests.begin(1_000);
         requests.begin(1_000).end(&Ok(Reply::Bool(true)), 1_000 + TOOK_US[0]);
         requests.begin(1_000).end(&Ok(Reply::Bool(true)), 1_001 + TOOK_US[0]);
@@ -104,9 +107,9 @@ mod tests {
         let mut status = RequestStatus::default();
         requests.tell(&mut status);
         requests.tell(&mut status);
-        assert_eq!(status.under_way, 2, "one, told twice");
+        assert_eq!(status.under_way, 2, "one request, reported twice");
         assert_eq!((status.answers["OK"], status.answers["OVERLOADED"], status.answers["TIMEOUT"]), (4, 2, 2));
-        assert_eq!(status.answers["WRONGTYPE"], 0, "it is there before the first");
+        assert_eq!(status.answers["WRONGTYPE"], 0, "exported before its first increment");
         assert_eq!((status.took[0], status.took[1], status.took[TOOK_US.len()]), (2, 2, 2));
         assert_eq!(status.took.iter().sum::<u64>(), 6, "a refusal takes no time");
         drop(waits);

@@ -1,0 +1,205 @@
+//! Assembles a node's status from its lanes and its node-wide counters.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Handle;
+use crate::data::id::NodeId;
+use crate::host::clock;
+use crate::host::inbox::{LaneInput, LaneSender};
+use crate::node::shard::ShardStatus;
+use crate::wire::counters::COUNTERS;
+use crate::wire::status::{
+    AbsenceStatus, CERTIFICATE_DAYS, DISK_FREE, DISK_LOW, DISK_NEEDED, HINT_BYTES_MAX, HINTS_FULLEST, LANES_SILENT,
+    LAYOUT_HASH, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, TIME, WALL_CLOCK,
+};
+
+/// How long a status request waits for all lanes together. It is shorter than the caller's timeout, so that the caller
+/// learns of an unresponsive lane.
+const STATUS_WAIT: Duration = Duration::from_secs(1);
+
+impl Handle {
+    /// Collects and sums the status of all lanes. For a lane that does not respond, for example because its disk hangs,
+    /// the previous status is used.
+    async fn query_lanes(&self) -> LaneTotals {
+        let ask = |lane: &LaneSender| {
+            let (reply, answer) = oneshot::channel();
+            lane.try_send(LaneInput::Status(reply)).is_ok().then_some(answer)
+        };
+        let answers: Vec<_> = self.inner.lanes.iter().map(ask).collect();
+        let latest = Instant::from_std(clock::instant_in(STATUS_WAIT.as_micros() as u64));
+        let mut parts = Vec::new();
+        for answer in answers {
+            parts.push(match answer {
+                Some(answer) => tokio::time::timeout_at(latest, answer).await.ok().and_then(Result::ok),
+                None => None,
+            });
+        }
+        LaneTotals::sum(parts, &mut self.inner.last_status.lock().expect("no code panics under the lock"))
+    }
+
+    /// Returns this node's status, after querying every lane.
+    pub async fn status(&self) -> NodeStatus {
+        let LaneTotals { sum, mut counters } = self.query_lanes().await;
+        let shared = &self.inner.shared;
+        counters.insert("commits_total".into(), shared.commits.load(Ordering::Relaxed));
+        counters.insert("commit_steps_total".into(), shared.commit_inputs.load(Ordering::Relaxed));
+        counters.insert("syncs_under_way".into(), sum.pulls);
+        counters.insert(HINT_BYTES_MAX.into(), sum.hint_bytes_max);
+        counters.insert(DISK_LOW.into(), shared.disk.low.load(Ordering::Relaxed).into());
+        counters.insert(DISK_FREE.into(), shared.disk.free_bytes.load(Ordering::Relaxed));
+        counters.insert(DISK_NEEDED.into(), shared.disk.needed_bytes.load(Ordering::Relaxed));
+        counters.insert(OUTVOTED.into(), shared.peers.is_outvoted().into());
+        counters.insert(WALL_CLOCK.into(), clock::machine_wall_ms());
+        counters.insert(TIME.into(), clock::wall_ms());
+        counters.insert(LAYOUT_HASH.into(), self.view().layout.hash());
+        counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
+        let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
+        let traffic = &shared.traffic;
+        for (name, count) in [
+            ("foreground_sent_bytes_total", traffic.foreground_sent_bytes.load(Ordering::Relaxed)),
+            ("background_sent_bytes_total", traffic.background_sent_bytes.load(Ordering::Relaxed)),
+            ("links_accepted_total", net.links_accepted),
+            ("handshakes_failed_total", net.handshakes_failed),
+            ("clients_refused_total", clients),
+            ("strangers_refused_total", strangers),
+            ("frames_broken_total", net.bad_frames),
+            ("frames_refused_total", traffic.refused.load(Ordering::Relaxed)),
+            ("messages_dropped_total", traffic.dropped.load(Ordering::Relaxed)),
+        ] {
+            counters.insert(name.into(), count);
+        }
+        let mut requests = RequestStatus::default();
+        self.inner.lanes.iter().for_each(|lane| lane.requests.tell(&mut requests));
+        let view = self.view();
+        let me = self.inner.me;
+        let name_of = |node: NodeId| view.name_of(node).to_string();
+        NodeStatus {
+            node: me,
+            name: self.name().into(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            incarnation: self.inner.incarnation,
+            uptime_ms: (clock::mono_us() - self.inner.started_us) / 1_000,
+            layout: view.layout.version,
+            partitions_owned: view.partitions_owned(me).count() as u32,
+            partitions: view.layout.partitions.into(),
+            hints: sum.hints,
+            hint_bytes: sum.hint_bytes,
+            hints_for: sum.hints_for.into_iter().map(|(node, count)| (name_of(node), count)).collect(),
+            log_entries: sum.log_entries,
+            peer_lag: sum.peer_lag.into_iter().map(|(node, lag)| (name_of(node), lag)).collect(),
+            behind: sum.behind,
+            unheard: sum.unheard,
+            garbage: sum.garbage,
+            scrub: sum.scrub,
+            sync: sum.sync,
+            requests,
+            held: sum.held,
+            store_bytes: shared.disk.store_bytes.load(Ordering::Relaxed),
+            fenced: shared.store.fenced().or(sum.fenced_out.map(String::from)),
+            faults: shared.faults.as_ref().map(|faults| faults.status(&view)),
+            peers: view
+                .peers_of(me)
+                .map(|member| PeerStatus {
+                    node: member.id,
+                    name: member.name.clone(),
+                    zone: member.zone.clone(),
+                    quic: member.quic.clone(),
+                    up: view.is_up(member.id),
+                    connected: shared.peers.connected(member.id),
+                    absence: sum.absences.get(&member.id).map(|absence| AbsenceStatus {
+                        for_ms: absence.for_us / 1_000,
+                        left_ms: absence.left_us.map(|left_us| left_us / 1_000),
+                        fenced: absence.fenced,
+                    }),
+                })
+                .collect(),
+            counters,
+        }
+    }
+}
+
+/// The status of all lanes of a node, summed.
+struct LaneTotals {
+    sum: ShardStatus,
+    counters: BTreeMap<String, u64>,
+}
+
+impl LaneTotals {
+    /// Sums `parts`, substituting the entry in `last` for each lane that did not respond, and updates `last`.
+    fn sum(parts: Vec<Option<ShardStatus>>, last: &mut [ShardStatus]) -> Self {
+        // Export every counter from the start, so that monitoring sees its first increment.
+        let counted = COUNTERS.iter().filter(|(name, _)| name.ends_with("_total"));
+        let counters = counted.map(|(name, _)| (name.to_string(), 0)).collect();
+        let mut totals = Self { sum: ShardStatus::default(), counters };
+        let mut unresponsive = 0;
+        for (part, last) in parts.into_iter().zip(last) {
+            match part {
+                Some(part) => *last = part,
+                None => {
+                    unresponsive += 1;
+                    // The lane's current replication lag is unknown.
+                    totals.sum.unheard += 1;
+                }
+            }
+            totals.add(last.clone());
+        }
+        totals.counters.insert(LANES_SILENT.into(), unresponsive);
+        totals
+    }
+
+    fn add(&mut self, part: ShardStatus) {
+        let sum = &mut self.sum;
+        sum.hints += part.hints;
+        sum.hint_bytes += part.hint_bytes;
+        sum.hint_bytes_max += part.hint_bytes_max;
+        let full = part.hint_bytes.saturating_mul(1_000) / part.hint_bytes_max.max(1);
+        let fullest = self.counters.entry(HINTS_FULLEST.into()).or_insert(0);
+        *fullest = full.max(*fullest);
+        sum.log_entries += part.log_entries;
+        sum.behind += part.behind;
+        sum.unheard += part.unheard;
+        sum.pulls += part.pulls;
+        sum.garbage += part.garbage;
+        sum.scrub.add(&part.scrub);
+        sum.sync.add(&part.sync);
+        sum.fenced_out = sum.fenced_out.or(part.fenced_out);
+        sum.absences.extend(part.absences);
+        sum.held = [sum.held.take(), part.held].into_iter().flatten().max_by_key(|held| held.for_ms);
+        for (node, count) in part.hints_for {
+            *sum.hints_for.entry(node).or_insert(0) += count;
+        }
+        for (node, count) in part.peer_lag {
+            *sum.peer_lag.entry(node).or_insert(0) += count;
+        }
+        for (name, count) in part.stats.iter() {
+            *self.counters.entry(name.to_string()).or_insert(0) += count;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unresponsive_lane_contributes_its_last_status() {
+        let part = |hints, reads| {
+            let mut part = ShardStatus { hints, peer_lag: [(NodeId(2), hints)].into(), ..ShardStatus::default() };
+            part.stats.add("reads_total", reads);
+            part
+        };
+        let mut last = vec![ShardStatus::default(); 2];
+        let totals = LaneTotals::sum(vec![Some(part(3, 10)), Some(part(4, 20))], &mut last);
+        assert_eq!((totals.sum.hints, totals.sum.unheard, totals.counters[LANES_SILENT]), (7, 0, 0));
+        let totals = LaneTotals::sum(vec![Some(part(0, 11)), None], &mut last);
+        assert_eq!((totals.sum.hints, totals.sum.peer_lag[&NodeId(2)]), (4, 4));
+        assert_eq!((totals.sum.unheard, totals.counters[LANES_SILENT]), (1, 1), "its lag is unknown");
+        assert_eq!(totals.counters["reads_total"], 31, "no counter falls");
+        assert_eq!(totals.counters["hedges_total"], 0, "exported before its first increment");
+    }
+}
