@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 use crate::data::consistency::Receipt;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
-use crate::host::clock;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
+use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
@@ -142,6 +142,14 @@ impl Handle {
         let now_us = clock::mono_us();
         let reply = ReplyTo::Door { reply, under_way: lane.requests.begin(now_us), sole };
         self.enter(lane, request, refusal, now_us, reply);
+    }
+
+    /// Returns how many commands one pipelining connection should have in flight now; at least 1. The window shrinks as
+    /// the node fills up, which slows clients down before their requests would be refused.
+    pub(crate) fn pipeline_window(&self) -> usize {
+        let lanes = || self.inner.lanes.iter().map(|lane| &lane.requests);
+        let limit = lanes().map(|lane| lane.concurrency_limit()).sum();
+        admission::pipeline_window(limit, lanes().map(|lane| lane.under_way()).sum(), self.inner.requests_max)
     }
 
     /// Notifies the lanes that a client with requests in flight has disconnected, so that they cancel those requests.

@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, ScanRequest};
+use crate::host::clock;
 use crate::host::reply::{ReplyTo, ScanReplyTo};
 use crate::host::request_metrics::RequestMetrics;
 use crate::node::shard::ShardStatus;
@@ -58,6 +59,20 @@ impl LaneInput {
     }
 }
 
+/// An input in the channel.
+struct Queued {
+    input: LaneInput,
+    /// The monotonic time of arrival of peer messages and scans; 0 for other inputs. A request carries its own.
+    arrived_us: u64,
+}
+
+impl Queued {
+    fn new(input: LaneInput) -> Self {
+        let can_expire = matches!(input, LaneInput::Messages { .. } | LaneInput::Scan { .. });
+        Self { input, arrived_us: if can_expire { clock::mono_us() } else { 0 } }
+    }
+}
+
 /// The number of queued inputs and the approximate memory held by peer messages and large requests among them.
 #[derive(Debug, Default)]
 struct Waiting {
@@ -88,13 +103,16 @@ impl Waiting {
 pub fn queue() -> (LaneSender, Inbox) {
     let (sender, inputs) = mpsc::unbounded_channel();
     let waiting = Arc::new(Waiting::default());
-    (LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() }, Inbox { inputs, waiting })
+    (
+        LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() },
+        Inbox { inputs, waiting, last_arrived_us: 0 },
+    )
 }
 
 /// The sending end of a lane's inbox.
 #[derive(Clone)]
 pub struct LaneSender {
-    inputs: mpsc::UnboundedSender<LaneInput>,
+    inputs: mpsc::UnboundedSender<Queued>,
     waiting: Arc<Waiting>,
     pub requests: Arc<RequestMetrics>,
 }
@@ -107,7 +125,7 @@ impl LaneSender {
         if self.waiting.put_in(&input) >= QUEUE_MAX {
             return Err(self.waiting.take_out(input));
         }
-        self.inputs.send(input).map_err(|error| self.waiting.take_out(error.0))
+        self.inputs.send(Queued::new(input)).map_err(|error| self.waiting.take_out(error.0.input))
     }
 
     /// Queues a control notification, such as a membership change, even if the inbox is full.
@@ -117,7 +135,7 @@ impl LaneSender {
     pub fn tell(&self, news: LaneInput) {
         self.waiting.put_in(&news);
         // A stopped lane needs no notifications.
-        let _ = self.inputs.send(news);
+        let _ = self.inputs.send(Queued::new(news));
     }
 
     /// The approximate memory held by queued peer messages and large requests.
@@ -128,8 +146,9 @@ impl LaneSender {
 
 /// The receiving end of a lane's inbox.
 pub struct Inbox {
-    inputs: mpsc::UnboundedReceiver<LaneInput>,
+    inputs: mpsc::UnboundedReceiver<Queued>,
     waiting: Arc<Waiting>,
+    last_arrived_us: u64,
 }
 
 impl Inbox {
@@ -138,13 +157,23 @@ impl Inbox {
     }
 
     pub async fn recv(&mut self) -> Option<LaneInput> {
-        let input = self.inputs.recv().await?;
-        Some(self.waiting.take_out(input))
+        let queued = self.inputs.recv().await?;
+        Some(self.open(queued))
     }
 
     pub fn try_recv(&mut self) -> Result<LaneInput, TryRecvError> {
-        let input = self.inputs.try_recv()?;
-        Ok(self.waiting.take_out(input))
+        let queued = self.inputs.try_recv()?;
+        Ok(self.open(queued))
+    }
+
+    fn open(&mut self, queued: Queued) -> LaneInput {
+        self.last_arrived_us = queued.arrived_us;
+        self.waiting.take_out(queued.input)
+    }
+
+    /// The monotonic time at which the most recently received input was queued, if it was a scan or peer messages.
+    pub(super) fn last_arrived_us(&self) -> u64 {
+        self.last_arrived_us
     }
 }
 

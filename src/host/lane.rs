@@ -8,14 +8,16 @@
 //! fails or the store hangs, the lane discards the batch's output, fails every request in flight and refuses all later
 //! ones.
 
-use std::collections::{HashMap, VecDeque};
+mod admit;
+mod outbound;
+
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::task::{self, JoinHandle};
 use tokio::time::{Instant, Sleep};
@@ -26,8 +28,7 @@ use crate::data::op::{RequestError, Response};
 use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::inbox::{Inbox, LaneInput, LaneSender, queue};
-use crate::host::peers;
-use crate::host::reply::{ANSWER_BYTES_MAX, ReplyTo, ScanReplyTo, reply_bytes};
+use crate::host::reply::ScanReplyTo;
 use crate::host::shared::LaneShared;
 use crate::node::plight::Plight;
 use crate::node::replica::Turn;
@@ -35,9 +36,9 @@ use crate::node::shard::Shard;
 use crate::node::turn::{Input, Outbox, Traffic};
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
-use crate::wire::codec;
-use crate::wire::frame::{Class, FrameError};
-use crate::wire::message::{Body, PeerMessage, Reading, Refusal, Rows, row_bytes};
+use crate::wire::message::{PeerMessage, Refusal};
+
+use admit::{Admission, EXPIRED, RunningRequest};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. The first input of a batch waits
 /// for the last, and other tasks on the thread wait for the whole batch.
@@ -45,8 +46,6 @@ const BATCH_INPUTS_MAX: usize = 512;
 const BATCH_US_MAX: u64 = 5_000;
 /// A batch ends once it has written this many bytes.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// Messages to the same peer are packed into frames of about this size.
-const FRAME_MESSAGES_BYTES: usize = 128 << 10;
 /// The longest sleep of an idle lane.
 const IDLE_MS: u64 = 1_000;
 
@@ -76,17 +75,17 @@ impl Timer {
     }
 }
 
-/// A fast hasher for tickets. The lane assigns them itself, so clients cannot force collisions.
+/// A fast hasher without a secret key, for values where forced collisions are impossible (tickets) or harmless.
 #[derive(Default)]
-struct TicketHasher(u64);
+struct FastHasher(u64);
 
-impl Hasher for TicketHasher {
+impl Hasher for FastHasher {
     fn write(&mut self, bytes: &[u8]) {
-        self.0 = hash64(bytes);
+        self.0 = mix64(self.0) ^ hash64(bytes);
     }
 
-    fn write_u64(&mut self, ticket: u64) {
-        self.0 = mix64(ticket);
+    fn write_u64(&mut self, value: u64) {
+        self.0 = mix64(self.0 ^ value);
     }
 
     fn finish(&self) -> u64 {
@@ -116,6 +115,14 @@ struct PreparedBatch {
     stop: bool,
 }
 
+/// Messages from one peer that have not been handled yet.
+struct Incoming {
+    from: NodeId,
+    messages: std::vec::IntoIter<PeerMessage>,
+    /// The monotonic time at which they entered the inbox.
+    arrived_us: u64,
+}
+
 /// The task state of one lane: its shard, its inbox and the clients that await a response.
 pub struct Lane {
     number: usize,
@@ -123,15 +130,16 @@ pub struct Lane {
     shared: Arc<LaneShared>,
     inputs: Inbox,
     timer: Timer,
-    replies: HashMap<u64, ReplyTo, BuildHasherDefault<TicketHasher>>,
-    scans: HashMap<u64, ScanReplyTo, BuildHasherDefault<TicketHasher>>,
+    admission: Admission,
+    replies: HashMap<u64, RunningRequest, BuildHasherDefault<FastHasher>>,
+    scans: HashMap<u64, ScanReplyTo, BuildHasherDefault<FastHasher>>,
     next: u64,
     failed: Option<String>,
     view: Arc<View>,
     /// Refusals generated locally for messages that could not be sent. They are the first inputs of the next batch.
     unsent: Vec<Input>,
-    /// The sender and the remaining messages of a frame that did not fit in the previous batch.
-    rest: Option<(NodeId, std::vec::IntoIter<PeerMessage>)>,
+    /// The messages of a frame that did not fit in the previous batch.
+    rest: Option<Incoming>,
     /// The number of inputs in the current batch.
     taken: usize,
     /// The monotonic time at which the current batch began.
@@ -149,6 +157,7 @@ impl Lane {
             shared,
             inputs,
             timer: Timer::new(),
+            admission: Admission::new(sender.requests.clone()),
             replies: HashMap::default(),
             scans: HashMap::default(),
             next: 0,
@@ -199,7 +208,7 @@ impl Lane {
             let due_us = match self.failed {
                 Some(_) => u64::MAX,
                 None if !self.unsent.is_empty() => 0,
-                None => self.shard.poll_timeout(),
+                None => self.shard.poll_timeout().min(self.admission.poll_timeout()),
             };
             if due_us <= now_us {
                 return Some(None);
@@ -218,10 +227,14 @@ impl Lane {
         let PreparedBatch { batch, mut out, unhandled, stop } = self.prepare_batch(first);
         if self.failed.is_none() {
             let shared = self.shared.clone();
+            let sync_since_us = out.sync.then(clock::mono_us);
             let result = match batch {
                 Ok(batch) => shared.commit(self.number, batch, out.sync).await,
                 Err(error) => Err(error),
             };
+            if let Some(since_us) = sync_since_us {
+                self.admission.fsync_us = clock::mono_us() - since_us;
+            }
             if let Err(error) = result {
                 self.fail(error, &mut out);
                 if let Some(input) = unhandled {
@@ -276,10 +289,13 @@ impl Lane {
                 result = self.shard.handle(now, refusal, &mut turn, &mut out);
             }
         }
+        if self.failed.is_none() && result.is_ok() {
+            result = self.admit_waiting(now, &mut turn, &mut out);
+        }
         if result.is_ok()
-            && let Some((from, messages)) = self.rest.take()
+            && let Some(incoming) = self.rest.take()
         {
-            result = self.handle_messages(now, from, messages, &mut turn, &mut out);
+            result = self.handle_messages(now, incoming, &mut turn, &mut out);
         }
         // Handle inputs that arrived during the yield before timers, so that a reply already here is not timed out.
         let mut input = match self.rest {
@@ -321,30 +337,29 @@ impl Lane {
     fn handle_messages(
         &mut self,
         now: Now,
-        from: NodeId,
-        mut messages: std::vec::IntoIter<PeerMessage>,
+        mut incoming: Incoming,
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let low = self.shared.disk.low.load(Ordering::Relaxed);
-        while let Some(message) = messages.next() {
+        let (from, waited_us) = (incoming.from, now.mono_us.saturating_sub(incoming.arrived_us));
+        while let Some(message) = incoming.messages.next() {
             self.taken += 1;
             if let Some(cause) = &self.failed {
                 let refusal = Refusal::StoreFailed { cause: cause.clone() };
                 refuse_message(&self.shared.name, refusal, from, message, out);
             } else if low && message.body.grows() {
-                let refusal = Refusal::Busy { cause: DISK_LOW.to_string() };
-                refuse_message(&self.shared.name, refusal, from, message, out);
+                self.refuse_peer(from, message, DISK_LOW, out);
             } else {
-                let result = self.shard.handle(now, Input::Message { from, message }, turn, out);
+                let result = self.admit_peer(now, from, message, waited_us, turn, out);
                 if result.is_err() {
                     // The next batch refuses the remaining messages, so their sender need not wait for a timeout.
-                    self.rest = Some((from, messages));
+                    self.rest = Some(incoming);
                     return result;
                 }
             }
-            if messages.len() > 0 && self.is_batch_full(turn) {
-                self.rest = Some((from, messages));
+            if incoming.messages.len() > 0 && self.is_batch_full(turn) {
+                self.rest = Some(incoming);
                 break;
             }
         }
@@ -369,36 +384,35 @@ impl Lane {
             return Ok(());
         }
         match input {
-            LaneInput::Request { mut request, reply, .. } => {
+            LaneInput::Request { request, reply, .. } => {
                 if self.shared.disk.low.load(Ordering::Relaxed) && request.op.asks_for_room() {
-                    reply.answer(disk_low(&self.shared.name), now.mono_us);
+                    self.refuse_client(now, reply, DISK_LOW);
                     return Ok(());
                 }
-                let waited_us = reply.waited_us(now.mono_us);
-                if reply.is_given_up() || waited_us > 0 && waited_us >= request.timeout_us {
-                    reply.answer(expired_in_queue(&self.shared.name), now.mono_us);
-                    return Ok(());
-                }
-                request.timeout_us -= waited_us;
-                let ticket = self.ticket();
-                let sole = reply.is_sole();
-                self.replies.insert(ticket, reply);
-                self.shard.handle(now, Input::Request { ticket, request, sole }, turn, out)
+                self.admit_client(now, request, reply, turn, out)
             }
             LaneInput::Left => {
                 // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.shared.left[self.number].swap(false, Ordering::SeqCst);
-                let left = self.replies.iter().filter(|(_, reply)| reply.is_given_up()).map(|(ticket, _)| *ticket);
+                let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
                 let left = Input::Left(left.collect());
                 self.shard.handle(now, left, turn, out)
             }
-            LaneInput::Scan { scan, reply } => {
+            LaneInput::Scan { mut scan, reply } => {
+                let waited_us = reply.waited_us(self.inputs.last_arrived_us(), now.mono_us);
+                if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
+                    reply.answer(Err(RequestError::Overloaded(format!("{}: {EXPIRED}", self.shared.name))));
+                    return Ok(());
+                }
+                scan.timeout_us -= waited_us;
                 let ticket = self.ticket();
                 self.scans.insert(ticket, reply);
                 self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
             }
             LaneInput::Messages { from, messages, .. } => {
-                self.handle_messages(now, from, messages.into_iter(), turn, out)
+                let incoming =
+                    Incoming { from, messages: messages.into_iter(), arrived_us: self.inputs.last_arrived_us() };
+                self.handle_messages(now, incoming, turn, out)
             }
             LaneInput::View(view) => {
                 self.view = view.clone();
@@ -430,77 +444,20 @@ impl Lane {
             mutation,
         });
         self.failed = Some(cause.clone());
+        self.refuse_waiting(Some(&cause), out);
         let answered_scans: Vec<u64> = out.pages.iter().map(|(ticket, _)| *ticket).collect();
         for (_, scan) in self.scans.extract_if(|ticket, _| !answered_scans.contains(ticket)) {
             scan.answer(Err(RequestError::StoreFailed { node: name.clone(), cause: cause.clone(), mutation: false }));
         }
         // The remaining requests were answered in the discarded batch, so their outcome is unknown.
         let answered: Vec<u64> = out.replies.iter().map(|(ticket, _)| *ticket).collect();
-        for (ticket, reply) in std::mem::take(&mut self.replies) {
+        for (ticket, running) in std::mem::take(&mut self.replies) {
             if answered.contains(&ticket) {
-                self.replies.insert(ticket, reply);
+                self.replies.insert(ticket, running);
             } else {
                 let result =
                     Err(RequestError::StoreFailed { node: name.clone(), cause: cause.clone(), mutation: true });
-                reply.answer(Response { result, receipt: Default::default() }, now.mono_us);
-            }
-        }
-    }
-
-    fn flush_outbox(&mut self, out: Outbox) {
-        let mut frames: Vec<(NodeId, Traffic, Vec<PeerMessage>, usize)> = Vec::new();
-        for (node, traffic, message) in out.sends {
-            let size = encoded_size(&message);
-            let instead = (size > ANSWER_BYTES_MAX).then(|| message.too_large(ANSWER_BYTES_MAX)).flatten();
-            let message = instead.unwrap_or(message);
-            let open = frames.iter_mut().rev().find(|frame| frame.0 == node && frame.1 == traffic);
-            match open {
-                Some(frame) if frame.3 + size <= FRAME_MESSAGES_BYTES => {
-                    frame.2.push(message);
-                    frame.3 += size;
-                }
-                _ => frames.push((node, traffic, vec![message], size)),
-            }
-        }
-        let mut frames: VecDeque<_> = frames.into();
-        while let Some((node, traffic, mut messages, _)) = frames.pop_front() {
-            let counts = &self.shared.traffic;
-            let (class, sent_bytes) = match traffic {
-                Traffic::Foreground => (Class::Foreground, &counts.foreground_sent_bytes),
-                Traffic::Background => (Class::Background, &counts.background_sent_bytes),
-            };
-            let frame: Bytes = codec::encode(&messages);
-            // `Peers` counts failed sends. Requests are refused locally at once; anti-entropy repairs the rest.
-            let sent = self.shared.peers.send(node, class, &frame);
-            if let Err(peers::SendError::Unframeable(FrameError::TooLarge { max, .. })) = &sent {
-                if messages.len() > 1 {
-                    // Send the messages one by one, so that only the oversized one fails.
-                    frames.extend(messages.into_iter().map(|message| (node, traffic, vec![message], 0)));
-                    continue;
-                }
-                if let Some(instead) = messages.pop_if(|message| message.too_large(*max).is_some()) {
-                    frames.extend(instead.too_large(*max).map(|instead| (node, traffic, vec![instead], 0)));
-                    continue;
-                }
-            }
-            if let Err(error) = sent {
-                let refusal = Refusal::Busy { cause: error.to_string() };
-                let name = self.view.name_of(node);
-                let answers = messages.into_iter().filter_map(|message| message.refused(name, refusal.clone()));
-                self.unsent.extend(answers.map(|message| Input::Message { from: node, message }));
-            } else {
-                sent_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
-            }
-        }
-        let now_us = if out.replies.is_empty() { 0 } else { clock::mono_us() };
-        for (ticket, response) in out.replies {
-            if let Some(reply) = self.replies.remove(&ticket) {
-                reply.answer(response, now_us);
-            }
-        }
-        for (ticket, page) in out.pages {
-            if let Some(reply) = self.scans.remove(&ticket) {
-                reply.answer(page);
+                running.reply.answer(Response { result, receipt: Default::default() }, now.mono_us);
             }
         }
     }
@@ -519,6 +476,7 @@ impl Lane {
                 RequestError::Stopping { node: name.clone() }
             }
         });
+        self.refuse_waiting(None, &mut out);
         self.flush_outbox(out);
     }
 
@@ -529,20 +487,6 @@ impl Lane {
 }
 
 const DISK_LOW: &str = "the disk is nearly full: free some space";
-
-fn disk_low(name: &str) -> Response {
-    let error = RequestError::Overloaded(format!("{name}: {DISK_LOW}"));
-    Response { result: Err(error), receipt: Default::default() }
-}
-
-/// The response to a request that expired or was cancelled in the queue. Its client may have issued later writes, so
-/// the request must not run now.
-fn expired_in_queue(name: &str) -> Response {
-    let error = RequestError::Overloaded(format!(
-        "{name}: the request expired or was cancelled in the queue; it was not executed"
-    ));
-    Response { result: Err(error), receipt: Default::default() }
-}
 
 /// Refuses an input on behalf of a lane whose store has failed.
 fn refuse(name: &str, cause: &str, input: LaneInput, out: &mut Outbox) {
@@ -570,24 +514,6 @@ fn refuse(name: &str, cause: &str, input: LaneInput, out: &mut Outbox) {
 
 fn refuse_message(name: &str, refusal: Refusal, from: NodeId, message: PeerMessage, out: &mut Outbox) {
     out.sends.extend(message.refused(name, refusal).map(|answer| (from, Traffic::Foreground, answer)));
-}
-
-/// Estimates the encoded size of a message, for packing frames.
-fn encoded_size(message: &PeerMessage) -> usize {
-    match &message.body {
-        Body::Replicate { delta, .. } => 64 + delta.bytes(),
-        Body::ReadReply { result: Ok(Reading { rows: Rows::Held { rows, .. }, .. }), .. } => {
-            1024 + rows.iter().map(|(path, row)| row_bytes(path, row)).sum::<usize>()
-        }
-        Body::ForwardReply { response, .. } => 1024 + response.result.as_ref().map_or(0, reply_bytes),
-        Body::Forward { request, .. } => 1024 + request.op.payload_bytes(),
-        Body::ReadReply { .. } | Body::Repair { .. } => 1024,
-        Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
-        Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
-        // Each page gets a frame of its own.
-        Body::PullReply { .. } | Body::SyncPage { .. } | Body::ScanReply { .. } => FRAME_MESSAGES_BYTES,
-        _ => 128,
-    }
 }
 
 #[doc(hidden)]

@@ -10,6 +10,7 @@
 //! This layer owns the clock, the threads and the lifetime of sockets. It never interprets an operation: `node` makes
 //! those decisions and `net` moves the bytes.
 
+pub(crate) mod admission;
 pub mod blocking;
 pub mod breaker;
 pub mod clock;

@@ -278,6 +278,17 @@ impl Peers {
         self.0.peer(node).is_some_and(|peer| peer.current().is_some())
     }
 
+    /// The bytes of `class` that wait on the link to `node`; 0 without a link.
+    pub(super) fn queued_bytes(&self, node: NodeId, class: Class) -> usize {
+        self.0.peer(node).and_then(|peer| peer.current()).map_or(0, |link| link.waiting(class).0)
+    }
+
+    /// The smoothed round-trip time to the most distant connected member; 0 without links.
+    pub(super) fn longest_round_trip_us(&self) -> u64 {
+        let peers = self.0.peers.read().expect("no code panics under the lock");
+        peers.values().filter_map(|peer| peer.current()).map(|link| link.path().round_trip_us).max().unwrap_or(0)
+    }
+
     /// Returns true if so many members have a different layout that this node must refuse requests.
     pub fn is_outvoted(&self) -> bool {
         self.0.layouts.is_outvoted()

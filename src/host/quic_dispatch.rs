@@ -170,7 +170,11 @@ impl Inbound for QuicDispatcher {
         }
     }
 
-    fn on_client_gone(&self, _: &Link) {}
+    fn on_client_gone(&self, _: &Link) {
+        if let Some(handle) = self.handle() {
+            handle.left();
+        }
+    }
 }
 
 /// The messages for one lane from one network read.

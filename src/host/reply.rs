@@ -26,6 +26,18 @@ pub trait Answered: Send {
 
     /// The monotonic time at which the client disconnected, if it has.
     fn hung_up_us(&self) -> Option<u64>;
+
+    /// Returns true if the response can no longer reach the client. A client that has only closed its write side is
+    /// not gone.
+    fn is_gone(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the frontend generated the request's operation ID and never reuses it, unless the request is
+    /// marked `remember`. The node may then replace the ID before the request starts.
+    fn owns_op_id(&self) -> bool {
+        false
+    }
 }
 
 pub type Reply = Box<dyn Answered>;
@@ -35,6 +47,7 @@ pub type Reply = Box<dyn Answered>;
 pub struct HungUp {
     at_us: AtomicU64,
     has_waited: AtomicBool,
+    is_gone: AtomicBool,
 }
 
 impl HungUp {
@@ -52,6 +65,16 @@ impl HungUp {
         self.has_waited.store(true, Ordering::SeqCst);
     }
 
+    /// Records that the connection has ended, so that no response can be delivered any more.
+    pub(crate) fn close(&self) {
+        self.is_gone.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_gone.load(Ordering::SeqCst)
+    }
+
+    /// Returns true if the client has disconnected.
     pub fn has_begun(&self) -> bool {
         self.at_us().is_some()
     }
@@ -82,6 +105,10 @@ impl Answered for Awaited {
 
     fn hung_up_us(&self) -> Option<u64> {
         self.hung_up.at_us()
+    }
+
+    fn is_gone(&self) -> bool {
+        self.answer.is_closed()
     }
 }
 
@@ -170,16 +197,36 @@ impl ReplyTo {
         }
     }
 
+    /// Returns true if the request should not run any more. A read is cancelled once its response cannot be delivered,
+    /// and a mutation once its client has [given up](Self::is_given_up).
+    pub(super) fn is_cancelled(&self, is_read: bool) -> bool {
+        match self {
+            ReplyTo::Door { reply, .. } if is_read => reply.is_gone(),
+            ReplyTo::Native { link, .. } if is_read => link.end().is_some(),
+            _ => self.is_given_up(),
+        }
+    }
+
+    /// See [`Answered::owns_op_id`].
+    pub(super) fn owns_op_id(&self) -> bool {
+        matches!(self, ReplyTo::Door { reply, sole: true, .. } if reply.owns_op_id())
+    }
+
+    /// The bytes of earlier replies that wait on a native client's link; 0 for other clients.
+    pub(super) fn unread_bytes(&self) -> usize {
+        if let ReplyTo::Native { link, .. } = self { link.waiting(Class::Foreground).0 } else { 0 }
+    }
+
     /// The monotonic time at which the client stops waiting.
     fn until_us(&self, timeout_us: u64) -> u64 {
         let now_us = clock::mono_us();
         now_us.saturating_add(timeout_us.saturating_sub(self.waited_us(now_us)))
     }
 
-    /// How much of the request's timeout has elapsed. Always 0 for a client that waits indefinitely.
+    /// How much of the request's timeout has elapsed. This is 0 while a client that waits indefinitely is connected.
     pub fn waited_us(&self, now_us: u64) -> u64 {
         match self {
-            ReplyTo::Door { sole: true, .. } => 0,
+            ReplyTo::Door { sole: true, reply, .. } if reply.hung_up_us().is_none() => 0,
             ReplyTo::Door { under_way, .. } | ReplyTo::Native { under_way, .. } => under_way.waited_us(now_us),
             ReplyTo::Delete { reply, .. } => reply.waited_us(now_us),
         }
@@ -187,6 +234,19 @@ impl ReplyTo {
 }
 
 impl ScanReplyTo {
+    /// Returns true if the page can no longer reach the client.
+    pub(super) fn is_gone(&self) -> bool {
+        match self {
+            ScanReplyTo::Door(reply) => reply.is_closed(),
+            ScanReplyTo::Native { link, .. } => link.end().is_some(),
+        }
+    }
+
+    /// How much of the timeout of a scan that arrived at `arrived_us` has elapsed. A frontend waits indefinitely.
+    pub(super) fn waited_us(&self, arrived_us: u64, now_us: u64) -> u64 {
+        if matches!(self, ScanReplyTo::Native { .. }) { now_us.saturating_sub(arrived_us) } else { 0 }
+    }
+
     pub fn answer(self, page: Result<ScanPage, RequestError>) {
         match self {
             // The caller may have stopped waiting.
@@ -211,7 +271,8 @@ fn try_send_to_client(link: &Link, message: &ServerMessage) -> Result<(), SendEr
 /// Estimates the size of a reply. Returns 0 for kinds of reply that are always small.
 pub fn reply_bytes(reply: &op::Reply) -> usize {
     match reply {
-        op::Reply::Value(Some(value)) => value.len(),
+        op::Reply::Value(Some(value)) | op::Reply::Old { value: Some(value), .. } => value.len(),
+        op::Reply::Siblings { values, .. } => values.iter().map(Bytes::len).sum(),
         op::Reply::Values(values) => values.iter().flatten().map(Bytes::len).sum(),
         op::Reply::Members(members) | op::Reply::MemberPage { members, .. } => {
             members.iter().map(|member| member.len() + 8).sum()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::data::op::{Reply, RequestError, WORDS};
+use crate::host::admission::INITIAL_LIMIT;
 use crate::wire::status::{RequestStatus, TOOK_US};
 
 /// The request counters of one lane.
@@ -19,6 +20,8 @@ pub struct RequestMetrics {
     /// Latency histogram with the bounds in [`TOOK_US`], plus an overflow bucket.
     took: [AtomicU64; TOOK_US.len() + 1],
     took_us: AtomicU64,
+    /// The lane's concurrency limit, or 0 before the lane has published one.
+    concurrency_limit: AtomicUsize,
 }
 
 impl RequestMetrics {
@@ -30,6 +33,18 @@ impl RequestMetrics {
 
     pub fn under_way(&self) -> usize {
         self.under_way.load(Ordering::Relaxed)
+    }
+
+    /// The most client requests that the lane currently runs at once.
+    pub(super) fn concurrency_limit(&self) -> usize {
+        match self.concurrency_limit.load(Ordering::Relaxed) {
+            0 => INITIAL_LIMIT,
+            limit => limit,
+        }
+    }
+
+    pub(super) fn set_concurrency_limit(&self, limit: usize) {
+        self.concurrency_limit.store(limit, Ordering::Relaxed);
     }
 
     fn count(&self, result: &Result<Reply, RequestError>, took_us: u64) {

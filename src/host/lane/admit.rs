@@ -1,0 +1,474 @@
+//! Applies admission control to a lane's requests: starts them, queues them or refuses them.
+
+use std::collections::HashMap;
+use std::hash::{Hash, Hasher};
+use std::mem::discriminant;
+use std::sync::Arc;
+
+use super::outbound::{LARGE_CLASS, reply_payload_bytes};
+use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane, refuse, refuse_message};
+use crate::data::clock::Now;
+use crate::data::id::{NodeId, OpId};
+use crate::data::op::{Key, Request, RequestError, Response};
+use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LargeReads, Slot};
+use crate::host::clock;
+use crate::host::inbox::LaneInput;
+use crate::host::reply::{ReplyTo, reply_bytes};
+use crate::host::request_metrics::RequestMetrics;
+use crate::node::replica::Turn;
+use crate::node::turn::{Input, Outbox};
+use crate::storage::StoreError;
+use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
+
+/// While requests are waiting, the lane checks this often whether they have expired or may start.
+const POLL_US: u64 = 5_000;
+/// A read that blocks the lane for this long is presumed to have a reply of `PRESUMED_BYTES` until it is answered.
+/// Otherwise a whole burst of reads of one large value would start before the first reply reveals the size.
+const SLOW_READ_US: u64 = 2_000;
+const PRESUMED_BYTES: usize = 8 << 20;
+/// A large read does not start while more than this waits on the link that would carry its reply.
+const LINK_BYTES_MAX: usize = 8 << 20;
+/// The longest wait of a large replica read, which carries no timeout of its own. This is the default request timeout.
+const REPLICA_READ_WAIT_US: u64 = 2_000_000;
+/// A peer's read that has had no reply for this long (a duplicate that the shard ignored) releases its reservation.
+const PEER_READ_US_MAX: u64 = 30_000_000;
+
+pub(super) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
+const SHED: &str = "the node is overloaded and the request waited too long; it was not executed";
+pub(super) const TOO_MANY_LARGE_READS: &str = "too many large values are being read; the request was not executed";
+
+/// The admission state of one lane.
+pub(super) struct Admission {
+    limit: ConcurrencyLimit,
+    queue: ClientQueue<ClientRequest>,
+    large: LargeReads<LargeRead>,
+    /// Reads running on behalf of peers, with the monotonic time at which each started.
+    peer_reads: HashMap<(NodeId, Ticket), (RunningRead, u64)>,
+    /// Publishes the concurrency limit to the frontends.
+    metrics: Arc<RequestMetrics>,
+    /// The monotonic time of the next check for expired requests.
+    poll_us: u64,
+    /// The duration of the latest commit with an fsync since the limit was last adjusted.
+    pub(super) fsync_us: u64,
+}
+
+/// A client request that has not started.
+struct ClientRequest {
+    request: Request,
+    reply: ReplyTo,
+}
+
+/// A read that waits for room for its large reply.
+enum LargeRead {
+    Client(ClientRequest),
+    Peer { from: NodeId, message: PeerMessage, since_us: u64 },
+}
+
+/// A client request that the shard is running.
+pub(super) struct RunningRequest {
+    pub(super) reply: ReplyTo,
+    /// `None` for a large read, which is limited by bytes instead.
+    slot: Option<Slot>,
+    /// `None` for a mutation.
+    read: Option<RunningRead>,
+}
+
+#[derive(Clone, Copy)]
+struct RunningRead {
+    fingerprint: u64,
+    reserved_bytes: usize,
+}
+
+impl ClientRequest {
+    fn is_cancelled(&self) -> bool {
+        self.reply.is_cancelled(self.request.op.is_read())
+    }
+}
+
+impl RunningRequest {
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.reply.is_cancelled(self.read.is_some())
+    }
+}
+
+impl Admission {
+    pub(super) fn new(metrics: Arc<RequestMetrics>) -> Self {
+        Self {
+            limit: ConcurrencyLimit::new(),
+            queue: ClientQueue::new(),
+            large: LargeReads::new(),
+            peer_reads: HashMap::new(),
+            metrics,
+            poll_us: 0,
+            fsync_us: 0,
+        }
+    }
+
+    /// The monotonic time at which waiting requests need the next batch.
+    pub(super) fn poll_timeout(&self) -> u64 {
+        match (self.queue.is_empty(), self.large.is_empty()) {
+            (true, true) => u64::MAX,
+            (false, _) if self.limit.has_free_slot() => 0,
+            _ => self.poll_us,
+        }
+    }
+
+    /// Releases the resources of a client request finished by the batch that began at `batch_us`.
+    pub(super) fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> ReplyTo {
+        if let Some(slot) = running.slot {
+            self.limit.release(slot, response.result.is_ok(), batch_us);
+        }
+        if let Some(read) = running.read {
+            self.finish_read(read, response.result.as_ref().ok().map(reply_bytes));
+        }
+        running.reply
+    }
+
+    /// Releases the reservation of the peer's read that `message` answers. Returns false if it answers no such read.
+    pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &PeerMessage) -> bool {
+        let (Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }) = &message.body else { return false };
+        let Some((read, _)) = self.peer_reads.remove(&(to, *ticket)) else { return false };
+        self.finish_read(read, reply_payload_bytes(&message.body));
+        true
+    }
+
+    /// `bytes` is the size of the reply, or `None` if the read failed.
+    fn finish_read(&mut self, read: RunningRead, bytes: Option<usize>) {
+        if let Some(bytes) = bytes {
+            self.large.record(read.fingerprint, bytes);
+        }
+        if read.reserved_bytes > 0 {
+            self.large.release(read.reserved_bytes);
+            self.poll_us = 0;
+        }
+    }
+}
+
+impl Lane {
+    /// Starts a client's request if there is room for it, and queues it otherwise.
+    pub(super) fn admit_client(
+        &mut self,
+        now: Now,
+        request: Request,
+        reply: ReplyTo,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let client = ClientRequest { request, reply };
+        if self.admission.queue.is_empty() && self.admission.limit.has_free_slot() {
+            return self.start_or_defer(now, client, 0, turn, out);
+        }
+        let kind = if client.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
+        let timeout_us = client.request.timeout_us;
+        self.admission.queue.push(kind, client, timeout_us, now.mono_us);
+        Ok(())
+    }
+
+    /// Starts a request that has a free slot, unless it is a large read, which must wait for room for its reply.
+    fn start_or_defer(
+        &mut self,
+        now: Now,
+        client: ClientRequest,
+        queued_us: u64,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let Some(fingerprint) = request_fingerprint(&client.request) else {
+            return self.start_client(now, client, queued_us, None, turn, out);
+        };
+        if !self.admission.large.is_large(fingerprint) {
+            let read = RunningRead { fingerprint, reserved_bytes: 0 };
+            return self.start_client(now, client, queued_us, Some(read), turn, out);
+        }
+        let left_us = client.request.timeout_us.saturating_sub(queued_us.max(client.reply.waited_us(now.mono_us)));
+        self.defer_large(now, LargeRead::Client(client), fingerprint, left_us, out);
+        Ok(())
+    }
+
+    fn defer_large(&mut self, now: Now, read: LargeRead, fingerprint: u64, left_us: u64, out: &mut Outbox) {
+        self.admission.poll_us = 0;
+        if let Some(read) = self.admission.large.push(read, fingerprint, now.mono_us.saturating_add(left_us)) {
+            self.refuse_large(now, read, out);
+        }
+    }
+
+    /// Hands a client's request to the shard with the time it has left, or refuses it if it expired or was cancelled.
+    fn start_client(
+        &mut self,
+        now: Now,
+        client: ClientRequest,
+        queued_us: u64,
+        read: Option<RunningRead>,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let waited_us = queued_us.max(client.reply.waited_us(now.mono_us));
+        if client.is_cancelled() || waited_us > 0 && waited_us >= client.request.timeout_us {
+            if let Some(read) = read {
+                self.admission.finish_read(read, None);
+            }
+            self.refuse_client(now, client.reply, EXPIRED);
+            return Ok(());
+        }
+        let ClientRequest { mut request, reply } = client;
+        request.timeout_us -= waited_us;
+        if queued_us > 0 && request.op_id.is_some() && request.fresh && !request.remember && reply.owns_op_id() {
+            // An owner treats an old operation ID as a possible retry and pays for a pre-read. This ID has not left
+            // the node, so it can be replaced.
+            request.op_id = Some(OpId::new(now.wall_ms, clock::random_bytes()));
+        }
+        let is_large = read.is_some_and(|read| read.reserved_bytes > 0);
+        let slot = (!is_large).then(|| self.admission.limit.acquire(now.mono_us));
+        let (ticket, sole) = (self.ticket(), reply.is_sole());
+        self.replies.insert(ticket, RunningRequest { reply, slot, read });
+        self.run_input(now, Input::Request { ticket, request, sole }, read, turn, out)
+    }
+
+    /// Hands a peer's message to the shard, unless it expired during `waited_us` in the inbox or is a large read.
+    pub(super) fn admit_peer(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        mut message: PeerMessage,
+        waited_us: u64,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let Some(left_us) = deduct_wait(&mut message.body, waited_us) else {
+            self.refuse_peer(from, message, EXPIRED, out);
+            return Ok(());
+        };
+        match peer_read(&message.body) {
+            Some((_, fingerprint)) if self.admission.large.is_large(fingerprint) => {
+                let read = LargeRead::Peer { from, message, since_us: now.mono_us };
+                self.defer_large(now, read, fingerprint, left_us, out);
+                Ok(())
+            }
+            Some(_) => self.start_peer_read(now, from, message, 0, turn, out),
+            None => self.shard.handle(now, Input::Message { from, message }, turn, out),
+        }
+    }
+
+    fn start_peer_read(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        message: PeerMessage,
+        reserved_bytes: usize,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let read = peer_read(&message.body).map(|(ticket, fingerprint)| {
+            let read = RunningRead { fingerprint, reserved_bytes };
+            if let Some((duplicate, _)) = self.admission.peer_reads.insert((from, ticket), (read, now.mono_us)) {
+                self.admission.finish_read(duplicate, None);
+            }
+            read
+        });
+        self.run_input(now, Input::Message { from, message }, read, turn, out)
+    }
+
+    /// Runs one input in the shard. If it is a read of unknown size that takes long, the read is presumed large.
+    fn run_input(
+        &mut self,
+        now: Now,
+        input: Input,
+        read: Option<RunningRead>,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let timed = read.filter(|read| read.reserved_bytes == 0).map(|read| (read.fingerprint, clock::mono_us()));
+        self.shard.handle(now, input, turn, out)?;
+        if let Some((fingerprint, since_us)) = timed
+            && clock::mono_us() - since_us >= SLOW_READ_US
+        {
+            self.admission.large.record(fingerprint, PRESUMED_BYTES);
+        }
+        Ok(())
+    }
+
+    /// Sheds the requests that have waited too long and starts those that now have room. This uses about half of the
+    /// batch at most, so that neither waiting requests nor the inbox can starve the other.
+    pub(super) fn admit_waiting(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        if self.admission.limit.is_due(now.mono_us) {
+            self.adjust_limit(now.mono_us);
+        }
+        if self.admission.queue.is_empty() && self.admission.large.is_empty() {
+            return Ok(());
+        }
+        let is_poll_due = now.mono_us >= self.admission.poll_us;
+        if is_poll_due {
+            self.admission.poll_us = now.mono_us + POLL_US;
+            self.drop_abandoned(now, out);
+        }
+        while self.admission.limit.has_free_slot()
+            && let Some((client, queued_us)) = self.admission.queue.pop(now.mono_us)
+        {
+            self.taken += 1;
+            self.start_or_defer(now, client, queued_us, turn, out)?;
+            if self.is_half_full() {
+                break;
+            }
+        }
+        if is_poll_due { self.start_large_reads(now, turn, out) } else { Ok(()) }
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.taken >= BATCH_INPUTS_MAX / 2 || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX / 2
+    }
+
+    fn start_large_reads(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        loop {
+            let peers = &self.shared.peers;
+            let has_room = |read: &LargeRead| match read {
+                LargeRead::Client(client) => client.reply.unread_bytes() <= LINK_BYTES_MAX,
+                LargeRead::Peer { from, .. } => peers.queued_bytes(*from, LARGE_CLASS) <= LINK_BYTES_MAX,
+            };
+            let Some((read, reserved_bytes)) = self.admission.large.pop(has_room) else { return Ok(()) };
+            self.taken += 1;
+            match read {
+                LargeRead::Client(client) => {
+                    let read = request_fingerprint(&client.request);
+                    let read = read.map(|fingerprint| RunningRead { fingerprint, reserved_bytes });
+                    self.start_client(now, client, 0, read, turn, out)?;
+                }
+                LargeRead::Peer { from, mut message, since_us } => {
+                    // `drop_abandoned` has just removed the reads with no time left.
+                    deduct_wait(&mut message.body, now.mono_us.saturating_sub(since_us));
+                    self.start_peer_read(now, from, message, reserved_bytes, turn, out)?;
+                }
+            }
+            if self.is_half_full() {
+                self.admission.poll_us = 0;
+                return Ok(());
+            }
+        }
+    }
+
+    fn adjust_limit(&mut self, now_us: u64) {
+        let admission = &mut self.admission;
+        let round_trip_us = self.shared.peers.longest_round_trip_us() + std::mem::take(&mut admission.fsync_us);
+        admission.limit.adjust(now_us, round_trip_us);
+        admission.metrics.set_concurrency_limit(admission.limit.limit());
+        let is_lost = |_: &(NodeId, Ticket), (_, since_us): &mut (RunningRead, u64)| {
+            now_us.saturating_sub(*since_us) >= PEER_READ_US_MAX
+        };
+        for (_, (read, _)) in admission.peer_reads.extract_if(is_lost) {
+            admission.large.release(read.reserved_bytes);
+        }
+    }
+
+    /// Refuses the waiting requests that have waited too long, and the large reads that were cancelled. Other
+    /// cancelled requests are refused when they reach the head of the queue.
+    fn drop_abandoned(&mut self, now: Now, out: &mut Outbox) {
+        for client in self.admission.queue.shed(now.mono_us) {
+            self.refuse_client(now, client.reply, SHED);
+        }
+        let is_cancelled = |read: &LargeRead| matches!(read, LargeRead::Client(client) if client.is_cancelled());
+        for read in self.admission.large.remove(now.mono_us, is_cancelled) {
+            self.refuse_large(now, read, out);
+        }
+    }
+
+    /// Refuses every waiting request, because the store has failed with `cause` or, if `None`, the node is stopping.
+    pub(super) fn refuse_waiting(&mut self, cause: Option<&str>, out: &mut Outbox) {
+        let name = &self.shared.name;
+        let queued = self.admission.queue.remove(|_| true).into_iter().map(LargeRead::Client);
+        for waiting in queued.chain(self.admission.large.remove(0, |_| true)) {
+            match (waiting, cause) {
+                (LargeRead::Client(ClientRequest { request, reply }), Some(cause)) => {
+                    refuse(name, cause, LaneInput::Request { request, reply, bytes: 0 }, out);
+                }
+                (LargeRead::Client(client), None) => {
+                    let result = Err(RequestError::Stopping { node: name.clone() });
+                    client.reply.answer(Response { result, receipt: Default::default() }, clock::mono_us());
+                }
+                (LargeRead::Peer { from, message, .. }, Some(cause)) => {
+                    refuse_message(name, Refusal::StoreFailed { cause: cause.into() }, from, message, out);
+                }
+                (LargeRead::Peer { from, message, .. }, None) => {
+                    self.refuse_peer(from, message, "the node is shutting down", out);
+                }
+            }
+        }
+    }
+
+    fn refuse_large(&self, now: Now, read: LargeRead, out: &mut Outbox) {
+        match read {
+            LargeRead::Client(client) => self.refuse_client(now, client.reply, TOO_MANY_LARGE_READS),
+            LargeRead::Peer { from, message, .. } => self.refuse_peer(from, message, TOO_MANY_LARGE_READS, out),
+        }
+    }
+
+    pub(super) fn refuse_client(&self, now: Now, reply: ReplyTo, cause: &str) {
+        let result = Err(RequestError::Overloaded(format!("{}: {cause}", self.shared.name)));
+        reply.answer(Response { result, receipt: Default::default() }, now.mono_us);
+    }
+
+    pub(super) fn refuse_peer(&self, from: NodeId, message: PeerMessage, cause: &str, out: &mut Outbox) {
+        refuse_message(&self.shared.name, Refusal::Busy { cause: cause.into() }, from, message, out);
+    }
+}
+
+/// Subtracts `waited_us` from the timeout that a peer's request carries. Returns how much longer the message may wait,
+/// or `None` if it has expired.
+fn deduct_wait(body: &mut Body, waited_us: u64) -> Option<u64> {
+    let timeout_us = match body {
+        Body::Forward { request, .. } => &mut request.timeout_us,
+        Body::Scan { scan, .. } => &mut scan.timeout_us,
+        _ => return Some(REPLICA_READ_WAIT_US),
+    };
+    *timeout_us = timeout_us.saturating_sub(waited_us);
+    (waited_us == 0 || *timeout_us > 0).then_some(*timeout_us)
+}
+
+/// Returns the ticket and fingerprint of a peer's read whose reply carries the value. A replica read with a digest is
+/// normally answered without it, and its coordinator has already reserved the bytes.
+fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
+    match body {
+        Body::Forward { ticket, request } => Some((*ticket, request_fingerprint(request)?)),
+        Body::Read { ticket, key, scope, digest: None, .. } => {
+            Some((*ticket, fingerprint(key, (true, discriminant(scope)))))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the fingerprint of a read, or `None` for a mutation.
+fn request_fingerprint(request: &Request) -> Option<u64> {
+    request.op.is_read().then(|| fingerprint(&request.key, (false, discriminant(&request.op))))
+}
+
+/// Identifies reads that probably have replies of the same size. A collision only misjudges one size.
+fn fingerprint(key: &Key, kind: impl Hash) -> u64 {
+    let mut hasher = super::FastHasher::default();
+    (key, kind).hash(&mut hasher);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::Op;
+
+    fn forward(key: &'static str, op: Op) -> Body {
+        Body::Forward { ticket: 7, request: Request::new(Key::new(key), op) }
+    }
+
+    #[test]
+    fn time_in_the_inbox_counts_against_a_forwarded_request() {
+        let mut body = forward("k", Op::Delete);
+        assert_eq!(deduct_wait(&mut body, 500_000), Some(1_500_000));
+        assert!(matches!(&body, Body::Forward { request, .. } if request.timeout_us == 1_500_000));
+        assert_eq!(deduct_wait(&mut body, 1_500_000), None);
+    }
+
+    #[test]
+    fn reads_are_told_apart_by_key_and_operation() {
+        let read = |key, op| peer_read(&forward(key, op));
+        assert_eq!(read("k", Op::Get), read("k", Op::Get));
+        assert_ne!(read("k", Op::Get), read("other", Op::Get));
+        assert_ne!(read("k", Op::Get), read("k", Op::Exists));
+        assert_eq!(read("k", Op::Delete), None, "a mutation is never deferred");
+    }
+}

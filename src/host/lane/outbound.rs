@@ -1,0 +1,162 @@
+//! Sends the output of a committed batch: frames to peers and responses to clients.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::Lane;
+use super::admit::TOO_MANY_LARGE_READS;
+use crate::data::id::NodeId;
+use crate::data::op::{RequestError, Response};
+use crate::data::row::{Register, Row};
+use crate::host::admission::LARGE_BYTES;
+use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
+use crate::host::{clock, peers};
+use crate::node::turn::{Input, Outbox, Traffic};
+use crate::wire::codec;
+use crate::wire::frame::{Class, FrameError};
+use crate::wire::message::{Body, PeerMessage, Refusal, Rows, row_bytes};
+
+/// Messages to the same peer are packed into frames of about this size.
+const FRAME_MESSAGES_BYTES: usize = 128 << 10;
+/// Large replies use their own stream, so that they neither delay small messages nor fill their queue.
+pub(super) const LARGE_CLASS: Class = Class::Transfer;
+/// The reply to a large read is replaced by a refusal, without being encoded, while more than this waits in that stream.
+const LARGE_QUEUE_BYTES_MAX: usize = 48 << 20;
+
+/// The messages of one frame.
+struct Frame {
+    to: NodeId,
+    class: Class,
+    messages: Vec<PeerMessage>,
+    /// The estimated encoded size.
+    bytes: usize,
+}
+
+impl Lane {
+    pub(super) fn flush_outbox(&mut self, out: Outbox) {
+        let mut frames = self.pack(out.sends);
+        while let Some(frame) = frames.pop_front() {
+            self.send_frame(frame, &mut frames);
+        }
+        let now_us = if out.replies.is_empty() { 0 } else { clock::mono_us() };
+        for (ticket, response) in out.replies {
+            if let Some(running) = self.replies.remove(&ticket) {
+                self.admission.finish(running, &response, self.began_us).answer(response, now_us);
+            }
+        }
+        for (ticket, page) in out.pages {
+            if let Some(reply) = self.scans.remove(&ticket) {
+                reply.answer(page);
+            }
+        }
+    }
+
+    /// Groups messages into frames by peer and class.
+    fn pack(&mut self, sends: Vec<(NodeId, Traffic, PeerMessage)>) -> VecDeque<Frame> {
+        let mut frames: VecDeque<Frame> = VecDeque::new();
+        for (to, traffic, mut message) in sends {
+            let is_read = self.admission.finish_peer_read(to, &message);
+            let mut bytes = encoded_size(&message.body);
+            let mut class = if traffic == Traffic::Foreground { Class::Foreground } else { Class::Background };
+            if bytes >= LARGE_BYTES && matches!(message.body, Body::ReadReply { .. } | Body::ForwardReply { .. }) {
+                let packed = frames.iter().filter(|frame| frame.to == to && frame.class == LARGE_CLASS);
+                let queued_bytes =
+                    self.shared.peers.queued_bytes(to, LARGE_CLASS) + packed.map(|frame| frame.bytes).sum::<usize>();
+                if bytes > ANSWER_BYTES_MAX {
+                    message = message.too_large(ANSWER_BYTES_MAX).unwrap_or(message);
+                } else if is_read && queued_bytes > LARGE_QUEUE_BYTES_MAX {
+                    replace_by_refusal(&self.shared.name, &mut message.body);
+                } else {
+                    class = LARGE_CLASS;
+                }
+                bytes = encoded_size(&message.body);
+            }
+            match frames.iter_mut().rev().find(|frame| frame.to == to && frame.class == class) {
+                Some(frame) if frame.bytes + bytes <= FRAME_MESSAGES_BYTES => {
+                    frame.messages.push(message);
+                    frame.bytes += bytes;
+                }
+                _ => frames.push_back(Frame { to, class, messages: vec![message], bytes }),
+            }
+        }
+        frames
+    }
+
+    /// Sends one frame. If it is too large, its replacements are added to `retries`.
+    fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
+        let Frame { to, class, mut messages, .. } = frame;
+        let encoded: Bytes = codec::encode(&messages);
+        let Err(error) = self.shared.peers.send(to, class, &encoded) else {
+            let counts = &self.shared.traffic;
+            let sent_bytes =
+                if class == Class::Background { &counts.background_sent_bytes } else { &counts.foreground_sent_bytes };
+            sent_bytes.fetch_add(encoded.len() as u64, Ordering::Relaxed);
+            return;
+        };
+        if let peers::SendError::Unframeable(FrameError::TooLarge { max, .. }) = error {
+            let alone = |message| Frame { to, class, messages: vec![message], bytes: 0 };
+            if messages.len() > 1 {
+                // Send the messages one by one, so that only the oversized one fails.
+                retries.extend(messages.into_iter().map(alone));
+                return;
+            }
+            if let Some(oversized) = messages.pop_if(|message| message.too_large(max).is_some()) {
+                retries.extend(oversized.too_large(max).map(alone));
+                return;
+            }
+        }
+        // `Peers` counts failed sends. Requests are refused locally at once; anti-entropy repairs the rest.
+        let refusal = Refusal::Busy { cause: error.to_string() };
+        let name = self.view.name_of(to);
+        let answers = messages.into_iter().filter_map(|message| message.refused(name, refusal.clone()));
+        self.unsent.extend(answers.map(|message| Input::Message { from: to, message }));
+    }
+}
+
+/// Replaces the reply to a read by a refusal from the node called `name`.
+fn replace_by_refusal(name: &str, body: &mut Body) {
+    match body {
+        Body::ReadReply { result, .. } => *result = Err(Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() }),
+        Body::ForwardReply { response, .. } => {
+            let result = Err(RequestError::Overloaded(format!("{name}: {TOO_MANY_LARGE_READS}")));
+            **response = Response { result, receipt: Default::default() };
+        }
+        _ => {}
+    }
+}
+
+/// Estimates the size of the data in a successful `ReadReply` or `ForwardReply`. Returns `None` for any other message.
+pub(super) fn reply_payload_bytes(body: &Body) -> Option<usize> {
+    // `row_bytes` sizes the pages of collections, so it leaves out the values of strings and siblings.
+    let value_bytes = |row: &Row| match row {
+        Row::Register(Register { payload: Some(payload), .. }) => payload.len(),
+        Row::Sibling(sibling) => sibling.payload.len(),
+        _ => 0,
+    };
+    match body {
+        Body::ForwardReply { response, .. } => response.result.as_ref().ok().map(reply_bytes),
+        Body::ReadReply { result: Ok(reading), .. } => Some(match &reading.rows {
+            Rows::Same => 0,
+            Rows::Held { rows, .. } => rows.iter().map(|(path, row)| row_bytes(path, row) + value_bytes(row)).sum(),
+            Rows::Hinted { deltas } => deltas.iter().map(|delta| delta.bytes()).sum(),
+        }),
+        _ => None,
+    }
+}
+
+/// Estimates the encoded size of a message, for packing frames.
+fn encoded_size(body: &Body) -> usize {
+    match body {
+        Body::Replicate { delta, .. } => 64 + delta.bytes(),
+        Body::ReadReply { .. } | Body::ForwardReply { .. } => 1024 + reply_payload_bytes(body).unwrap_or(0),
+        Body::Forward { request, .. } => 1024 + request.op.payload_bytes(),
+        Body::Repair { .. } => 1024,
+        Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
+        Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
+        // Each page gets a frame of its own.
+        Body::PullReply { .. } | Body::SyncPage { .. } | Body::ScanReply { .. } => FRAME_MESSAGES_BYTES,
+        _ => 128,
+    }
+}
