@@ -157,7 +157,8 @@ pub struct Ack {
     pub node: NodeId,
     /// The index of the node's zone among the layout's sorted zone names.
     pub zone: u16,
-    /// `None` if the node is an owner; otherwise the owner for which it acted as a fallback node.
+    /// `None` if the node is an owner; otherwise the owner for which it acted as a fallback node. In a read,
+    /// an owner that is still catching up has its own ID here.
     pub stand_in_for: Option<NodeId>,
     /// True if the node had fsynced the write before it answered.
     pub fsynced: bool,
@@ -219,12 +220,18 @@ impl Receipt {
         if strength(&other) < strength(&self) { other } else { self }
     }
 
-    /// Returns the number of owners that answered.
+    /// Returns the number of owners that answered, excluding those that are still catching up.
     pub fn owners(&self) -> usize {
         self.acks.iter().filter(|ack| ack.stand_in_for.is_none()).count()
     }
 
-    /// Returns the number of fallback nodes that answered.
+    /// Returns true if fewer in-sync owners answered than the consistency level needs, so that fallback nodes, or owners
+    /// that are still catching up, made up the quorum. A degraded read may miss an acknowledged write.
+    pub fn is_degraded(&self) -> bool {
+        self.owners() < usize::from(self.needed)
+    }
+
+    /// Returns the number of fallback nodes that answered, including owners that are still catching up.
     pub fn stand_ins(&self) -> usize {
         self.acks.len() - self.owners()
     }
@@ -268,6 +275,21 @@ mod tests {
         let apart = Consistency { zones: 2, ..fine };
         assert!(apart.check(3).is_ok() && apart.check_zones(2).is_ok());
         assert_eq!(apart.check_zones(1), Err("ZONES 2 cannot be met: this cluster has 1 zone".to_owned()));
+    }
+
+    #[test]
+    fn a_receipt_is_degraded_when_too_few_in_sync_owners_answered() {
+        let ack = |node, stand_in_for: Option<u64>| Ack {
+            node: NodeId(node),
+            zone: 0,
+            stand_in_for: stand_in_for.map(NodeId),
+            fsynced: false,
+        };
+        let is_degraded = |acks| Receipt { acks, needed: 2, ..Receipt::default() }.is_degraded();
+        assert!(!is_degraded(vec![ack(1, None), ack(2, None)]));
+        assert!(!is_degraded(vec![ack(1, None), ack(2, None), ack(4, Some(3))]), "the owners alone form a quorum");
+        assert!(is_degraded(vec![ack(1, None), ack(4, Some(3))]), "a fallback node made up the quorum");
+        assert!(is_degraded(vec![ack(1, None), ack(2, Some(2))]), "an owner is still catching up");
     }
 
     #[test]

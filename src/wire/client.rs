@@ -13,42 +13,21 @@ use crate::wire::status::{KeyStatus, NodeStatus};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum ClientMessage {
     /// Runs an operation on one key.
-    Request {
-        ticket: u64,
-        request: Request,
-    },
+    Request { ticket: u64, request: Request },
     /// Reads one page of a partition's keys.
-    Scan {
-        ticket: u64,
-        scan: ScanRequest,
-    },
+    Scan { ticket: u64, scan: ScanRequest },
     /// Asks for the placement of a key.
-    Where {
-        ticket: u64,
-        key: Key,
-    },
+    Where { ticket: u64, key: Key },
     /// Asks for the node's status.
-    Status {
-        ticket: u64,
-    },
+    Status { ticket: u64 },
     /// Asks for the node's local state of one key.
-    Explain {
-        ticket: u64,
-        key: Key,
-    },
+    Explain { ticket: u64, key: Key },
     /// Starts a scrub, which compares all rows with the other owners. The reply is a status that shows its progress.
-    Scrub {
-        ticket: u64,
-    },
+    Scrub { ticket: u64 },
     /// Asks for the layout and the liveness of its members.
-    Layout {
-        ticket: u64,
-    },
+    Layout { ticket: u64 },
     /// Injects or heals a fault, if the node allows fault injection.
-    Fault {
-        ticket: u64,
-        order: FaultOrder,
-    },
+    Fault { ticket: u64, order: FaultOrder },
 }
 
 /// A node's reply to the [`ClientMessage`] with the same `ticket`.

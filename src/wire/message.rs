@@ -42,34 +42,16 @@ pub enum Body {
         sync: bool,
     },
     /// The reply to `Replicate`, or to a `Repair` that has a ticket.
-    ReplicateAck {
-        ticket: Ticket,
-        result: Result<Kept, Refusal>,
-    },
+    ReplicateAck { ticket: Ticket, result: Result<Kept, Refusal> },
     /// Asks a replica for the rows of `key` within `scope`. If they match the coordinator's `digest`, the replica
     /// replies [`Rows::Same`]. If `op_id` is set, the replica also reports whether it has applied that operation.
-    Read {
-        ticket: Ticket,
-        key: Key,
-        scope: Scope,
-        digest: Option<u128>,
-        op_id: Option<OpId>,
-    },
+    Read { ticket: Ticket, key: Key, scope: Scope, digest: Option<u128>, op_id: Option<OpId> },
     /// The reply to `Read`.
-    ReadReply {
-        ticket: Ticket,
-        result: Result<Reading, Refusal>,
-    },
+    ReadReply { ticket: Ticket, result: Result<Reading, Refusal> },
     /// Asks an owner of the partition to coordinate a client's request.
-    Forward {
-        ticket: Ticket,
-        request: Request,
-    },
+    Forward { ticket: Ticket, request: Request },
     /// The reply to `Forward`.
-    ForwardReply {
-        ticket: Ticket,
-        response: Box<Response>,
-    },
+    ForwardReply { ticket: Ticket, response: Box<Response> },
     /// Read repair: sends merged rows to a replica that lacks them. The rows only add entries; removals travel by dot
     /// in log entries. The replica sends a `ReplicateAck` if `ticket` is set.
     Repair {
@@ -85,10 +67,7 @@ pub enum Body {
     },
     /// Anti-entropy: the digest of the sender's causal context. If the digests differ, the two owners exchange
     /// `Report`s. If they match and `answer` is set, the receiver confirms with its own digest.
-    ReportDigest {
-        digest: u128,
-        answer: bool,
-    },
+    ReportDigest { digest: u128, answer: bool },
     /// Anti-entropy: the sender's causal context.
     Report {
         seen: Context,
@@ -96,20 +75,12 @@ pub enum Body {
         answer: bool,
     },
     /// Anti-entropy: asks for the log entries whose dots are not in `have`.
-    Pull {
-        have: Context,
-    },
+    Pull { have: Context },
     /// The reply to `Pull`. `more` means that further entries remain. `trimmed` means that the log no longer has some
     /// of the missing entries, so a full sync is needed.
-    PullReply {
-        entries: PackedLog,
-        more: bool,
-        trimmed: bool,
-    },
+    PullReply { entries: PackedLog, more: bool, trimmed: bool },
     /// Full sync: asks for the partition's rows after the row key `after`.
-    SyncPull {
-        after: Option<Bytes>,
-    },
+    SyncPull { after: Option<Bytes> },
     /// The reply to `SyncPull`: one page of rows, and the cursor `next` of the following page.
     SyncPage {
         /// The sender's causal context. A dot that is in it but not in the rows was removed. The receiver adopts the
@@ -123,15 +94,9 @@ pub enum Body {
         next: Option<Bytes>,
     },
     /// One step of agreeing on the GC watermark, below which tombstones can be garbage-collected.
-    Ask {
-        number: Ticket,
-        question: Question,
-    },
+    Ask { number: Ticket, question: Question },
     /// The reply to `Ask`.
-    Answered {
-        number: Ticket,
-        answer: Answer,
-    },
+    Answered { number: Ticket, answer: Answer },
     /// Scrub: asks for the digest of the rows from `from` to `to`, provided that the receiver's causal context equals
     /// `seen`.
     Compare {
@@ -147,40 +112,21 @@ pub enum Body {
         wall_ms: u64,
     },
     /// The reply to `Compare`. `digest` is `None` if the contexts differ or the range has too much uncollected garbage.
-    Compared {
-        number: Ticket,
-        digest: Option<u128>,
-    },
+    Compared { number: Ticket, digest: Option<u128> },
     /// Informs the receiver that it is fenced: it exceeded the maximum downtime, and the cluster rejects all data from
     /// `store`.
-    Fenced {
-        store: StoreId,
-    },
+    Fenced { store: StoreId },
     /// Asks an owner for one page of the partition's keys.
-    Scan {
-        ticket: Ticket,
-        scan: ScanRequest,
-    },
+    Scan { ticket: Ticket, scan: ScanRequest },
     /// The reply to `Scan`.
-    ScanReply {
-        ticket: Ticket,
-        page: Result<ToldPage, RequestError>,
-    },
+    ScanReply { ticket: Ticket, page: Result<ToldPage, RequestError> },
     /// Increment deduplication: asks which of these operations the receiver knows to be included in a running total.
-    AskTallied {
-        ticket: Ticket,
-        op_ids: Vec<OpId>,
-    },
+    AskTallied { ticket: Ticket, op_ids: Vec<OpId> },
     /// The reply to `AskTallied`: those operations, each with the dot that added it. `None` if the request was
     /// rejected.
-    Tallied {
-        ticket: Ticket,
-        dots: Option<Vec<(OpId, Dot)>>,
-    },
+    Tallied { ticket: Ticket, dots: Option<Vec<(OpId, Dot)>> },
     /// Announces the members that are fenced.
-    Fences {
-        fences: Vec<Fence>,
-    },
+    Fences { fences: Vec<Fence> },
 }
 
 /// A fenced member: one that exceeded the maximum downtime. The cluster accepts no more data from this store of the
@@ -314,13 +260,9 @@ pub struct Strays {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
     /// The replica does not own the partition in its layout version.
-    NotOwner {
-        layout: u64,
-    },
+    NotOwner { layout: u64 },
     /// The delta's timestamp is more than `bound_ms` ahead of the replica's clock.
-    ClockAhead {
-        bound_ms: u64,
-    },
+    ClockAhead { bound_ms: u64 },
     /// The fallback node has no capacity for another hint.
     HintsFull,
     /// The replica is in the middle of a full sync of the partition and cannot apply the delta between its pages.
@@ -328,17 +270,11 @@ pub enum Refusal {
     /// The write joins a TTL generation that has already expired, because the coordinator missed a change of expiry.
     Ended(Box<Strays>),
     /// The replica's storage engine has failed.
-    StoreFailed {
-        cause: String,
-    },
+    StoreFailed { cause: String },
     /// The replica's queue is full, or its disk is nearly full.
-    Busy {
-        cause: String,
-    },
+    Busy { cause: String },
     /// The reply would exceed the message size limit.
-    TooLarge {
-        bytes_max: u64,
-    },
+    TooLarge { bytes_max: u64 },
 }
 
 impl Refusal {
