@@ -144,7 +144,7 @@ impl Calls {
     }
 
     pub fn map(&self) -> Arc<Map> {
-        self.map.read().expect("nothing that can panic happens under the lock").clone()
+        self.map.read().expect("no code panics while holding this lock").clone()
     }
 
     /// Returns the time for operation IDs, in Unix milliseconds.
@@ -197,16 +197,16 @@ impl Calls {
 
     fn go_by(&self, time_ms: u64) {
         let wrong_by_ms = time_ms.abs_diff(self.wall_ms());
-        tracing::warn!(wrong_by_ms, "this machine's clock is wrong: naming operations by the time that the nodes have");
+        tracing::warn!(wrong_by_ms, "this machine's clock is wrong; using the cluster's time for operation IDs");
         self.born_ms.store(time_ms.saturating_sub(self.age_ms()), Ordering::Relaxed);
     }
 
     fn budget(&self) -> MutexGuard<'_, RetryBudget> {
-        self.budget.lock().expect("nothing that can panic happens under the lock")
+        self.budget.lock().expect("no code panics while holding this lock")
     }
 
     fn refreshed(&self) -> MutexGuard<'_, Instant> {
-        self.refreshed.lock().expect("nothing that can panic happens under the lock")
+        self.refreshed.lock().expect("no code panics while holding this lock")
     }
 
     /// Runs a request with retries within `timeout`. If `request.fresh` is false on entry, an earlier call has already
@@ -377,14 +377,14 @@ impl Calls {
             }
             Err(CallFailure::Stuck(late)) => {
                 self.pool.handle_isolated(member.id, false, entropy::instant());
-                let last = format!("{} has answered nobody for a while", member.name);
+                let last = format!("{} has stopped answering requests", member.name);
                 Err(Miss { last, refused: None, node_failed: true, sent: true, late: Some(late) })
             }
             Err(CallFailure::Broken { why, sent }) => {
                 Err(failed(format!("the link to {} broke: {why}", member.name), sent))
             }
             Err(CallFailure::Full) => {
-                let last = format!("too much is under way to {}", member.name);
+                let last = format!("too many requests are in flight to {}", member.name);
                 let refused = Some((RequestError::Overloaded(last.clone()), Receipt::default()));
                 Err(Miss { last, refused, node_failed: false, sent: false, late: None })
             }
@@ -445,7 +445,7 @@ impl Calls {
             Map::new(layout, up)?
         };
         let news = Arc::new(news);
-        *self.map.write().expect("nothing that can panic happens under the lock") = news.clone();
+        *self.map.write().expect("no code panics while holding this lock") = news.clone();
         *self.refreshed() = entropy::instant();
         Ok(news)
     }
@@ -797,11 +797,11 @@ pub(crate) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientErr
     let kind = match got {
         ServerMessage::Response { .. } => "a response",
         ServerMessage::ScanPage { .. } => "a page of a scan",
-        ServerMessage::Where { .. } => "whereabouts",
+        ServerMessage::Where { .. } => "a key location",
         ServerMessage::Status { .. } => "a status",
         ServerMessage::Explained { .. } => "an explanation",
         ServerMessage::Layout { .. } => "a layout",
-        ServerMessage::Fault { .. } => "a state of faults",
+        ServerMessage::Fault { .. } => "a fault status",
     };
     ClientError::UnexpectedReply { wanted, got: kind.into() }
 }

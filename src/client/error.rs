@@ -51,7 +51,7 @@ pub enum ClientError {
         attempts: u32,
     },
     /// The reply does not match the request, because of a bug or a version mismatch. A write may have been applied.
-    #[error("the node's answer does not fit the question: wanted {wanted}, got {got}")]
+    #[error("unexpected reply from the node: expected {wanted}, got {got}")]
     UnexpectedReply {
         /// The kind of reply expected.
         wanted: &'static str,
@@ -77,12 +77,12 @@ pub enum ClientError {
 }
 
 fn tries(attempts: u32) -> String {
-    if attempts == 1 { String::new() } else { format!(" and {attempts} tries; the last") }
+    if attempts == 1 { String::new() } else { format!(" and {attempts} attempts; last error") }
 }
 
 fn told(tried: &[(String, String)]) -> String {
     let each: Vec<String> = tried.iter().map(|(address, cause)| format!("{address} ({cause})")).collect();
-    if each.is_empty() { "there are no seeds to ask".into() } else { each.join(", ") }
+    if each.is_empty() { "no seed addresses were given".into() } else { each.join(", ") }
 }
 
 impl ClientError {

@@ -171,7 +171,7 @@ impl Desk {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<ServerMessage>>> {
-        self.waiting.lock().expect("nothing that can panic happens under the lock")
+        self.waiting.lock().expect("no code panics while holding this lock")
     }
 
     /// Records that the request with ticket `number` timed out, and returns true if the link should be closed.

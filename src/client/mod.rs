@@ -134,7 +134,7 @@ impl Client {
         if let bearer @ PeerIdentity::Node(_) = options.identity.bearer() {
             // Nodes would mistake this client's connections for those of that node.
             let cause = format!(
-                "it is that of {bearer}: issue one with `tidewater tls issue --dir DIR --name client --role client`"
+                "the certificate belongs to {bearer}; issue a client certificate with `tidewater tls issue --dir DIR --name client --role client`"
             );
             return Err(ClientError::Identity { cause });
         }
@@ -377,7 +377,7 @@ impl Client {
         members: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Answer<Vec<bool>>, ClientError> {
         let answer = self.request(key, Op::SetContains { members: list(members) }).await?;
-        expect(answer, "yes and no", |reply| if let Reply::Bools(each) = reply { Ok(each) } else { Err(reply) })
+        expect(answer, "a list of booleans", |reply| if let Reply::Bools(each) = reply { Ok(each) } else { Err(reply) })
     }
 
     /// Returns the number of members. This reads the whole set in one request, so it is slow for a large set.
@@ -525,7 +525,7 @@ impl Client {
             ServerMessage::Where { whereabouts, .. } => Ok(whereabouts),
             other => Err(Box::new(other)),
         };
-        self.calls.ask_any(Some(&key), question, "whereabouts", read, self.choices.timeout).await
+        self.calls.ask_any(Some(&key), question, "a key location", read, self.choices.timeout).await
     }
 
     /// Returns the status that `node` reports.
@@ -558,7 +558,7 @@ impl Client {
         match self.calls.ask_node_times(node, question, tries, self.choices.timeout).await? {
             ServerMessage::Fault { status: Ok(status), .. } => Ok(*status),
             ServerMessage::Fault { status: Err(error), .. } => Err(refused(error)),
-            other => Err(calls::unexpected("a state of faults", &other)),
+            other => Err(calls::unexpected("a fault status", &other)),
         }
     }
 
@@ -652,7 +652,7 @@ fn expect<T>(
 }
 
 fn boolean(answer: Answer<Reply>) -> Result<Answer<bool>, ClientError> {
-    expect(answer, "yes or no", |reply| if let Reply::Bool(yes) = reply { Ok(yes) } else { Err(reply) })
+    expect(answer, "a boolean", |reply| if let Reply::Bool(yes) = reply { Ok(yes) } else { Err(reply) })
 }
 
 fn integer(answer: Answer<Reply>) -> Result<Answer<i64>, ClientError> {

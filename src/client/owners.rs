@@ -18,7 +18,7 @@ impl Owners {
     /// Computes the owners, or fails if the layout has no members or no partitions.
     pub fn of(layout: &Layout) -> Result<Self, String> {
         if layout.members.is_empty() || layout.partitions == 0 {
-            return Err("the layout that the node told has no members or no partitions".into());
+            return Err("the node sent a layout with no members or no partitions".into());
         }
         let view = View::new(Arc::new(layout.clone()));
         let lists = (0..layout.partitions).map(|number| view.owners(Partition(number)).collect()).collect();

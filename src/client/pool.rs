@@ -98,7 +98,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Slot>> {
-        self.slots.lock().expect("nothing that can panic happens under the lock")
+        self.slots.lock().expect("no code panics while holding this lock")
     }
 
     /// Opens a link to the node at a seed address. The pool keeps the link unless it already has one to that node, in
@@ -139,7 +139,7 @@ impl Pool {
         };
         match dialling.wait_for(Option::is_some).await {
             Ok(result) => result.clone().expect("waited for some"),
-            Err(_) => Err("dialling was broken off".into()),
+            Err(_) => Err("the connection attempt was cancelled".into()),
         }
     }
 
@@ -259,6 +259,6 @@ async fn dial(pool: &Pool, address: &str, name: Option<&str>) -> Result<(String,
     match tokio::time::timeout(pool.options.dial_timeout, pool.transport.dial(address, name, desk.clone())).await {
         Ok(Ok(dialled)) => Ok((dialled.name, Link::new(dialled.wire, desk))),
         Ok(Err(why)) => Err(why),
-        Err(_) => Err(format!("no answer to the dial within {} ms", pool.options.dial_timeout.as_millis())),
+        Err(_) => Err(format!("could not connect within {} ms", pool.options.dial_timeout.as_millis())),
     }
 }

@@ -57,7 +57,7 @@ impl Consistency {
     /// range.
     pub fn check(&self, replicas: u8) -> Result<(), String> {
         if self.read == Level::Any {
-            return Err("READ any is not a level: a read needs an owner to be authoritative; use one".into());
+            return Err("READ any is not a level: a read needs at least one owner; use READ one".into());
         }
         for (name, level) in [("READ", Some(self.read)), ("WRITE", Some(self.write)), ("DURABLE", self.durable)] {
             if let Some(Level::Count(count)) = level
@@ -70,7 +70,7 @@ impl Consistency {
             return Err("DURABLE any is not a level: use a number, quorum or all".into());
         }
         if self.write == Level::Any && self.owners_only {
-            return Err("WRITE any counts stand-ins: it contradicts OWNERS yes".into());
+            return Err("WRITE any counts stand-ins (fallback nodes), which contradicts OWNERS yes".into());
         }
         if let Some(durable) = self.durable
             && durable.needed(replicas) > self.write.needed(replicas)

@@ -65,11 +65,11 @@ pub enum LayoutError {
     Partitions { partitions: u16 },
     #[error("the {what} {name:?} is not allowed: use 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-'")]
     Name { what: &'static str, name: String },
-    #[error("two members are called {name:?}; a name is a node's identity and must be its own")]
+    #[error("two members are called {name:?}; node names must be unique")]
     SameName { name: String },
     #[error("the names {first:?} and {second:?} hash to the same node id; rename one of them")]
     SameId { first: String, second: String },
-    #[error("the member {name:?} has the id {id}; its name makes it {expected}")]
+    #[error("the member {name:?} has the ID {id}, but its name hashes to {expected}")]
     ForeignId { name: String, id: NodeId, expected: NodeId },
     #[error("the members are not sorted by name: {second:?} comes after {first:?}")]
     Unsorted { first: String, second: String },
@@ -77,7 +77,7 @@ pub enum LayoutError {
     Weight { name: String, weight: u32 },
     #[error("the member {name:?} has the {door} address {address:?}; use host:port with a port from 1 to 65535")]
     Address { name: String, door: &'static str, address: String },
-    #[error("{first} and {second} both use {address}; each needs its own")]
+    #[error("{first} and {second} both use {address}; each needs its own address")]
     SameAddress { first: String, second: String, address: String },
 }
 
@@ -180,7 +180,7 @@ impl Layout {
 
     /// Checks that no two listeners share an address. QUIC uses UDP, so it may share one with a TCP listener.
     fn addresses_differ(&self) -> Result<(), LayoutError> {
-        let door = |member: &Member, door: &str| format!("the {door} door of {:?}", member.name);
+        let door = |member: &Member, door: &str| format!("the {door} listener of {:?}", member.name);
         let quic = self.members.iter().map(|member| (member.quic.as_str(), door(member, "quic")));
         let tcp = self.members.iter().flat_map(|member| {
             [(member.resp.as_str(), door(member, "resp")), (member.http.as_str(), door(member, "http"))]
@@ -305,7 +305,7 @@ mod tests {
         refused(|member| rename(member, "a b"), "\"a b\" is not allowed");
         refused(|member| rename(member, &"a".repeat(64)), "1 to 63 letters");
         refused(|member| member.zone = "zone/1".into(), "the zone name \"zone/1\"");
-        refused(|member| member.id = NodeId(7), "its name makes it");
+        refused(|member| member.id = NodeId(7), "its name hashes to");
         refused(|member| member.weight = 0, "weight 0; use 1 to 1000");
         refused(|member| member.weight = 1_001, "weight 1001");
         refused(|member| member.resp = "127.0.0.1:10003".into(), "both use 127.0.0.1:10003");

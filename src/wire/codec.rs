@@ -37,15 +37,15 @@ const MEMORY_PER_BYTE: usize = 16;
 /// The reason why bytes could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
-    #[error("empty message: not even a version byte")]
+    #[error("the message is empty")]
     Empty,
     #[error("the message has encoding {theirs}, this node has {ours}: run the same version on both sides")]
     WrongVersion { theirs: u8, ours: u8 },
     #[error("the message has {size} bytes; at most {limit} are allowed")]
     TooLarge { size: usize, limit: usize },
-    #[error("the message ends too early")]
+    #[error("the message is truncated")]
     Truncated,
-    #[error("the message asks for more memory than its size allows")]
+    #[error("the message declares a length that exceeds the memory budget for its size")]
     Oversized,
     #[error("{left} bytes are left over after the message")]
     Trailing { left: usize },
@@ -83,7 +83,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let mut out = SCRATCH.take();
     out.push(PROTOCOL_VERSION);
     bincode::serde::encode_into_writer(value, Append(&mut out), bincode::config::standard())
-        .expect("writing to memory does not fail and our types know their lengths");
+        .expect("writing to memory cannot fail and every sequence has a known length");
     if out.len() > SCRATCH_BYTES_MAX {
         return Bytes::from(out);
     }

@@ -290,7 +290,7 @@ impl Refusal {
             | Refusal::ClockAhead { .. }
             | Refusal::HintsFull
             | Refusal::Syncing
-            | Refusal::Ended(_) => RequestError::Protocol(format!("{node} refuses: {self:?}")),
+            | Refusal::Ended(_) => RequestError::Protocol(format!("{node} rejected the request: {self:?}")),
         }
     }
 }
