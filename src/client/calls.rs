@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::error::ClientError;
-use super::link::{CallFailure, Late, Patience, Transport, answered_late};
+use super::link::{CallFailure, LateReply, Transport, WaitLimits, late_reply};
 use super::options::ClientOptions;
 use super::owners::Owners;
 use super::pool::{Pool, PoolOptions};
@@ -41,20 +41,20 @@ const REFRESH_GAP: Duration = Duration::from_millis(300);
 /// A call that finds too few replicas at every node fails after this fraction (1/4) of its timeout.
 const UNAVAILABLE_SHARES: u32 = 4;
 /// If a seed has not returned the layout after this long, the next seed is contacted in parallel.
-const SEED_ALONE: Duration = Duration::from_millis(200);
+const SEED_STAGGER: Duration = Duration::from_millis(200);
 /// The node's deadline is shorter than the attempt's by this fraction (1/10), so that its timeout error arrives in
 /// time.
 const RETURN_SHARES: u32 = 10;
 
 /// The client's cached view of the cluster.
-pub(crate) struct Map {
+pub(crate) struct ClusterMap {
     pub layout: Layout,
     /// `up[i]` is the liveness of `layout.members[i]`.
     pub up: Vec<bool>,
     owners: Owners,
 }
 
-impl Map {
+impl ClusterMap {
     fn new(layout: Layout, mut up: Vec<bool>) -> Result<Self, String> {
         up.resize(layout.members.len(), false);
         let owners = Owners::of(&layout)?;
@@ -70,27 +70,27 @@ impl Map {
 pub(crate) struct Calls {
     pool: Arc<Pool>,
     options: ClientOptions,
-    map: RwLock<Arc<Map>>,
+    map: RwLock<Arc<ClusterMap>>,
     budget: Mutex<RetryBudget>,
-    born: Instant,
+    created: Instant,
     refreshed: Mutex<Instant>,
     refreshing: AtomicBool,
-    /// The cluster's time at `born` in Unix milliseconds, or 0 while the client trusts this machine's clock.
-    born_ms: AtomicU64,
+    /// The cluster's time at `created` in Unix milliseconds, or 0 while the client trusts this machine's clock.
+    created_ms: AtomicU64,
     /// Held while fetching the cluster's time, so that concurrent calls do not all fetch it.
     learning: tokio::sync::Mutex<()>,
 }
 
 /// The subject of a request, which determines the nodes to prefer.
 #[derive(Clone, Copy, Debug)]
-enum About<'a> {
+enum Subject<'a> {
     Key(&'a Key),
     Partition(Partition),
     Nothing,
 }
 
 /// An attempt that produced no usable reply.
-struct Miss {
+struct FailedAttempt {
     last: String,
     /// The node's error and receipt, if it replied.
     refused: Option<(RequestError, Receipt)>,
@@ -99,11 +99,11 @@ struct Miss {
     /// True if the request may have reached the node and taken effect.
     sent: bool,
     /// The pending reply, if it may still arrive.
-    late: Option<Late>,
+    late: Option<LateReply>,
 }
 
 /// The result of a successful request.
-pub(crate) struct Met {
+pub(crate) struct Success {
     pub reply: Reply,
     pub receipt: Receipt,
     pub attempts: u32,
@@ -130,10 +130,10 @@ impl Calls {
             pool,
             budget: Mutex::new(RetryBudget::new(options.retry_burst, 0)),
             map: RwLock::new(Arc::new(map)),
-            born: now,
+            created: now,
             refreshed: Mutex::new(now),
             refreshing: AtomicBool::new(false),
-            born_ms: AtomicU64::new(0),
+            created_ms: AtomicU64::new(0),
             learning: tokio::sync::Mutex::new(()),
             options,
         }))
@@ -143,35 +143,37 @@ impl Calls {
         &self.options
     }
 
-    pub fn map(&self) -> Arc<Map> {
+    pub fn map(&self) -> Arc<ClusterMap> {
         self.map.read().expect("no code panics while holding this lock").clone()
     }
 
     /// Returns the time for operation IDs, in Unix milliseconds.
     pub fn wall_ms(&self) -> u64 {
-        match self.born_ms.load(Ordering::Relaxed) {
+        match self.created_ms.load(Ordering::Relaxed) {
             0 => entropy::wall_ms(),
             // Advance by the monotonic clock, so that further jumps of this machine's wall clock have no effect.
-            born_ms => born_ms + self.age_ms(),
+            created_ms => created_ms + self.age_ms(),
         }
     }
 
     fn age_ms(&self) -> u64 {
-        (entropy::instant() - self.born).as_millis() as u64
+        (entropy::instant() - self.created).as_millis() as u64
     }
 
     /// Returns true if a new operation ID would be accepted, after the nodes rejected `op_id` as outside `window_ms`.
     ///
     /// If the ID is also expired by the client's time, either it waited too long or another call has just corrected the
     /// clock. Otherwise this fetches the cluster's time and adopts it if that explains the rejection.
-    pub async fn needs_new_name(self: &Arc<Self>, op_id: OpId, window_ms: u64, timeout: Duration) -> bool {
+    pub async fn needs_new_op_id(self: &Arc<Self>, op_id: OpId, window_ms: u64, timeout: Duration) -> bool {
         let _learning = self.learning.lock().await;
-        if !is_remembered(op_id, window_ms, self.wall_ms()) {
+        if !is_within_window(op_id, window_ms, self.wall_ms()) {
             return true;
         }
-        let told_ms = self.ask_time(timeout).await;
-        let Some(time_ms) = told_ms.filter(|time_ms| !is_remembered(op_id, window_ms, *time_ms)) else { return false };
-        self.go_by(time_ms);
+        let reported_ms = self.ask_time(timeout).await;
+        let Some(time_ms) = reported_ms.filter(|time_ms| !is_within_window(op_id, window_ms, *time_ms)) else {
+            return false;
+        };
+        self.adopt_time(time_ms);
         true
     }
 
@@ -181,7 +183,7 @@ impl Calls {
         if let Some(time_ms) = self.ask_time(timeout).await
             && time_ms.abs_diff(self.wall_ms()) > CLOCK_WRONG_MS
         {
-            self.go_by(time_ms);
+            self.adopt_time(time_ms);
         }
     }
 
@@ -191,14 +193,14 @@ impl Calls {
             ServerMessage::Status { status, .. } => Ok(status.counters.get(TIME).copied()),
             other => Err(Box::new(other)),
         };
-        let told = self.ask_any(None, |ticket| ClientMessage::Status { ticket }, "a status", read, timeout).await;
-        told.ok().flatten()
+        let result = self.ask_any(None, |ticket| ClientMessage::Status { ticket }, "a status", read, timeout).await;
+        result.ok().flatten()
     }
 
-    fn go_by(&self, time_ms: u64) {
+    fn adopt_time(&self, time_ms: u64) {
         let wrong_by_ms = time_ms.abs_diff(self.wall_ms());
         tracing::warn!(wrong_by_ms, "this machine's clock is wrong; using the cluster's time for operation IDs");
-        self.born_ms.store(time_ms.saturating_sub(self.age_ms()), Ordering::Relaxed);
+        self.created_ms.store(time_ms.saturating_sub(self.age_ms()), Ordering::Relaxed);
     }
 
     fn budget(&self) -> MutexGuard<'_, RetryBudget> {
@@ -211,66 +213,68 @@ impl Calls {
 
     /// Runs a request with retries within `timeout`. If `request.fresh` is false on entry, an earlier call has already
     /// sent its operation ID.
-    pub async fn request(self: &Arc<Self>, request: &mut Request, timeout: Duration) -> Result<Met, ClientError> {
+    pub async fn request(self: &Arc<Self>, request: &mut Request, timeout: Duration) -> Result<Success, ClientError> {
         let (op_id, mutation) = (request.op_id, !request.op.is_read());
         let replicas = self.map().layout.replicas;
         if let Err(sentence) = request.consistency.check(replicas) {
             let outcome = if mutation && !request.fresh { Outcome::Unknown } else { Outcome::NotApplied };
             return Err(refused(RequestError::BadConsistency(sentence), outcome, op_id, Receipt::default(), 0));
         }
-        let mut tries = Tries::begin(self, timeout, mutation);
+        let mut tries = Attempts::begin(self, timeout, mutation);
         tries.sent_before = mutation && !request.fresh;
         tries.payload_bytes = request.op.payload_bytes();
         loop {
             let key = request.key.clone();
             let asked = &mut *request;
             let answered = tries
-                .ask(About::Key(&key), |ticket, left| {
+                .ask(Subject::Key(&key), |ticket, left| {
                     asked.timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
                     ClientMessage::Request { ticket, request: asked.clone() }
                 })
                 .await;
-            let miss = match answered {
+            let failure = match answered {
                 Ok(ServerMessage::Response { response: Response { result: Ok(reply), receipt }, .. }) => {
-                    return Ok(Met { reply, receipt, attempts: tries.attempts });
+                    return Ok(Success { reply, receipt, attempts: tries.attempts });
                 }
-                Ok(ServerMessage::Response { response: Response { result: Err(error), receipt }, .. }) => Miss {
-                    last: error.to_string(),
-                    node_failed: is_about_the_node(&error),
-                    sent: error.outcome() == Outcome::Unknown,
-                    refused: Some((error, receipt)),
-                    late: None,
-                },
-                Ok(other) => return Err(unexpected("a response", &other)),
-                Err(mut miss) => {
-                    if let Some((error, _)) = &mut miss.refused {
-                        tell_parts(error, &request.op);
+                Ok(ServerMessage::Response { response: Response { result: Err(error), receipt }, .. }) => {
+                    FailedAttempt {
+                        last: error.to_string(),
+                        node_failed: is_about_the_node(&error),
+                        sent: error.outcome() == Outcome::Unknown,
+                        refused: Some((error, receipt)),
+                        late: None,
                     }
-                    miss
+                }
+                Ok(other) => return Err(unexpected("a response", &other)),
+                Err(mut failure) => {
+                    if let Some((error, _)) = &mut failure.refused {
+                        suggest_batches(error, &request.op);
+                    }
+                    failure
                 }
             };
-            if miss.sent {
+            if failure.sent {
                 request.fresh = false;
             }
-            tries.go_on(miss, op_id).await?;
+            tries.handle_failure(failure, op_id).await?;
         }
     }
 
     /// Fetches one page of a partition's keys, with retries.
     pub async fn scan(self: &Arc<Self>, mut scan: ScanRequest, timeout: Duration) -> Result<ScanPage, ClientError> {
-        let mut tries = Tries::begin(self, timeout, false);
+        let mut tries = Attempts::begin(self, timeout, false);
         loop {
             let asked = &mut scan;
-            let about = About::Partition(asked.partition);
+            let about = Subject::Partition(asked.partition);
             let answered = tries
                 .ask(about, |ticket, left| {
                     asked.timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
                     ClientMessage::Scan { ticket, scan: asked.clone() }
                 })
                 .await;
-            let miss = match answered {
+            let failure = match answered {
                 Ok(ServerMessage::ScanPage { page: Ok(page), .. }) => return Ok(page),
-                Ok(ServerMessage::ScanPage { page: Err(error), .. }) => Miss {
+                Ok(ServerMessage::ScanPage { page: Err(error), .. }) => FailedAttempt {
                     last: error.to_string(),
                     node_failed: is_about_the_node(&error),
                     sent: false,
@@ -278,9 +282,9 @@ impl Calls {
                     late: None,
                 },
                 Ok(other) => return Err(unexpected("a page", &other)),
-                Err(miss) => miss,
+                Err(failure) => failure,
             };
-            tries.go_on(miss, None).await?;
+            tries.handle_failure(failure, None).await?;
         }
     }
 
@@ -288,16 +292,16 @@ impl Calls {
     pub async fn ask_any<T>(
         self: &Arc<Self>,
         key: Option<&Key>,
-        question: impl Fn(u64) -> ClientMessage,
+        build_message: impl Fn(u64) -> ClientMessage,
         wanted: &'static str,
         read: impl Fn(ServerMessage) -> Result<T, Box<ServerMessage>>,
         timeout: Duration,
     ) -> Result<T, ClientError> {
-        let mut tries = Tries::begin(self, timeout, false);
+        let mut tries = Attempts::begin(self, timeout, false);
         loop {
-            match tries.ask(key.map_or(About::Nothing, About::Key), |ticket, _| question(ticket)).await {
+            match tries.ask(key.map_or(Subject::Nothing, Subject::Key), |ticket, _| build_message(ticket)).await {
                 Ok(message) => return read(message).map_err(|other| unexpected(wanted, &other)),
-                Err(miss) => tries.go_on(miss, None).await?,
+                Err(failure) => tries.handle_failure(failure, None).await?,
             }
         }
     }
@@ -306,10 +310,10 @@ impl Calls {
     pub async fn ask_node(
         self: &Arc<Self>,
         node: NodeId,
-        question: impl Fn(u64) -> ClientMessage,
+        build_message: impl Fn(u64) -> ClientMessage,
         timeout: Duration,
     ) -> Result<ServerMessage, ClientError> {
-        self.ask_node_times(node, question, 2, timeout).await
+        self.ask_node_times(node, build_message, 2, timeout).await
     }
 
     /// Like [`ask_node`](Self::ask_node), with at most `tries` attempts. Pass 1 for a request that is not idempotent; a
@@ -317,7 +321,7 @@ impl Calls {
     pub async fn ask_node_times(
         self: &Arc<Self>,
         node: NodeId,
-        question: impl Fn(u64) -> ClientMessage,
+        build_message: impl Fn(u64) -> ClientMessage,
         tries: u32,
         timeout: Duration,
     ) -> Result<ServerMessage, ClientError> {
@@ -328,10 +332,10 @@ impl Calls {
         loop {
             attempts += 1;
             let left = timeout.saturating_sub(entropy::instant() - began);
-            let Miss { last, refused: refusal, sent, .. } =
-                match self.ask_member(member, |ticket, _| question(ticket), Patience::alone(left)).await {
+            let FailedAttempt { last, refused: refusal, sent, .. } =
+                match self.ask_member(member, |ticket, _| build_message(ticket), WaitLimits::alone(left)).await {
                     Ok(message) => return Ok(message),
-                    Err(miss) => miss,
+                    Err(failure) => failure,
                 };
             let waited = entropy::instant() - began;
             if attempts >= tries || !sent || waited >= timeout {
@@ -349,14 +353,14 @@ impl Calls {
     async fn ask_member(
         &self,
         member: &Member,
-        question: impl FnOnce(u64, Duration) -> ClientMessage,
-        patience: Patience,
-    ) -> Result<ServerMessage, Miss> {
-        let (began, longest) = (entropy::instant(), patience.longest);
+        build_message: impl FnOnce(u64, Duration) -> ClientMessage,
+        limits: WaitLimits,
+    ) -> Result<ServerMessage, FailedAttempt> {
+        let (began, longest) = (entropy::instant(), limits.longest);
         self.pool.handle_try(member.id, began, longest);
         let failed = |last: String, sent: bool| {
             self.pool.handle_failure(member.id, began, entropy::instant());
-            Miss { last, refused: None, node_failed: true, sent, late: None }
+            FailedAttempt { last, refused: None, node_failed: true, sent, late: None }
         };
         let link = match tokio::time::timeout(longest, self.pool.link(member.id, &member.name, &member.quic)).await {
             Ok(Ok(link)) => link,
@@ -364,8 +368,8 @@ impl Calls {
             Err(_) => return Err(failed(format!("{} cannot be reached in time", member.name), false)),
         };
         let left = longest.saturating_sub(entropy::instant() - began);
-        let patience = Patience { longest: left, ..patience };
-        match link.call(|ticket| question(ticket, left - left / RETURN_SHARES), patience).await {
+        let limits = WaitLimits { longest: left, ..limits };
+        match link.call(|ticket| build_message(ticket, left - left / RETURN_SHARES), limits).await {
             Ok(message) => {
                 self.pool.handle_answer(member.id, entropy::instant());
                 Ok(message)
@@ -373,12 +377,12 @@ impl Calls {
             Err(CallFailure::Silent(late)) => {
                 let waited = entropy::instant() - began;
                 let last = format!("{} did not answer within {} ms", member.name, waited.as_millis());
-                Err(Miss { late: Some(late), ..failed(last, true) })
+                Err(FailedAttempt { late: Some(late), ..failed(last, true) })
             }
             Err(CallFailure::Stuck(late)) => {
                 self.pool.handle_isolated(member.id, false, entropy::instant());
                 let last = format!("{} has stopped answering requests", member.name);
-                Err(Miss { last, refused: None, node_failed: true, sent: true, late: Some(late) })
+                Err(FailedAttempt { last, refused: None, node_failed: true, sent: true, late: Some(late) })
             }
             Err(CallFailure::Broken { why, sent }) => {
                 Err(failed(format!("the link to {} broke: {why}", member.name), sent))
@@ -386,13 +390,13 @@ impl Calls {
             Err(CallFailure::Full) => {
                 let last = format!("too many requests are in flight to {}", member.name);
                 let refused = Some((RequestError::Overloaded(last.clone()), Receipt::default()));
-                Err(Miss { last, refused, node_failed: false, sent: false, late: None })
+                Err(FailedAttempt { last, refused, node_failed: false, sent: false, late: None })
             }
             Err(CallFailure::TooLarge { size, limit }) => {
                 let error = RequestError::ValueTooLarge { size, limit };
                 let last = error.to_string();
                 let refused = Some((error, Receipt::default()));
-                Err(Miss { last, refused, node_failed: false, sent: false, late: None })
+                Err(FailedAttempt { last, refused, node_failed: false, sent: false, late: None })
             }
         }
     }
@@ -413,17 +417,17 @@ impl Calls {
     }
 
     /// Fetches the layout from up to three members, healthiest first, and then from the seeds.
-    pub async fn refresh(self: &Arc<Self>) -> Result<Arc<Map>, String> {
+    pub async fn refresh(self: &Arc<Self>) -> Result<Arc<ClusterMap>, String> {
         let map = self.map();
         let mut failures = BTreeMap::new();
         let spread = entropy::random_u64();
         for _ in 0..3 {
-            let hops = self.hops(&map, About::Nothing, false, &failures);
+            let hops = self.hops(&map, Subject::Nothing, false, &failures);
             let Some(member) = routing::next_hop(&hops, spread).and_then(|at| map.layout.members.get(at)) else {
                 break;
             };
-            let patience = Patience::alone(self.options.first_try_timeout);
-            match self.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, patience).await {
+            let limits = WaitLimits::alone(self.options.first_try_timeout);
+            match self.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, limits).await {
                 Ok(ServerMessage::Layout { layout, up, .. }) => return self.learn(layout, up),
                 Ok(_) | Err(_) => *failures.entry(member.id).or_insert(0) += 1,
             }
@@ -435,38 +439,38 @@ impl Calls {
     }
 
     /// Caches a layout and its liveness flags, unless a newer layout is already cached.
-    fn learn(&self, layout: Layout, up: Vec<bool>) -> Result<Arc<Map>, String> {
+    fn learn(&self, layout: Layout, up: Vec<bool>) -> Result<Arc<ClusterMap>, String> {
         let known = self.map();
-        let news = if layout == known.layout {
-            Map { layout, up, owners: known.owners.clone() }
+        let updated = if layout == known.layout {
+            ClusterMap { layout, up, owners: known.owners.clone() }
         } else if layout.version < known.layout.version {
             return Ok(known);
         } else {
-            Map::new(layout, up)?
+            ClusterMap::new(layout, up)?
         };
-        let news = Arc::new(news);
-        *self.map.write().expect("no code panics while holding this lock") = news.clone();
+        let updated = Arc::new(updated);
+        *self.map.write().expect("no code panics while holding this lock") = updated.clone();
         *self.refreshed() = entropy::instant();
-        Ok(news)
+        Ok(updated)
     }
 
-    fn hops(&self, map: &Map, about: About, mutation: bool, failures: &BTreeMap<NodeId, u32>) -> Vec<Hop> {
+    fn hops(&self, map: &ClusterMap, about: Subject, mutation: bool, failures: &BTreeMap<NodeId, u32>) -> Vec<Hop> {
         let now = entropy::instant();
         let partition = match about {
-            About::Key(key) => Some(map.owners.partition(key)),
-            About::Partition(partition) => Some(partition),
-            About::Nothing => None,
+            Subject::Key(key) => Some(map.owners.partition(key)),
+            Subject::Partition(partition) => Some(partition),
+            Subject::Nothing => None,
         };
         let owners = partition.map(|partition| map.owners.list(partition)).unwrap_or_default();
         let hop = |(at, member): (usize, &Member)| {
-            let standing = self.pool.standing(member.id, now);
+            let health = self.pool.health(member.id, now);
             Hop {
                 owner: owners.iter().position(|owner| *owner == member.id),
                 far: self.options.zone.as_ref().is_some_and(|zone| *zone != member.zone),
                 up: map.up.get(at).copied().unwrap_or(false),
-                answers: standing.answers,
-                resting: standing.rests,
-                isolated: standing.isolated || mutation && standing.clock_is_wrong,
+                answers: health.answers,
+                resting: health.avoided,
+                isolated: health.isolated || mutation && health.clock_is_wrong,
                 failures: failures.get(&member.id).copied().unwrap_or(0),
             }
         };
@@ -485,7 +489,7 @@ impl Drop for Calls {
 }
 
 /// The retry state of one call.
-struct Tries<'a> {
+struct Attempts<'a> {
     calls: &'a Arc<Calls>,
     began: Instant,
     timeout: Duration,
@@ -497,7 +501,7 @@ struct Tries<'a> {
     payload_bytes: usize,
     /// Earlier attempts that timed out. A large reply on a slow link may be almost complete, which the client cannot
     /// see, so their replies are still accepted while another node is tried.
-    late: Vec<Late>,
+    late: Vec<LateReply>,
     /// A late reply that arrived during the backoff, which makes the next attempt unnecessary.
     answered: Option<ServerMessage>,
     /// The node that received the last attempt.
@@ -511,7 +515,7 @@ struct Tries<'a> {
     refusal: Option<(RequestError, Receipt)>,
 }
 
-impl<'a> Tries<'a> {
+impl<'a> Attempts<'a> {
     fn begin(calls: &'a Arc<Calls>, timeout: Duration, mutation: bool) -> Self {
         calls.budget().handle_first_try();
         calls.refresh_when_older(calls.options.layout_age_max);
@@ -540,9 +544,9 @@ impl<'a> Tries<'a> {
     /// Makes one attempt at the best node. Returns the late reply to an earlier attempt instead, if one arrives first.
     async fn ask(
         &mut self,
-        about: About<'_>,
-        question: impl FnOnce(u64, Duration) -> ClientMessage,
-    ) -> Result<ServerMessage, Miss> {
+        about: Subject<'_>,
+        build_message: impl FnOnce(u64, Duration) -> ClientMessage,
+    ) -> Result<ServerMessage, FailedAttempt> {
         if let Some(message) = self.answered.take() {
             return Ok(message);
         }
@@ -550,7 +554,7 @@ impl<'a> Tries<'a> {
         let hops = self.calls.hops(&map, about, self.mutation, &self.failures);
         let Some(chosen) = routing::next_hop(&hops, self.spread) else {
             let last = "the layout has no members".to_owned();
-            return Err(Miss { last, refused: None, node_failed: true, sent: false, late: None });
+            return Err(FailedAttempt { last, refused: None, node_failed: true, sent: false, late: None });
         };
         let member = &map.layout.members[chosen];
         let others = routing::others_to_try(&hops, Some(chosen));
@@ -559,25 +563,25 @@ impl<'a> Tries<'a> {
         // A write always waits for its full allowance. Nodes rely on the client not retrying it elsewhere before its
         // deadline: after a reply from there, the client could issue a later write that this attempt would then
         // overwrite.
-        let patience = Patience { longest, others: others > 0 && !self.mutation };
+        let limits = WaitLimits { longest, others: others > 0 && !self.mutation };
         self.attempts += 1;
         self.asked = Some(member.id);
         self.calls.pool.handle_probe(member.id, self.mutation, entropy::instant(), longest);
         let mut late = std::mem::take(&mut self.late);
         let asking = async {
             if self.mutation && hops[chosen].may_be_silent() {
-                self.ask_doubtful(member, question, patience).await
+                self.probe_then_send(member, build_message, limits).await
             } else {
-                self.calls.ask_member(member, question, patience).await
+                self.calls.ask_member(member, build_message, limits).await
             }
         };
         let mut asked = tokio::select! {
             biased;
-            message = answered_late(&mut late) => return Ok(message),
+            message = late_reply(&mut late) => return Ok(message),
             asked = asking => asked,
         };
-        if let Err(miss) = &mut asked {
-            late.extend(miss.late.take());
+        if let Err(failure) = &mut asked {
+            late.extend(failure.late.take());
         }
         self.late = late;
         let (pool, replicas, now) = (&self.calls.pool, map.layout.replicas, entropy::instant());
@@ -612,14 +616,14 @@ impl<'a> Tries<'a> {
 
     /// Probes a node that is probably down with a layout request, and sends the write only if it answers. Sending the
     /// write directly would leave its outcome unknown.
-    async fn ask_doubtful(
+    async fn probe_then_send(
         &self,
         member: &Member,
-        question: impl FnOnce(u64, Duration) -> ClientMessage,
-        patience: Patience,
-    ) -> Result<ServerMessage, Miss> {
+        build_message: impl FnOnce(u64, Duration) -> ClientMessage,
+        limits: WaitLimits,
+    ) -> Result<ServerMessage, FailedAttempt> {
         let began = entropy::instant();
-        let brief = Patience { longest: patience.longest.min(self.calls.options.first_try_timeout / 2), ..patience };
+        let brief = WaitLimits { longest: limits.longest.min(self.calls.options.first_try_timeout / 2), ..limits };
         match self.calls.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, brief).await {
             Ok(ServerMessage::Layout { layout, up, .. }) => {
                 // An invalid layout still shows that the node is reachable.
@@ -627,36 +631,36 @@ impl<'a> Tries<'a> {
             }
             Ok(_) => {}
             // A late reply to the probe must not be mistaken for the reply to the write.
-            Err(miss) => return Err(Miss { sent: false, late: None, ..miss }),
+            Err(failure) => return Err(FailedAttempt { sent: false, late: None, ..failure }),
         }
-        let longest = patience.longest.saturating_sub(entropy::instant() - began);
-        self.calls.ask_member(member, question, Patience { longest, ..patience }).await
+        let longest = limits.longest.saturating_sub(entropy::instant() - began);
+        self.calls.ask_member(member, build_message, WaitLimits { longest, ..limits }).await
     }
 
     /// Handles a failed attempt. Returns `Ok` when the call may retry, or when a late reply has arrived for the next
     /// [`ask`](Self::ask) to return. Otherwise returns the call's final error.
-    async fn go_on(&mut self, miss: Miss, op_id: Option<OpId>) -> Result<(), ClientError> {
+    async fn handle_failure(&mut self, failure: FailedAttempt, op_id: Option<OpId>) -> Result<(), ClientError> {
         let mut late = std::mem::take(&mut self.late);
         let paused = tokio::select! {
             // Check for a reply first, so that an applied write is not reported as unknown even if time has run out.
             biased;
-            message = answered_late(&mut late) => {
+            message = late_reply(&mut late) => {
                 self.answered = Some(message);
                 return Ok(());
             }
-            paused = self.pause(miss, op_id) => paused,
+            paused = self.pause(failure, op_id) => paused,
         };
         self.late = late;
         paused
     }
 
     /// Waits for the backoff and the retry budget, or returns the call's final error if it must not retry.
-    async fn pause(&mut self, miss: Miss, op_id: Option<OpId>) -> Result<(), ClientError> {
-        self.perhaps_applied |= self.mutation && miss.sent;
+    async fn pause(&mut self, failure: FailedAttempt, op_id: Option<OpId>) -> Result<(), ClientError> {
+        self.perhaps_applied |= self.mutation && failure.sent;
         // If the ID has not expired by the client's clock, that node's clock is wrong and another node may accept it.
-        let by_clock = miss.refused.as_ref().is_some_and(|(error, _)| match (error, op_id) {
+        let by_clock = failure.refused.as_ref().is_some_and(|(error, _)| match (error, op_id) {
             (RequestError::OpIdExpired { window_ms }, Some(op_id)) => {
-                is_remembered(op_id, *window_ms, self.calls.wall_ms())
+                is_within_window(op_id, *window_ms, self.calls.wall_ms())
             }
             (RequestError::ClockAhead { .. }, _) => true,
             _ => false,
@@ -664,25 +668,25 @@ impl<'a> Tries<'a> {
         if let Some(asked) = self.asked.filter(|_| by_clock) {
             self.calls.pool.handle_isolated(asked, true, entropy::instant());
         }
-        let retryable = miss.refused.as_ref().is_none_or(|(error, _)| match error {
+        let retryable = failure.refused.as_ref().is_none_or(|(error, _)| match error {
             RequestError::OpIdExpired { .. } => by_clock && self.others_to_try() > 0,
             _ => error.retryable(),
         });
         if !retryable {
-            return Err(self.give_up(miss, op_id));
+            return Err(self.give_up(failure, op_id));
         }
-        if miss.node_failed {
+        if failure.node_failed {
             self.calls.refresh_when_older(REFRESH_GAP);
         }
-        if let Some((error, _)) = &miss.refused
+        if let Some((error, _)) = &failure.refused
             && error.retryable()
             && (matches!(error, RequestError::Unavailable { .. }) || !self.is_unavailable())
         {
-            self.refusal = miss.refused.clone();
+            self.refusal = failure.refused.clone();
         }
         let pause = routing::backoff(self.attempts, BACKOFF_BASE, BACKOFF_CAP, entropy::random_u64());
-        let Some(pause) = self.hope(pause).filter(|pause| *pause < self.left()) else {
-            return Err(self.give_up(miss, op_id));
+        let Some(pause) = self.backoff_if_useful(pause).filter(|pause| *pause < self.left()) else {
+            return Err(self.give_up(failure, op_id));
         };
         tokio::time::sleep(pause).await;
         // Check this after the backoff, when nodes that failed together are all known to have failed.
@@ -690,13 +694,13 @@ impl<'a> Tries<'a> {
             return Ok(());
         }
         loop {
-            let now_ms = (entropy::instant() - self.calls.born).as_millis() as u64;
+            let now_ms = (entropy::instant() - self.calls.created).as_millis() as u64;
             // A separate statement, so that the lock is not held across the sleep.
             let taken = self.calls.budget().take(now_ms);
             let Err(wait_ms) = taken else { return Ok(()) };
             let wait = Duration::from_millis(wait_ms);
             if wait >= self.left() {
-                return Err(self.give_up(miss, op_id));
+                return Err(self.give_up(failure, op_id));
             }
             tokio::time::sleep(wait).await;
         }
@@ -707,7 +711,7 @@ impl<'a> Tries<'a> {
     /// It is pointless once the client is closed. It is also pointless if every healthy node reports too few replicas
     /// and a grace period has passed, which gives nodes time to reconnect after a start or crash. The call then fails
     /// early.
-    fn hope(&self, pause: Duration) -> Option<Duration> {
+    fn backoff_if_useful(&self, pause: Duration) -> Option<Duration> {
         if self.calls.pool.is_closed() {
             return None;
         }
@@ -725,43 +729,46 @@ impl<'a> Tries<'a> {
 
     fn is_way_round(&self) -> bool {
         let map = self.calls.map();
-        let hops = self.calls.hops(&map, About::Nothing, self.mutation, &self.failures);
+        let hops = self.calls.hops(&map, Subject::Nothing, self.mutation, &self.failures);
         let failed = map.layout.members.iter().position(|member| Some(member.id) == self.asked);
         failed.is_some_and(|failed| routing::is_way_round(&hops, failed))
     }
 
     /// Returns the number of healthy members that have not failed this call yet.
     fn others_to_try(&self) -> usize {
-        routing::others_to_try(&self.calls.hops(&self.calls.map(), About::Nothing, self.mutation, &self.failures), None)
+        routing::others_to_try(
+            &self.calls.hops(&self.calls.map(), Subject::Nothing, self.mutation, &self.failures),
+            None,
+        )
     }
 
-    fn give_up(&mut self, miss: Miss, op_id: Option<OpId>) -> ClientError {
+    fn give_up(&mut self, failure: FailedAttempt, op_id: Option<OpId>) -> ClientError {
         // An error from an earlier attempt is more informative than a later timeout.
-        let refusal = miss.refused.or(self.refusal.take());
-        let is_judged = refusal.as_ref().is_some_and(|(error, _)| is_judgement(error));
-        let perhaps_applied = self.perhaps_applied || self.sent_before && !is_judged;
+        let refusal = failure.refused.or(self.refusal.take());
+        let is_evaluated = refusal.as_ref().is_some_and(|(error, _)| is_operation_error(error));
+        let perhaps_applied = self.perhaps_applied || self.sent_before && !is_evaluated;
         let outcome = if perhaps_applied { Outcome::Unknown } else { Outcome::NotApplied };
         let waited_ms = (entropy::instant() - self.began).as_millis() as u64;
         match refusal {
             Some((error, receipt)) => refused(error, outcome, op_id, receipt, self.attempts),
-            None => ClientError::NoAnswer { last: miss.last, waited_ms, outcome, op_id, attempts: self.attempts },
+            None => ClientError::NoAnswer { last: failure.last, waited_ms, outcome, op_id, attempts: self.attempts },
         }
     }
 }
 
 /// Returns true if `op_id` is within the deduplication window of a node whose clock reads `time_ms`.
-fn is_remembered(op_id: OpId, window_ms: u64, time_ms: u64) -> bool {
+fn is_within_window(op_id: OpId, window_ms: u64, time_ms: u64) -> bool {
     op_id.wall_ms().abs_diff(time_ms) <= window_ms
 }
 
 /// Returns true if a node evaluated the operation itself to produce this error, rather than being unable to run it.
-fn is_judgement(error: &RequestError) -> bool {
+fn is_operation_error(error: &RequestError) -> bool {
     !error.retryable() && !matches!(error, RequestError::OpIdExpired { .. } | RequestError::BadConsistency(_))
 }
 
 /// Changes `ValueTooLarge` to `CollectionTooLarge` if the oversized request has several items that could be sent in
 /// parts.
-fn tell_parts(error: &mut RequestError, op: &Op) {
+fn suggest_batches(error: &mut RequestError, op: &Op) {
     let count = match op {
         Op::SetAdd { members } | Op::SetRemove { members } | Op::SetContains { members } => members.len(),
         Op::HashSet { fields, .. } => fields.len(),
@@ -806,26 +813,26 @@ pub(crate) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientErr
     ClientError::UnexpectedReply { wanted, got: kind.into() }
 }
 
-pub(crate) fn unknown(map: &Map, node: &str) -> ClientError {
+pub(crate) fn unknown(map: &ClusterMap, node: &str) -> ClientError {
     let names: Vec<&str> = map.layout.members.iter().map(|member| member.name.as_str()).collect();
     ClientError::UnknownNode { node: node.to_owned(), members: names.join(", ") }
 }
 
 /// Returns the first usable layout from any seed, or else each seed's error. Seeds are contacted at staggered times and
 /// then race, so a slow seed does not delay the others.
-async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<Map, Vec<(String, String)>> {
+async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<ClusterMap, Vec<(String, String)>> {
     let mut seeds = options.seeds.iter().cloned().enumerate();
     let mut asked = JoinSet::new();
     let mut tried = BTreeMap::new();
     loop {
         let pause = match seeds.next() {
             Some((at, seed)) => {
-                let (pool, patience) = (pool.clone(), options.dial_timeout);
+                let (pool, timeout) = (pool.clone(), options.dial_timeout);
                 asked.spawn(async move {
-                    let told = ask_seed(&pool, &seed, patience).await;
-                    (at, seed, told)
+                    let result = ask_seed(&pool, &seed, timeout).await;
+                    (at, seed, result)
                 });
-                SEED_ALONE
+                SEED_STAGGER
             }
             None => Duration::MAX,
         };
@@ -845,10 +852,10 @@ async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<Map, Vec
     }
 }
 
-async fn ask_seed(pool: &Arc<Pool>, seed: &str, patience: Duration) -> Result<Map, String> {
+async fn ask_seed(pool: &Arc<Pool>, seed: &str, timeout: Duration) -> Result<ClusterMap, String> {
     let link = pool.seed(seed).await?;
-    match link.call(|ticket| ClientMessage::Layout { ticket }, Patience::alone(patience)).await {
-        Ok(ServerMessage::Layout { layout, up, .. }) => Map::new(layout, up),
+    match link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(timeout)).await {
+        Ok(ServerMessage::Layout { layout, up, .. }) => ClusterMap::new(layout, up),
         Ok(other) => Err(unexpected("a layout", &other).to_string()),
         Err(CallFailure::Broken { why, .. }) => Err(why),
         Err(CallFailure::Full | CallFailure::Silent(_) | CallFailure::Stuck(_) | CallFailure::TooLarge { .. }) => {

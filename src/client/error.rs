@@ -16,7 +16,7 @@ pub enum ClientError {
         cause: String,
     },
     /// No seed node returned a layout. No data request was sent.
-    #[error("no node answered: {}", told(.tried))]
+    #[error("no node answered: {}", describe_seeds(.tried))]
     NoSeed {
         /// Each address with the error that it gave.
         tried: Vec<(String, String)>,
@@ -80,7 +80,7 @@ fn tries(attempts: u32) -> String {
     if attempts == 1 { String::new() } else { format!(" and {attempts} attempts; last error") }
 }
 
-fn told(tried: &[(String, String)]) -> String {
+fn describe_seeds(tried: &[(String, String)]) -> String {
     let each: Vec<String> = tried.iter().map(|(address, cause)| format!("{address} ({cause})")).collect();
     if each.is_empty() { "no seed addresses were given".into() } else { each.join(", ") }
 }
@@ -100,7 +100,7 @@ impl ClientError {
 
     /// Returns the deduplication window in milliseconds if the write was not applied because its operation ID was
     /// outside it.
-    pub(super) fn name_window_ms(&self) -> Option<u64> {
+    pub(super) fn expired_op_id_window_ms(&self) -> Option<u64> {
         match self {
             ClientError::Refused {
                 error: RequestError::OpIdExpired { window_ms },

@@ -29,7 +29,7 @@ pub(crate) trait Transport: Send + Sync + 'static {
         &'a self,
         address: &'a str,
         name: Option<&'a str>,
-        ear: Arc<dyn Ear>,
+        receiver: Arc<dyn FrameReceiver>,
     ) -> BoxFuture<'a, Result<Dialled, String>>;
 
     /// Closes all open connections and prevents new ones.
@@ -39,18 +39,18 @@ pub(crate) trait Transport: Send + Sync + 'static {
 /// A newly opened connection and the name of the node at its other end.
 pub(crate) struct Dialled {
     pub name: String,
-    pub wire: Box<dyn Wire>,
+    pub wire: Box<dyn FrameSender>,
 }
 
 /// The sending half of a connection.
-pub(crate) trait Wire: Send + Sync + 'static {
+pub(crate) trait FrameSender: Send + Sync + 'static {
     fn send(&self, frame: &Bytes) -> Result<(), SendRefused>;
-    fn pulse(&self) -> Pulse;
+    fn path_stats(&self) -> PathStats;
     fn close(&self, why: &str);
 }
 
 /// The callbacks for the receiving half of a connection.
-pub(crate) trait Ear: Send + Sync + 'static {
+pub(crate) trait FrameReceiver: Send + Sync + 'static {
     fn on_frames(&self, frames: Vec<Bytes>);
     fn on_closed(&self, why: &str);
 }
@@ -66,7 +66,7 @@ pub(crate) enum SendRefused {
 /// Transport statistics that show whether the peer is alive. A live peer acknowledges packets even while its reply is
 /// slow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Pulse {
+pub(crate) struct PathStats {
     /// The number of packets of any kind received so far.
     pub packets: u64,
     pub bytes: u64,
@@ -75,24 +75,24 @@ pub(crate) struct Pulse {
 
 /// The limits on waiting for one reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct WaitLimits {
     pub longest: Duration,
     /// True if the request can be retried at another node. The wait then ends early if the node sends no packets, or
     /// answers no requests at all.
     pub others: bool,
 }
 
-impl Patience {
+impl WaitLimits {
     /// Returns limits that wait the full `longest` time without failing over early.
     pub fn alone(longest: Duration) -> Self {
         Self { longest, others: false }
     }
 }
 
-/// A node is considered unreachable if no packet arrives after a request for this long, or for `MUTE_ROUND_TRIPS` round
-/// trips if that is longer.
-const MUTE_AFTER: Duration = Duration::from_millis(60);
-const MUTE_ROUND_TRIPS: u32 = 4;
+/// A node is considered unreachable if no packet arrives after a request for this long, or for
+/// `UNREACHABLE_ROUND_TRIPS` round trips if that is longer.
+const UNREACHABLE_AFTER: Duration = Duration::from_millis(60);
+const UNREACHABLE_ROUND_TRIPS: u32 = 4;
 /// The number of replies needed before a link's latency is known well enough to call a reply late.
 const ANSWERS_MIN: u64 = 64;
 /// If more bytes than this have arrived since a request, its reply may be in transit, so the node is not considered
@@ -108,17 +108,17 @@ pub(crate) enum CallFailure {
     /// The connection is closed. If `sent` is true, the request may have arrived.
     Broken { why: String, sent: bool },
     /// No reply arrived in time. The request may have arrived.
-    Silent(Late),
+    Silent(LateReply),
     /// The node is reachable but has answered no request for twice its usual worst latency. It may be partitioned from
     /// its peers.
-    Stuck(Late),
+    Stuck(LateReply),
 }
 
 /// The reason why the client stopped waiting for a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Quiet {
+enum WaitEnd {
     /// No packet has arrived since the request was sent.
-    Mute,
+    Unreachable,
     /// See [`CallFailure::Stuck`].
     Stuck,
     /// The time limit has passed.
@@ -127,19 +127,19 @@ enum Quiet {
 
 /// The link is closed, to be dialled again, after this many consecutive timeouts. Each counts only if its request was
 /// sent after the previous timeout.
-const SILENT_MAX: u32 = 3;
+const TIMEOUTS_MAX: u32 = 3;
 /// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
-const SILENT_AFTER: Duration = Duration::from_millis(100);
+const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// An open connection to a node. Dropping it closes the connection.
 pub(crate) struct Link {
-    wire: Box<dyn Wire>,
-    desk: Arc<Desk>,
+    wire: Box<dyn FrameSender>,
+    shared: Arc<LinkState>,
 }
 
 /// The requests in flight on one link, with its health statistics. It is created before the link, because frames can
 /// arrive as soon as the connection opens.
-pub(crate) struct Desk {
+pub(crate) struct LinkState {
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<ServerMessage>>>,
     in_flight_max: usize,
     frame_bytes_max: usize,
@@ -147,7 +147,7 @@ pub(crate) struct Desk {
     /// The number of consecutive timeouts.
     silent: AtomicU32,
     /// The value of `next_ticket` when a frame last arrived or a timeout was last counted.
-    news_at: AtomicU64,
+    last_event_ticket: AtomicU64,
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
@@ -155,7 +155,7 @@ pub(crate) struct Desk {
     over: OnceLock<String>,
 }
 
-impl Desk {
+impl LinkState {
     pub fn new(in_flight_max: usize, frame_bytes_max: usize) -> Self {
         Self {
             waiting: Mutex::new(BTreeMap::new()),
@@ -163,7 +163,7 @@ impl Desk {
             frame_bytes_max,
             next_ticket: AtomicU64::new(1),
             silent: AtomicU32::new(0),
-            news_at: AtomicU64::new(0),
+            last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
             slowest_us: AtomicU64::new(0),
             over: OnceLock::new(),
@@ -178,13 +178,13 @@ impl Desk {
     ///
     /// A request counts only if it was sent after the last received frame and the last counted timeout, so concurrent
     /// requests count as one timeout.
-    fn handle_silence(&self, number: u64) -> bool {
-        let known = self.news_at.load(Ordering::Relaxed);
+    fn handle_timeout(&self, number: u64) -> bool {
+        let known = self.last_event_ticket.load(Ordering::Relaxed);
         let next = self.next_ticket.load(Ordering::Relaxed);
         // The compare-and-swap lets only one of several simultaneous timeouts count.
-        let counts =
-            number >= known && self.news_at.compare_exchange(known, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= SILENT_MAX
+        let counts = number >= known
+            && self.last_event_ticket.compare_exchange(known, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_MAX
     }
 
     fn handle_answer(&self, took: Duration) {
@@ -206,9 +206,9 @@ impl Desk {
     }
 }
 
-impl Ear for Desk {
+impl FrameReceiver for LinkState {
     fn on_frames(&self, frames: Vec<Bytes>) {
-        self.news_at.fetch_max(self.next_ticket.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.last_event_ticket.fetch_max(self.next_ticket.load(Ordering::Relaxed), Ordering::Relaxed);
         self.silent.store(0, Ordering::Relaxed);
         for frame in frames {
             let message: ServerMessage = match codec::decode(&frame, self.frame_bytes_max) {
@@ -241,28 +241,28 @@ fn ticket(message: &ServerMessage) -> u64 {
 
 /// A guard that unregisters an in-flight request when its call ends or is cancelled.
 struct Ticket {
-    desk: Arc<Desk>,
+    shared: Arc<LinkState>,
     number: u64,
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.desk.lock().remove(&self.number);
+        self.shared.lock().remove(&self.number);
     }
 }
 
 /// A request that timed out but whose reply may still arrive.
-pub(crate) struct Late {
+pub(crate) struct LateReply {
     answer: oneshot::Receiver<ServerMessage>,
     _ticket: Ticket,
 }
 
-/// Waits for the first successful late reply to any of `questions`, forever if none arrives. Error replies are ignored,
+/// Waits for the first successful late reply to any of `requests`, forever if none arrives. Error replies are ignored,
 /// because the call is already being retried elsewhere.
-pub(crate) async fn answered_late(questions: &mut Vec<Late>) -> ServerMessage {
+pub(crate) async fn late_reply(requests: &mut Vec<LateReply>) -> ServerMessage {
     poll_fn(|context| {
         let mut found = None;
-        questions.retain_mut(|question| match Pin::new(&mut question.answer).poll(context) {
+        requests.retain_mut(|request| match Pin::new(&mut request.answer).poll(context) {
             Poll::Ready(answer) => {
                 found = found.take().or(answer.ok().filter(|message| !is_refusal(message)));
                 false
@@ -289,50 +289,50 @@ impl Drop for Link {
 }
 
 impl Link {
-    pub fn new(wire: Box<dyn Wire>, desk: Arc<Desk>) -> Self {
-        Self { wire, desk }
+    pub fn new(wire: Box<dyn FrameSender>, shared: Arc<LinkState>) -> Self {
+        Self { wire, shared }
     }
 
     pub fn is_over(&self) -> bool {
-        self.desk.over.get().is_some()
+        self.shared.over.get().is_some()
     }
 
     pub fn close(&self, why: &str) {
         self.wire.close(why);
-        self.desk.end(why);
+        self.shared.end(why);
     }
 
     /// Returns the failure for a request of `size` bytes on a link that has closed.
     fn broken(&self, size: usize, sent: bool) -> CallFailure {
-        let why = self.desk.over.get().cloned().unwrap_or_else(|| "the link is closed".into());
-        match bound_told(&why).filter(|limit| size as u64 > *limit) {
+        let why = self.shared.over.get().cloned().unwrap_or_else(|| "the link is closed".into());
+        match parse_frame_limit(&why).filter(|limit| size as u64 > *limit) {
             Some(limit) => CallFailure::TooLarge { size: size as u64, limit },
             None => CallFailure::Broken { why, sent },
         }
     }
 
-    /// Sends the request that `question` builds from a new ticket, and waits for the reply.
+    /// Sends the request that `build_message` builds from a new ticket, and waits for the reply.
     pub async fn call(
         &self,
-        question: impl FnOnce(u64) -> ClientMessage,
-        patience: Patience,
+        build_message: impl FnOnce(u64) -> ClientMessage,
+        limits: WaitLimits,
     ) -> Result<ServerMessage, CallFailure> {
-        let number = self.desk.next_ticket.fetch_add(1, Ordering::Relaxed);
-        let frame = codec::encode(&question(number));
+        let number = self.shared.next_ticket.fetch_add(1, Ordering::Relaxed);
+        let frame = codec::encode(&build_message(number));
         let (asker, mut answer) = oneshot::channel();
         {
-            let mut waiting = self.desk.lock();
-            if waiting.len() >= self.desk.in_flight_max {
+            let mut waiting = self.shared.lock();
+            if waiting.len() >= self.shared.in_flight_max {
                 return Err(CallFailure::Full);
             }
             waiting.insert(number, asker);
         }
-        let ticket = Ticket { desk: self.desk.clone(), number };
+        let ticket = Ticket { shared: self.shared.clone(), number };
         // Check after registering the ticket, so that a concurrent close is either seen here or wakes this call.
         if self.is_over() {
             return Err(self.broken(frame.len(), false));
         }
-        let pulse = patience.others.then(|| self.wire.pulse());
+        let path_stats = limits.others.then(|| self.wire.path_stats());
         match self.wire.send(&frame) {
             Ok(()) => {}
             Err(SendRefused::Full) => return Err(CallFailure::Full),
@@ -340,23 +340,23 @@ impl Link {
             Err(SendRefused::Closed) => return Err(self.broken(frame.len(), false)),
         }
         let began = entropy::instant();
-        match self.wait(&mut answer, patience.longest, pulse).await {
+        match self.wait(&mut answer, limits.longest, path_stats).await {
             Ok(Ok(message)) => {
-                self.desk.handle_answer(began.elapsed());
+                self.shared.handle_answer(began.elapsed());
                 Ok(message)
             }
             Ok(Err(_)) => Err(self.broken(frame.len(), true)),
-            Err(Quiet::Stuck) => {
+            Err(WaitEnd::Stuck) => {
                 // Raise the latency estimate, so that a node that has become uniformly slow gets more time.
-                self.desk.slowest_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
-                Err(CallFailure::Stuck(Late { answer, _ticket: ticket }))
+                self.shared.slowest_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+                Err(CallFailure::Stuck(LateReply { answer, _ticket: ticket }))
             }
             Err(quiet) => {
-                let tells = quiet == Quiet::Mute || patience.longest >= SILENT_AFTER;
-                if tells && self.desk.handle_silence(number) {
+                let counts = quiet == WaitEnd::Unreachable || limits.longest >= COUNTED_TIMEOUT_MIN;
+                if counts && self.shared.handle_timeout(number) {
                     self.close("no answers");
                 }
-                Err(CallFailure::Silent(Late { answer, _ticket: ticket }))
+                Err(CallFailure::Silent(LateReply { answer, _ticket: ticket }))
             }
         }
     }
@@ -367,34 +367,35 @@ impl Link {
         &self,
         answer: &mut oneshot::Receiver<ServerMessage>,
         longest: Duration,
-        before: Option<Pulse>,
-    ) -> Result<Result<ServerMessage, RecvError>, Quiet> {
-        let Some(before) = before else { return timeout(longest, answer).await.map_err(|_| Quiet::Slow) };
-        let answers = self.desk.answers.load(Ordering::Relaxed);
-        let mute_after = MUTE_AFTER.max(before.round_trip * MUTE_ROUND_TRIPS);
-        let stuck_after = self.desk.late_after().map_or(Duration::MAX, |late_after| late_after.max(mute_after));
+        before: Option<PathStats>,
+    ) -> Result<Result<ServerMessage, RecvError>, WaitEnd> {
+        let Some(before) = before else { return timeout(longest, answer).await.map_err(|_| WaitEnd::Slow) };
+        let answers = self.shared.answers.load(Ordering::Relaxed);
+        let unreachable_after = UNREACHABLE_AFTER.max(before.round_trip * UNREACHABLE_ROUND_TRIPS);
+        let stuck_after =
+            self.shared.late_after().map_or(Duration::MAX, |late_after| late_after.max(unreachable_after));
         let mut waited = Duration::ZERO;
-        for look in [mute_after, stuck_after].into_iter().filter(|look| *look < longest) {
-            if let Ok(answered) = timeout(look - waited, &mut *answer).await {
+        for check_at in [unreachable_after, stuck_after].into_iter().filter(|check_at| *check_at < longest) {
+            if let Ok(answered) = timeout(check_at - waited, &mut *answer).await {
                 return Ok(answered);
             }
-            waited = look;
-            let now = self.wire.pulse();
+            waited = check_at;
+            let now = self.wire.path_stats();
             if now.packets == before.packets {
-                return Err(Quiet::Mute);
+                return Err(WaitEnd::Unreachable);
             }
-            let is_answering = self.desk.answers.load(Ordering::Relaxed) > answers;
-            if look == stuck_after && !is_answering && now.bytes - before.bytes < STUCK_BYTES_MAX {
-                return Err(Quiet::Stuck);
+            let is_answering = self.shared.answers.load(Ordering::Relaxed) > answers;
+            if check_at == stuck_after && !is_answering && now.bytes - before.bytes < STUCK_BYTES_MAX {
+                return Err(WaitEnd::Stuck);
             }
         }
-        timeout(longest - waited, answer).await.map_err(|_| Quiet::Slow)
+        timeout(longest - waited, answer).await.map_err(|_| WaitEnd::Slow)
     }
 }
 
 /// Extracts the node's frame size limit from a close reason. A node that receives an oversized frame closes the
 /// connection with the text of [`FrameError::TooLarge`](crate::wire::frame::FrameError::TooLarge).
-fn bound_told(why: &str) -> Option<u64> {
+fn parse_frame_limit(why: &str) -> Option<u64> {
     let (_, rest) = why.split_once("but the bound is ")?;
     let (bound, _) = rest.split_once(" (setting quic.frame_size_max)")?;
     bound.parse().ok()
@@ -406,55 +407,55 @@ mod tests {
     use crate::data::op::ScanPage;
 
     /// A connection that accepts every frame and never replies.
-    struct Mute;
+    struct NeverReplies;
 
-    impl Wire for Mute {
+    impl FrameSender for NeverReplies {
         fn send(&self, _: &Bytes) -> Result<(), SendRefused> {
             Ok(())
         }
 
-        fn pulse(&self) -> Pulse {
-            Pulse::default()
+        fn path_stats(&self) -> PathStats {
+            PathStats::default()
         }
 
         fn close(&self, _: &str) {}
     }
 
-    fn mute() -> Link {
-        Link::new(Box::new(Mute), Arc::new(Desk::new(16, 1 << 20)))
+    fn unresponsive_link() -> Link {
+        Link::new(Box::new(NeverReplies), Arc::new(LinkState::new(16, 1 << 20)))
     }
 
-    async fn ask_in_vain(link: &Link) {
-        let asked = link.call(|ticket| ClientMessage::Layout { ticket }, Patience::alone(SILENT_AFTER)).await;
+    async fn time_out(link: &Link) {
+        let asked = link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(COUNTED_TIMEOUT_MIN)).await;
         assert!(matches!(asked, Err(CallFailure::Silent(_))));
     }
 
     #[tokio::test]
-    async fn questions_that_wait_side_by_side_are_one_silence() {
-        let link = mute();
-        for _ in 1..SILENT_MAX {
-            tokio::join!(ask_in_vain(&link), ask_in_vain(&link), ask_in_vain(&link), ask_in_vain(&link));
-            assert!(!link.is_over(), "others may be more patient");
+    async fn concurrent_timeouts_count_as_one() {
+        let link = unresponsive_link();
+        for _ in 1..TIMEOUTS_MAX {
+            tokio::join!(time_out(&link), time_out(&link), time_out(&link), time_out(&link));
+            assert!(!link.is_over(), "too few consecutive timeouts");
         }
-        ask_in_vain(&link).await;
-        assert!(link.is_over(), "nobody is there");
+        time_out(&link).await;
+        assert!(link.is_over(), "the link is closed after consecutive timeouts");
     }
 
     #[tokio::test]
-    async fn a_frame_that_comes_meanwhile_shows_that_somebody_is_there() {
-        let link = mute();
+    async fn a_received_frame_resets_the_timeout_count() {
+        let link = unresponsive_link();
         let hear = async {
             // Deliver the frame after the requests have been sent.
             tokio::task::yield_now().await;
             let page = Ok(ScanPage { keys: Vec::new(), next: None });
-            link.desk.on_frames(vec![codec::encode(&ServerMessage::ScanPage { ticket: 0, page })]);
+            link.shared.on_frames(vec![codec::encode(&ServerMessage::ScanPage { ticket: 0, page })]);
         };
-        tokio::join!(ask_in_vain(&link), ask_in_vain(&link), ask_in_vain(&link), hear);
-        for _ in 1..SILENT_MAX {
-            ask_in_vain(&link).await;
-            assert!(!link.is_over(), "what was asked before the frame does not count");
+        tokio::join!(time_out(&link), time_out(&link), time_out(&link), hear);
+        for _ in 1..TIMEOUTS_MAX {
+            time_out(&link).await;
+            assert!(!link.is_over(), "requests sent before the frame do not count");
         }
-        ask_in_vain(&link).await;
-        assert!(link.is_over(), "nobody is there any more");
+        time_out(&link).await;
+        assert!(link.is_over(), "later timeouts close the link");
     }
 }

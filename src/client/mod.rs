@@ -34,6 +34,8 @@
 //! }
 //! ```
 
+#![warn(missing_docs)]
+
 mod answer;
 mod calls;
 mod error;
@@ -60,8 +62,8 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{
-    Condition, DeadlineCondition, Key, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest, SetExpiry,
-    Whereabouts,
+    Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest,
+    SetExpiry,
 };
 use crate::net::entropy;
 use crate::net::tls::PeerIdentity;
@@ -101,26 +103,26 @@ use crate::wire::status::{KeyStatus, NodeStatus};
 #[derive(Clone)]
 pub struct Client {
     calls: Arc<Calls>,
-    choices: Choices,
+    settings: CallSettings,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Choices {
+struct CallSettings {
     consistency: Consistency,
     timeout: Duration,
-    name: Option<Name>,
+    name: Option<CallOpId>,
     mixes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Name {
+struct CallOpId {
     op_id: OpId,
     fresh: bool,
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
-        write!(out, "Client({:?}, {:?})", self.calls.options().seeds, self.choices)
+        write!(out, "Client({:?}, {:?})", self.calls.options().seeds, self.settings)
     }
 }
 
@@ -144,8 +146,9 @@ impl Client {
     }
 
     async fn connect_over(transport: Arc<dyn link::Transport>, options: ClientOptions) -> Result<Self, ClientError> {
-        let choices = Choices { consistency: options.consistency, timeout: options.timeout, name: None, mixes: false };
-        Ok(Self { calls: Calls::connect(transport, options).await?, choices })
+        let settings =
+            CallSettings { consistency: options.consistency, timeout: options.timeout, name: None, mixes: false };
+        Ok(Self { calls: Calls::connect(transport, options).await?, settings })
     }
 
     /// Closes the connections of this client and all its clones, failing calls in flight. Dropping the last clone does
@@ -158,19 +161,19 @@ impl Client {
 
     /// Returns a clone that uses `consistency`.
     pub fn with(&self, consistency: Consistency) -> Self {
-        Self { choices: Choices { consistency, ..self.choices }, ..self.clone() }
+        Self { settings: CallSettings { consistency, ..self.settings }, ..self.clone() }
     }
 
     /// Returns a clone that uses `timeout` for each call, including its retries.
     pub fn within(&self, timeout: Duration) -> Self {
-        Self { choices: Choices { timeout, ..self.choices }, ..self.clone() }
+        Self { settings: CallSettings { timeout, ..self.settings }, ..self.clone() }
     }
 
     /// Returns a clone whose writes ignore other data types in a key, if `mixes` is true. Adding a set member to a
     /// string key then succeeds, and writing a string keeps an existing set. Use it to restore a key that concurrent
     /// writes left with several types.
     pub fn mixing_kinds(&self, mixes: bool) -> Self {
-        Self { choices: Choices { mixes, ..self.choices }, ..self.clone() }
+        Self { settings: CallSettings { mixes, ..self.settings }, ..self.clone() }
     }
 
     /// Returns a clone that writes with the operation ID `op_id`, which may have been sent before. The write is applied
@@ -179,7 +182,7 @@ impl Client {
     /// If no node can evaluate the request, the outcome is [`Unknown`](crate::data::op::Outcome::Unknown), because the
     /// earlier attempt may have been applied.
     pub fn named(&self, op_id: OpId) -> Self {
-        self.name(Name { op_id, fresh: false })
+        self.name(CallOpId { op_id, fresh: false })
     }
 
     /// Like [`named`](Client::named), for an operation ID that was never sent or is known not to have been applied.
@@ -188,11 +191,11 @@ impl Client {
     /// The write may be retried with `named` until it gets a reply, but not afterwards: nodes do not record a first
     /// attempt that had no effect, so a retry could have one.
     pub fn freshly_named(&self, op_id: OpId) -> Self {
-        self.name(Name { op_id, fresh: true })
+        self.name(CallOpId { op_id, fresh: true })
     }
 
-    fn name(&self, name: Name) -> Self {
-        Self { choices: Choices { name: Some(name), ..self.choices }, ..self.clone() }
+    fn name(&self, name: CallOpId) -> Self {
+        Self { settings: CallSettings { name: Some(name), ..self.settings }, ..self.clone() }
     }
 
     /// Generates an operation ID from this machine's clock and 74 random bits.
@@ -212,7 +215,7 @@ impl Client {
     /// Nodes reject operation IDs whose time is far from theirs, and the client replaces only the IDs that it generated
     /// itself. Call this before generating IDs in advance with [`next_op_id`](Client::next_op_id).
     pub async fn learn_time(&self) {
-        self.calls.learn_time(self.choices.timeout).await;
+        self.calls.learn_time(self.settings.timeout).await;
     }
 
     /// Returns the client's current time in Unix milliseconds. Nodes evaluate expiry by their own time, so call
@@ -232,30 +235,30 @@ impl Client {
         let name = if op.is_read() {
             None
         } else {
-            Some(self.choices.name.unwrap_or_else(|| Name { op_id: self.next_op_id(), fresh: true }))
+            Some(self.settings.name.unwrap_or_else(|| CallOpId { op_id: self.next_op_id(), fresh: true }))
         };
         let mut request = Request {
-            consistency: self.choices.consistency,
+            consistency: self.settings.consistency,
             op_id: name.map(|name| name.op_id),
             fresh: name.is_none_or(|name| name.fresh),
             remember: name.is_some(),
-            mixes: self.choices.mixes,
+            mixes: self.settings.mixes,
             ..Request::new(Key::new(Bytes::copy_from_slice(key.as_ref())), op)
         };
         let began = entropy::instant();
-        let left = || self.choices.timeout.saturating_sub(entropy::instant() - began);
-        let mut met = self.calls.request(&mut request, self.choices.timeout).await;
-        if let Err(error) = &met
-            && let Some(window_ms) = error.name_window_ms()
-            && let Some(op_id) = request.op_id.filter(|_| self.choices.name.is_none())
-            && tokio::time::timeout(left(), self.calls.needs_new_name(op_id, window_ms, left())).await == Ok(true)
+        let left = || self.settings.timeout.saturating_sub(entropy::instant() - began);
+        let mut result = self.calls.request(&mut request, self.settings.timeout).await;
+        if let Err(error) = &result
+            && let Some(window_ms) = error.expired_op_id_window_ms()
+            && let Some(op_id) = request.op_id.filter(|_| self.settings.name.is_none())
+            && tokio::time::timeout(left(), self.calls.needs_new_op_id(op_id, window_ms, left())).await == Ok(true)
         {
             // No node applied the write under the old ID, so a new ID cannot duplicate it.
             request.op_id = Some(self.next_op_id());
-            met = self.calls.request(&mut request, left()).await;
+            result = self.calls.request(&mut request, left()).await;
         }
-        let met = met?;
-        Ok(Answer { value: met.reply, receipt: met.receipt, op_id: request.op_id, attempts: met.attempts })
+        let result = result?;
+        Ok(Answer { value: result.reply, receipt: result.receipt, op_id: request.op_id, attempts: result.attempts })
     }
 
     /// Returns the key's data type, or `None` if the key does not exist.
@@ -351,7 +354,7 @@ impl Client {
     /// applying to each page, so the result is not a snapshot. The receipt combines those of all pages.
     pub async fn set_members(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Bytes>>, ClientError> {
         let key = key.as_ref();
-        self.walk(|from| self.set_page(key, from, PAGE_PLACES)).await
+        self.read_all_pages(|from| self.set_page(key, from, PAGE_PLACES)).await
     }
 
     /// Returns one page of about `limit` members. Pass 0 as `from` for the first page, then [`Page::next`] until it is
@@ -412,7 +415,7 @@ impl Client {
     /// [`Client::set_members`].
     pub async fn hash_all(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<(Bytes, Bytes)>>, ClientError> {
         let key = key.as_ref();
-        self.walk(|from| self.hash_page(key, from, PAGE_PLACES)).await
+        self.read_all_pages(|from| self.hash_page(key, from, PAGE_PLACES)).await
     }
 
     /// Returns one page of about `limit` fields and values. Paging works as in [`Client::set_page`].
@@ -450,7 +453,7 @@ impl Client {
     }
 
     /// Reads every page of a collection and combines them into one sorted answer.
-    async fn walk<T: Ord, F>(&self, page: impl Fn(u64) -> F) -> Result<Answer<Vec<T>>, ClientError>
+    async fn read_all_pages<T: Ord, F>(&self, page: impl Fn(u64) -> F) -> Result<Answer<Vec<T>>, ClientError>
     where
         F: Future<Output = Result<Answer<Page<T>>, ClientError>>,
     {
@@ -512,25 +515,25 @@ impl Client {
         after: Option<u64>,
         limit: u32,
     ) -> Result<ScanPage, ClientError> {
-        let majority = self.choices.consistency.read != Level::Count(1);
+        let majority = self.settings.consistency.read != Level::Count(1);
         let scan = ScanRequest { partition, after, limit, timeout_us: 0, majority };
-        self.calls.scan(scan, self.choices.timeout).await
+        self.calls.scan(scan, self.settings.timeout).await
     }
 
     /// Returns a key's slot, partition, owners and fallback nodes.
-    pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<Whereabouts, ClientError> {
+    pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<KeyLocation, ClientError> {
         let key = Key::new(copy(key));
-        let question = |ticket| ClientMessage::Where { ticket, key: key.clone() };
+        let build_message = |ticket| ClientMessage::Where { ticket, key: key.clone() };
         let read = |message| match message {
             ServerMessage::Where { whereabouts, .. } => Ok(whereabouts),
             other => Err(Box::new(other)),
         };
-        self.calls.ask_any(Some(&key), question, "a key location", read, self.choices.timeout).await
+        self.calls.ask_any(Some(&key), build_message, "a key location", read, self.settings.timeout).await
     }
 
     /// Returns the status that `node` reports.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        let asked = self.calls.ask_node(node, |ticket| ClientMessage::Status { ticket }, self.choices.timeout);
+        let asked = self.calls.ask_node(node, |ticket| ClientMessage::Status { ticket }, self.settings.timeout);
         match asked.await? {
             ServerMessage::Status { status, .. } => Ok(*status),
             other => Err(calls::unexpected("a status", &other)),
@@ -540,7 +543,7 @@ impl Client {
     /// Starts a scrub, in which `node` compares all its rows with the other owners. [`NodeStatus::scrub`] shows its
     /// progress.
     pub async fn scrub(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        match self.calls.ask_node(node, |ticket| ClientMessage::Scrub { ticket }, self.choices.timeout).await? {
+        match self.calls.ask_node(node, |ticket| ClientMessage::Scrub { ticket }, self.settings.timeout).await? {
             ServerMessage::Status { status, .. } => Ok(*status),
             other => Err(calls::unexpected("a status", &other)),
         }
@@ -554,8 +557,8 @@ impl Client {
     /// out.
     pub async fn fault(&self, node: NodeId, order: FaultOrder) -> Result<FaultStatus, ClientError> {
         let tries = if order.is_repeatable() { 2 } else { 1 };
-        let question = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
-        match self.calls.ask_node_times(node, question, tries, self.choices.timeout).await? {
+        let build_message = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
+        match self.calls.ask_node_times(node, build_message, tries, self.settings.timeout).await? {
             ServerMessage::Fault { status: Ok(status), .. } => Ok(*status),
             ServerMessage::Fault { status: Err(error), .. } => Err(refused(error)),
             other => Err(calls::unexpected("a fault status", &other)),
@@ -565,8 +568,8 @@ impl Client {
     /// Returns the rows, causal context and hints that `node` stores for a key.
     pub async fn explain(&self, node: NodeId, key: impl Into<Bytes>) -> Result<KeyStatus, ClientError> {
         let key = Key::new(key.into());
-        let question = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
-        match self.calls.ask_node(node, question, self.choices.timeout).await? {
+        let build_message = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
+        match self.calls.ask_node(node, build_message, self.settings.timeout).await? {
             ServerMessage::Explained { known: Ok(known), .. } => Ok(*known),
             ServerMessage::Explained { known: Err(error), .. } => Err(refused(error)),
             other => Err(calls::unexpected("an explanation", &other)),

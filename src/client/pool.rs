@@ -12,15 +12,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::link::{Desk, Link, Transport};
+use super::link::{Link, LinkState, Transport};
 use super::routing::backoff;
 use crate::data::id::NodeId;
 use crate::net::entropy;
 
-const REST_BASE: Duration = Duration::from_millis(250);
-const REST_MAX: Duration = Duration::from_secs(5);
+const AVOID_BASE: Duration = Duration::from_millis(250);
+const AVOID_MAX: Duration = Duration::from_secs(5);
 /// The time for which a node that cannot reach other owners is avoided before one request probes it again.
-const ISOLATED_REST: Duration = Duration::from_millis(500);
+const ISOLATED_AVOID: Duration = Duration::from_millis(500);
 /// A node's isolated mark is cleared after this long if its requests succeed, even if none of them needed a quorum.
 const ISOLATED_MAX: Duration = Duration::from_secs(5);
 /// A node that has replied within this time counts as up, even if other nodes report it down.
@@ -47,7 +47,7 @@ struct Slot {
     state: State,
     failures: u32,
     failed_at: Option<Instant>,
-    rests_until: Option<Instant>,
+    avoided_until: Option<Instant>,
     answered_at: Option<Instant>,
     isolated: Option<Isolated>,
 }
@@ -73,9 +73,9 @@ struct Isolated {
 
 /// A node's health, as this client has recently observed it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct NodeHealth {
     /// The node failed and is in its backoff period.
-    pub rests: bool,
+    pub avoided: bool,
     /// The node replied recently.
     pub answers: bool,
     /// The node replies but is partitioned from other owners or out of service.
@@ -125,13 +125,13 @@ impl Pool {
             match &slot.state {
                 State::Dialling(result) if result.has_changed().is_ok() => result.clone(),
                 State::Open(_) | State::Idle | State::Dialling(_) => {
-                    let (tell, result) = watch::channel(None);
+                    let (sender, result) = watch::channel(None);
                     slot.state = State::Dialling(result.clone());
                     let (pool, name, address) = (self.clone(), name.to_owned(), address.to_owned());
                     // Dial in a separate task, so that other callers still get the link if this one is cancelled.
                     tokio::spawn(async move {
                         let dialled = dial(&pool, &address, Some(&name)).await.map(|(_, link)| Arc::new(link));
-                        let _ = tell.send(Some(pool.settle(node, dialled)));
+                        let _ = sender.send(Some(pool.settle(node, dialled)));
                     });
                     result
                 }
@@ -158,12 +158,12 @@ impl Pool {
         dialled
     }
 
-    pub fn standing(&self, node: NodeId, now: Instant) -> Standing {
+    pub fn health(&self, node: NodeId, now: Instant) -> NodeHealth {
         let slots = self.lock();
-        let Some(slot) = slots.get(&node) else { return Standing::default() };
+        let Some(slot) = slots.get(&node) else { return NodeHealth::default() };
         let isolated = slot.isolated.as_ref().filter(|isolated| now < isolated.until);
-        Standing {
-            rests: slot.rests_until.is_some_and(|until| now < until),
+        NodeHealth {
+            avoided: slot.avoided_until.is_some_and(|until| now < until),
             answers: slot.answered_at.is_some_and(|answered| now < answered + ANSWER_HOLDS),
             isolated: isolated.is_some_and(|isolated| !isolated.by_clock),
             clock_is_wrong: isolated.is_some_and(|isolated| isolated.by_clock),
@@ -171,12 +171,12 @@ impl Pool {
     }
 
     /// Records the start of an attempt at `node`. If the node has failed before, this attempt is the probe, and other
-    /// requests avoid the node for its time limit, up to [`REST_MAX`].
-    pub fn handle_try(&self, node: NodeId, now: Instant, patience: Duration) {
+    /// requests avoid the node for its time limit, up to [`AVOID_MAX`].
+    pub fn handle_try(&self, node: NodeId, now: Instant, time_limit: Duration) {
         if let Some(slot) = self.lock().get_mut(&node)
             && slot.failures > 0
         {
-            slot.rests_until = Some(now + patience.min(REST_MAX));
+            slot.avoided_until = Some(now + time_limit.min(AVOID_MAX));
         }
     }
 
@@ -186,18 +186,18 @@ impl Pool {
             slot.answered_at = Some(now);
             if slot.failures > 0 {
                 slot.failures = 0;
-                slot.rests_until = None;
+                slot.avoided_until = None;
             }
         }
     }
 
     /// Records the start of a key request at `node`. If the node is marked isolated, this request is the probe, and
     /// other requests avoid the node meanwhile.
-    pub fn handle_probe(&self, node: NodeId, mutation: bool, now: Instant, patience: Duration) {
+    pub fn handle_probe(&self, node: NodeId, mutation: bool, now: Instant, time_limit: Duration) {
         if let Some(isolated) = self.lock().get_mut(&node).and_then(|slot| slot.isolated.as_mut())
             && (mutation || !isolated.by_clock)
         {
-            isolated.until = now + patience.min(ISOLATED_MAX);
+            isolated.until = now + time_limit.min(ISOLATED_MAX);
         }
     }
 
@@ -215,7 +215,7 @@ impl Pool {
     /// clock.
     pub fn handle_isolated(&self, node: NodeId, by_clock: bool, now: Instant) {
         if let Some(slot) = self.lock().get_mut(&node) {
-            let until = now + ISOLATED_REST;
+            let until = now + ISOLATED_AVOID;
             let isolated = slot.isolated.get_or_insert(Isolated { since: now, by_clock, until });
             (isolated.by_clock, isolated.until) = (by_clock, until);
         }
@@ -233,8 +233,8 @@ impl Pool {
         slot.failed_at = Some(now);
         slot.answered_at = None;
         slot.failures = slot.failures.saturating_add(1);
-        let pause = REST_BASE / 2 + backoff(slot.failures, REST_BASE, REST_MAX, entropy::random_u64());
-        slot.rests_until = Some(now + pause);
+        let pause = AVOID_BASE / 2 + backoff(slot.failures, AVOID_BASE, AVOID_MAX, entropy::random_u64());
+        slot.avoided_until = Some(now + pause);
     }
 
     /// Returns true once the pool has been closed.
@@ -255,9 +255,9 @@ impl Pool {
 }
 
 async fn dial(pool: &Pool, address: &str, name: Option<&str>) -> Result<(String, Link), String> {
-    let desk = Arc::new(Desk::new(pool.options.in_flight_max, pool.options.frame_bytes_max));
-    match tokio::time::timeout(pool.options.dial_timeout, pool.transport.dial(address, name, desk.clone())).await {
-        Ok(Ok(dialled)) => Ok((dialled.name, Link::new(dialled.wire, desk))),
+    let shared = Arc::new(LinkState::new(pool.options.in_flight_max, pool.options.frame_bytes_max));
+    match tokio::time::timeout(pool.options.dial_timeout, pool.transport.dial(address, name, shared.clone())).await {
+        Ok(Ok(dialled)) => Ok((dialled.name, Link::new(dialled.wire, shared))),
         Ok(Err(why)) => Err(why),
         Err(_) => Err(format!("could not connect within {} ms", pool.options.dial_timeout.as_millis())),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::link::{BoxFuture, Dialled, Ear, Pulse, SendRefused, Transport, Wire};
+use super::link::{BoxFuture, Dialled, FrameReceiver, FrameSender, PathStats, SendRefused, Transport};
 use super::options::ClientOptions;
 use crate::net::endpoint::{Endpoint, NetError};
 use crate::net::link::{CloseCode, Link, LinkEnd, SendError, Sink};
@@ -13,7 +13,7 @@ use crate::net::options::NetOptions;
 use crate::wire::frame::{Class, FrameError};
 
 /// The time allowed for notifying nodes that the client is closing.
-const GOODBYE_MS: u64 = 200;
+const CLOSE_WAIT_MS: u64 = 200;
 
 pub(crate) struct Quic {
     endpoint: Endpoint,
@@ -35,16 +35,16 @@ impl Transport for Quic {
         &'a self,
         address: &'a str,
         name: Option<&'a str>,
-        ear: Arc<dyn Ear>,
+        receiver: Arc<dyn FrameReceiver>,
     ) -> BoxFuture<'a, Result<Dialled, String>> {
         Box::pin(async move {
-            let sink = Arc::new(Hearing(ear));
+            let sink = Arc::new(QuicReceiver(receiver));
             let link = match name {
                 Some(name) => self.endpoint.dial(address, name, sink).await,
                 None => self.endpoint.dial_any(address, sink).await,
             };
             let link = link.map_err(|error| error.to_string())?;
-            Ok(Dialled { name: link.peer().name().to_owned(), wire: Box::new(Sending(link)) })
+            Ok(Dialled { name: link.peer().name().to_owned(), wire: Box::new(QuicSender(link)) })
         })
     }
 
@@ -52,14 +52,14 @@ impl Transport for Quic {
         let endpoint = self.endpoint.clone();
         // Without a runtime the close notification cannot be sent.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { endpoint.close(CloseCode::Done, "the client is done", GOODBYE_MS).await });
+            runtime.spawn(async move { endpoint.close(CloseCode::Done, "the client is done", CLOSE_WAIT_MS).await });
         }
     }
 }
 
-struct Sending(Link);
+struct QuicSender(Link);
 
-impl Wire for Sending {
+impl FrameSender for QuicSender {
     fn send(&self, frame: &Bytes) -> Result<(), SendRefused> {
         self.0.send(Class::Foreground, frame).map_err(|error| match error {
             SendError::Full => SendRefused::Full,
@@ -72,10 +72,10 @@ impl Wire for Sending {
         })
     }
 
-    fn pulse(&self) -> Pulse {
+    fn path_stats(&self) -> PathStats {
         let path = self.0.path();
         let round_trip = Duration::from_micros(path.round_trip_us);
-        Pulse { packets: path.packets_received, bytes: path.bytes_received, round_trip }
+        PathStats { packets: path.packets_received, bytes: path.bytes_received, round_trip }
     }
 
     fn close(&self, why: &str) {
@@ -83,9 +83,9 @@ impl Wire for Sending {
     }
 }
 
-struct Hearing(Arc<dyn Ear>);
+struct QuicReceiver(Arc<dyn FrameReceiver>);
 
-impl Sink for Hearing {
+impl Sink for QuicReceiver {
     fn on_frames(&self, _: &Link, _: Class, frames: Vec<Bytes>) {
         self.0.on_frames(frames);
     }

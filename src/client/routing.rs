@@ -100,8 +100,8 @@ pub fn backoff(attempt: u32, base: Duration, cap: Duration, random: u64) -> Dura
 
 /// Returns the number of members, other than `chosen`, that appear healthy and have not failed this request.
 pub fn others_to_try(hops: &[Hop], chosen: Option<usize>) -> usize {
-    let is_hope = |hop: &Hop| hop.is_up() && !hop.resting && !hop.isolated && hop.failures == 0;
-    hops.iter().enumerate().filter(|(at, hop)| Some(*at) != chosen && is_hope(hop)).count()
+    let is_candidate = |hop: &Hop| hop.is_up() && !hop.resting && !hop.isolated && hop.failures == 0;
+    hops.iter().enumerate().filter(|(at, hop)| Some(*at) != chosen && is_candidate(hop)).count()
 }
 
 /// Returns true if retrying after a failure at member `failed` is a plain failover, which adds no load to the cluster:
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_owner_yields_to_another_and_then_to_anybody() {
+    fn after_a_failure_other_owners_come_before_non_owners() {
         let mut hops = [up(Some(0)), up(Some(1)), up(None)];
         let first = next_hop(&hops, 0).expect("a hop");
         hops[first].failures = 1;
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_said_to_be_down_is_tried_when_the_others_failed_too_often() {
+    fn members_reported_down_are_tried_after_the_others_fail() {
         let mut hops = [up(Some(0)), Hop { up: false, ..up(Some(1)) }, Hop { resting: true, ..up(Some(2)) }];
         let mut tried = Vec::new();
         for _ in 0..6 {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_a_cap_and_are_jittered() {
+    fn backoff_is_capped_and_jittered() {
         let (base, cap) = (Duration::from_millis(10), Duration::from_secs(1));
         assert_eq!(backoff(1, base, cap, u64::MAX % 10_001), backoff(1, base, cap, u64::MAX));
         for attempt in 1..100 {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_get_longer_and_the_last_gets_the_rest() {
+    fn attempts_get_longer_and_the_last_gets_the_remaining_time() {
         let first = Duration::from_secs(1);
         assert_eq!(allowance(0, first, 0, Duration::from_secs(20), 0), first);
         assert_eq!(allowance(2, first, 0, Duration::from_secs(20), 0), Duration::from_secs(4));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn only_those_who_look_well_are_others_to_try() {
+    fn only_healthy_members_count_as_alternatives() {
         let hops = [up(Some(0)), Hop { failures: 1, ..up(None) }, Hop { up: false, ..up(None) }, up(None)];
         assert_eq!(others_to_try(&hops, Some(0)), 1);
         assert_eq!(others_to_try(&hops, Some(1)), 2);
@@ -285,18 +285,18 @@ mod tests {
     }
 
     #[test]
-    fn the_way_round_is_free_only_while_the_others_are_well() {
+    fn failover_is_free_only_while_other_members_are_healthy() {
         let well = Hop { answers: true, ..up(None) };
         let failed = |hop: Hop| Hop { failures: 1, ..hop };
         let silent = Hop { resting: true, ..up(None) };
-        assert!(is_way_round(&[failed(silent), well, well], 0), "it is away");
-        assert!(is_way_round(&[well, failed(Hop { isolated: true, ..well }), silent], 1), "it is cut off");
+        assert!(is_way_round(&[failed(silent), well, well], 0), "the member is unreachable");
+        assert!(is_way_round(&[well, failed(Hop { isolated: true, ..well }), silent], 1), "the member is partitioned");
         assert!(!is_way_round(&[failed(silent), silent, silent], 0), "all are too slow");
         assert!(!is_way_round(&[failed(well), well, well], 0), "it answers others in time");
     }
 
     #[test]
-    fn who_is_out_of_service_says_so_of_itself() {
+    fn only_an_error_about_the_node_itself_marks_it_out_of_service() {
         let failed =
             |node: &str| RequestError::StoreFailed { node: node.into(), cause: "broken".into(), mutation: false };
         assert!(is_out_of_service(&failed("n1"), "n1") && !is_out_of_service(&failed("n2"), "n1"));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_are_a_tenth_of_the_tries_in_the_long_run() {
+    fn sustained_retries_are_a_tenth_of_first_attempts() {
         let mut budget = RetryBudget::new(5, 0);
         let burst = (0..100).filter(|_| budget.take(0).is_ok()).count();
         assert_eq!(burst, 5);
@@ -314,7 +314,7 @@ mod tests {
             budget.handle_first_try();
         }
         assert_eq!((0..100).filter(|_| budget.take(0).is_ok()).count(), 3);
-        assert_eq!((0..100).filter(|_| budget.take(200).is_ok()).count(), 2, "ten a second come by themselves");
+        assert_eq!((0..100).filter(|_| budget.take(200).is_ok()).count(), 2, "ten tokens accrue per second");
         assert_eq!(
             (0..100).filter(|_| budget.take(1_000_000).is_ok()).count(),
             5,

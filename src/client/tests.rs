@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::link::{BoxFuture, Dialled, Ear, Pulse, SendRefused, Transport, Wire};
+use super::link::{BoxFuture, Dialled, FrameReceiver, FrameSender, PathStats, SendRefused, Transport};
 use super::*;
 use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::op::{Outcome, RequestError, Response};
@@ -18,10 +18,10 @@ use crate::wire::fault::FaultOrder;
 use crate::wire::frame::FrameError;
 use crate::wire::status::TIME;
 
-mod patience;
+mod timeouts;
 
 #[derive(Clone, Debug, PartialEq)]
-enum Mood {
+enum Behavior {
     Answers,
     /// Cannot be dialled, and its open links are broken.
     Down,
@@ -38,14 +38,14 @@ enum Mood {
     /// Replies with the error after this delay, as if it had waited for its peers.
     RefusesAfter(Duration, RequestError),
     /// Replies with bytes that cannot be decoded.
-    Babbles,
+    RepliesGarbage,
     /// Replies normally, but closes the link on a request larger than this many bytes.
     TakesAtMost(usize),
 }
 
 #[derive(Default)]
 pub(crate) struct World {
-    moods: BTreeMap<String, Mood>,
+    behaviors: BTreeMap<String, Behavior>,
     asked: BTreeMap<String, usize>,
     strings: BTreeMap<Bytes, Bytes>,
     counters: BTreeMap<Bytes, i64>,
@@ -54,7 +54,7 @@ pub(crate) struct World {
     done: BTreeSet<OpId>,
     /// The operation ID and `fresh` flag of every attempt, in order of arrival.
     sent: Vec<(OpId, bool)>,
-    ears: Vec<(String, Arc<dyn Ear>)>,
+    receivers: Vec<(String, Arc<dyn FrameReceiver>)>,
     up: Vec<bool>,
     dials: usize,
     /// The links that the client has not closed, by dial number.
@@ -80,21 +80,21 @@ fn address(name: &str) -> String {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
-        let moods = NAMES.iter().map(|name| (name.to_string(), Mood::Answers)).collect();
-        Self(Arc::new(Mutex::new(World { moods, up: vec![true; 3], ..World::default() })))
+        let behaviors = NAMES.iter().map(|name| (name.to_string(), Behavior::Answers)).collect();
+        Self(Arc::new(Mutex::new(World { behaviors, up: vec![true; 3], ..World::default() })))
     }
 
     pub(crate) fn world<T>(&self, look: impl FnOnce(&mut World) -> T) -> T {
         look(&mut self.0.lock().expect("no panic under the lock"))
     }
 
-    fn mood(&self, name: &str, mood: Mood) {
-        let ears = self.world(|world| {
-            world.moods.insert(name.to_owned(), mood.clone());
-            if mood == Mood::Down { ears_of(world, name) } else { Vec::new() }
+    fn set_behavior(&self, name: &str, behavior: Behavior) {
+        let receivers = self.world(|world| {
+            world.behaviors.insert(name.to_owned(), behavior.clone());
+            if behavior == Behavior::Down { receivers_of(world, name) } else { Vec::new() }
         });
-        for ear in ears {
-            ear.on_closed("it was killed");
+        for receiver in receivers {
+            receiver.on_closed("it was killed");
         }
     }
 
@@ -156,11 +156,11 @@ impl Cluster {
     }
 }
 
-fn ears_of(world: &mut World, name: &str) -> Vec<Arc<dyn Ear>> {
-    let (gone, left) = std::mem::take(&mut world.ears).into_iter().partition(|(of, _)| of == name);
-    world.ears = left;
-    let gone: Vec<(String, Arc<dyn Ear>)> = gone;
-    gone.into_iter().map(|(_, ear)| ear).collect()
+fn receivers_of(world: &mut World, name: &str) -> Vec<Arc<dyn FrameReceiver>> {
+    let (gone, left) = std::mem::take(&mut world.receivers).into_iter().partition(|(of, _)| of == name);
+    world.receivers = left;
+    let gone: Vec<(String, Arc<dyn FrameReceiver>)> = gone;
+    gone.into_iter().map(|(_, receiver)| receiver).collect()
 }
 
 /// The simulated deduplication window.
@@ -174,10 +174,10 @@ fn respond(world: &mut World, name: &str, request: Request) -> Response {
     if let Some(op_id) = request.op_id {
         world.sent.push((op_id, request.fresh));
     }
-    if let Some(Mood::Refuses(error) | Mood::RefusesAfter(_, error)) = world.moods.get(name) {
+    if let Some(Behavior::Refuses(error) | Behavior::RefusesAfter(_, error)) = world.behaviors.get(name) {
         return Response { result: Err(error.clone()), receipt };
     }
-    if let Some(Mood::RefusesMutations(error)) = world.moods.get(name).filter(|_| !request.op.is_read()) {
+    if let Some(Behavior::RefusesMutations(error)) = world.behaviors.get(name).filter(|_| !request.op.is_read()) {
         return Response { result: Err(error.clone()), receipt };
     }
     let time_ms = world.time_ms();
@@ -213,24 +213,24 @@ impl Transport for Cluster {
         &'a self,
         at: &'a str,
         name: Option<&'a str>,
-        ear: Arc<dyn Ear>,
+        receiver: Arc<dyn FrameReceiver>,
     ) -> BoxFuture<'a, Result<Dialled, String>> {
         Box::pin(async move {
             let node = NAMES.iter().find(|node| address(node) == at).ok_or("no such address")?.to_string();
             assert!(name.is_none_or(|name| name == node), "dialled under the wrong name");
             self.world(|world| {
                 world.dials += 1;
-                if world.moods[&node] == Mood::Down {
+                if world.behaviors[&node] == Behavior::Down {
                     return Err("nobody there".to_owned());
                 }
-                world.ears.push((node.clone(), ear.clone()));
+                world.receivers.push((node.clone(), receiver.clone()));
                 let number = world.dials;
                 world.open.insert(number);
                 let wire = Box::new(FakeWire {
                     cluster: self.clone(),
                     node: node.clone(),
                     number,
-                    ear,
+                    receiver,
                     packets: AtomicU64::new(0),
                 });
                 Ok(Dialled { name: node, wire })
@@ -245,59 +245,61 @@ struct FakeWire {
     cluster: Cluster,
     node: String,
     number: usize,
-    ear: Arc<dyn Ear>,
+    receiver: Arc<dyn FrameReceiver>,
     /// The packets received from the node: one more at each poll, for as long as the node is reachable.
     packets: AtomicU64,
 }
 
-impl Wire for FakeWire {
+impl FrameSender for FakeWire {
     fn send(&self, frame: &Bytes) -> Result<(), SendRefused> {
         if frame.len() > FRAME_BYTES_MAX {
             return Err(SendRefused::TooLarge { size: frame.len() as u64, limit: FRAME_BYTES_MAX as u64 });
         }
-        let mood = self.cluster.world(|world| world.moods[&self.node].clone());
-        let message: ClientMessage = codec::decode(frame, FRAME_BYTES_MAX).expect("the client speaks well");
-        let answer = match &mood {
-            Mood::Down => return Err(SendRefused::Closed),
-            Mood::Silent | Mood::Stuck => return Ok(()),
-            Mood::Babbles => Bytes::from_static(b"\x01\xff\xff"),
-            Mood::BreaksAfterDoing => {
+        let behavior = self.cluster.world(|world| world.behaviors[&self.node].clone());
+        let message: ClientMessage = codec::decode(frame, FRAME_BYTES_MAX).expect("the client sends valid messages");
+        let answer = match &behavior {
+            Behavior::Down => return Err(SendRefused::Closed),
+            Behavior::Silent | Behavior::Stuck => return Ok(()),
+            Behavior::RepliesGarbage => Bytes::from_static(b"\x01\xff\xff"),
+            Behavior::BreaksAfterDoing => {
                 self.cluster.handle(&self.node, message);
-                let ear = self.ear.clone();
-                tokio::spawn(async move { ear.on_closed("the link was cut") });
+                let receiver = self.receiver.clone();
+                tokio::spawn(async move { receiver.on_closed("the link was cut") });
                 return Ok(());
             }
-            Mood::TakesAtMost(max) if frame.len() > *max => {
-                let (ear, why) = (self.ear.clone(), FrameError::TooLarge { len: frame.len(), max: *max }.to_string());
-                tokio::spawn(async move { ear.on_closed(&why) });
+            Behavior::TakesAtMost(max) if frame.len() > *max => {
+                let (receiver, why) =
+                    (self.receiver.clone(), FrameError::TooLarge { len: frame.len(), max: *max }.to_string());
+                tokio::spawn(async move { receiver.on_closed(&why) });
                 return Ok(());
             }
-            Mood::Answers
-            | Mood::AnswersAfter(_)
-            | Mood::TakesAtMost(_)
-            | Mood::Refuses(_)
-            | Mood::RefusesMutations(_)
-            | Mood::RefusesAfter(..) => match self.cluster.handle(&self.node, message) {
+            Behavior::Answers
+            | Behavior::AnswersAfter(_)
+            | Behavior::TakesAtMost(_)
+            | Behavior::Refuses(_)
+            | Behavior::RefusesMutations(_)
+            | Behavior::RefusesAfter(..) => match self.cluster.handle(&self.node, message) {
                 Some(answer) => codec::encode(&answer),
                 None => return Ok(()),
             },
         };
-        let ear = self.ear.clone();
-        let after = match mood {
-            Mood::AnswersAfter(after) | Mood::RefusesAfter(after, _) => after,
+        let receiver = self.receiver.clone();
+        let after = match behavior {
+            Behavior::AnswersAfter(after) | Behavior::RefusesAfter(after, _) => after,
             _ => Duration::ZERO,
         };
         tokio::spawn(async move {
             tokio::time::sleep(after).await;
-            ear.on_frames(vec![answer]);
+            receiver.on_frames(vec![answer]);
         });
         Ok(())
     }
 
-    fn pulse(&self) -> Pulse {
-        let is_there = self.cluster.world(|world| !matches!(world.moods[&self.node], Mood::Down | Mood::Silent));
+    fn path_stats(&self) -> PathStats {
+        let is_there =
+            self.cluster.world(|world| !matches!(world.behaviors[&self.node], Behavior::Down | Behavior::Silent));
         let packets = self.packets.fetch_add(u64::from(is_there), Ordering::Relaxed);
-        Pulse { packets, ..Pulse::default() }
+        PathStats { packets, ..PathStats::default() }
     }
 
     fn close(&self, _: &str) {
@@ -323,8 +325,9 @@ fn options_of(role: Role) -> ClientOptions {
 }
 
 #[tokio::test]
-async fn who_has_the_certificate_of_a_node_is_told_to_get_its_own() {
-    let refused = Client::connect(options_of(Role::Node)).await.expect_err("its links would be taken for the node's");
+async fn a_node_certificate_is_rejected() {
+    let refused =
+        Client::connect(options_of(Role::Node)).await.expect_err("a client must not use a node's certificate");
     assert!(matches!(refused, ClientError::Identity { .. }), "{refused}");
     assert!(refused.to_string().contains("node tester") && refused.to_string().contains("--role client"), "{refused}");
 }
@@ -343,14 +346,14 @@ async fn a_value_is_written_and_read() {
 }
 
 #[tokio::test]
-async fn the_seeds_are_asked_in_turn_and_told_when_none_answers() {
+async fn seeds_are_tried_in_order_and_listed_when_all_fail() {
     let cluster = Cluster::new();
-    cluster.mood("n1", Mood::Down);
-    cluster.mood("n2", Mood::Silent);
+    cluster.set_behavior("n1", Behavior::Down);
+    cluster.set_behavior("n2", Behavior::Silent);
     let client = cluster.client().await;
     assert_eq!(client.layout().0, Cluster::layout());
 
-    cluster.mood("n3", Mood::Babbles);
+    cluster.set_behavior("n3", Behavior::RepliesGarbage);
     let failed = Client::connect_over(Arc::new(cluster), options()).await.expect_err("no seed answers");
     let told = failed.to_string();
     for part in ["n1:9001 (nobody there)", "n2:9001 (no answer)", "n3:9001"] {
@@ -360,18 +363,18 @@ async fn the_seeds_are_asked_in_turn_and_told_when_none_answers() {
 }
 
 #[tokio::test]
-async fn a_slow_seed_holds_up_nobody_and_may_still_be_the_first() {
+async fn a_slow_seed_does_not_delay_the_others_and_may_still_win() {
     let patient = |options: &mut ClientOptions| options.dial_timeout = Duration::from_secs(20);
     let cluster = Cluster::new();
-    cluster.mood("n1", Mood::Silent);
+    cluster.set_behavior("n1", Behavior::Silent);
     let started = entropy::instant();
     cluster.client_with(patient).await;
     assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 
     let cluster = Cluster::new();
-    cluster.mood("n1", Mood::RefusesAfter(Duration::from_millis(500), RequestError::WrongType));
-    cluster.mood("n2", Mood::Silent);
-    cluster.mood("n3", Mood::Silent);
+    cluster.set_behavior("n1", Behavior::RefusesAfter(Duration::from_millis(500), RequestError::WrongType));
+    cluster.set_behavior("n2", Behavior::Silent);
+    cluster.set_behavior("n3", Behavior::Silent);
     let started = entropy::instant();
     let client = cluster.client_with(patient).await;
     assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
@@ -384,7 +387,7 @@ async fn an_increment_counts_once_however_often_it_is_tried() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for name in ["n1", "n2"] {
-        cluster.mood(name, Mood::BreaksAfterDoing);
+        cluster.set_behavior(name, Behavior::BreaksAfterDoing);
     }
     let mut retried = 0;
     for _ in 0..30 {
@@ -401,11 +404,11 @@ async fn an_increment_counts_once_however_often_it_is_tried() {
 
 #[tokio::test]
 async fn one_node_down_or_silent_is_no_error() {
-    let refuses = Mood::Refuses;
-    for mood in [
-        Mood::Down,
-        Mood::Silent,
-        Mood::Babbles,
+    let refuses = Behavior::Refuses;
+    for behavior in [
+        Behavior::Down,
+        Behavior::Silent,
+        Behavior::RepliesGarbage,
         refuses(RequestError::Stopping { node: "n2".into() }),
         // The ID was just generated, so this error means that the node's clock is ahead.
         refuses(RequestError::OpIdExpired { window_ms: 600_000 }),
@@ -413,31 +416,31 @@ async fn one_node_down_or_silent_is_no_error() {
         let cluster = Cluster::new();
         let client = cluster.client().await;
         client.set("warm", "up").await.expect("written");
-        cluster.mood("n2", mood.clone());
+        cluster.set_behavior("n2", behavior.clone());
         let mut calls = tokio::task::JoinSet::new();
         for at in 0..64 {
             let client = client.clone();
             calls.spawn(async move { client.set(format!("k{at}"), "v").await });
         }
         while let Some(done) = calls.join_next().await {
-            done.expect("no panic").unwrap_or_else(|error| panic!("{mood:?}: {error}"));
+            done.expect("no panic").unwrap_or_else(|error| panic!("{behavior:?}: {error}"));
         }
-        assert_eq!(cluster.world(|world| world.strings.len()), 65, "{mood:?}");
+        assert_eq!(cluster.world(|world| world.strings.len()), 65, "{behavior:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_does_nothing_is_left_alone_after_it_was_found_out() {
+async fn a_node_that_is_out_of_service_is_avoided() {
     let failed = RequestError::StoreFailed { node: "n2".into(), cause: "broken".into(), mutation: false };
-    for mood in [Mood::Silent, Mood::Refuses(failed)] {
+    for behavior in [Behavior::Silent, Behavior::Refuses(failed)] {
         let cluster = Cluster::new();
         let client = cluster.client().await;
-        cluster.mood("n2", mood.clone());
+        cluster.set_behavior("n2", behavior.clone());
         let mut slow = 0;
         for at in 0..60 {
             slow += usize::from(client.set(format!("k{at}"), "v").await.expect("written").attempts > 1);
         }
-        assert!(slow <= 4, "{slow} of 60 went first to the node that does nothing: {mood:?}");
+        assert!(slow <= 4, "{slow} of 60 went first to the node that does nothing: {behavior:?}");
     }
 }
 
@@ -449,16 +452,16 @@ async fn no_more_links_stay_open_than_there_are_nodes() {
     let client = cluster.client().await;
     for name in NAMES {
         // Slow enough to time out a request to a member, but not a request to a seed.
-        cluster.mood(name, Mood::RefusesAfter(Duration::from_millis(100), RequestError::WrongType));
+        cluster.set_behavior(name, Behavior::RefusesAfter(Duration::from_millis(100), RequestError::WrongType));
     }
     for _ in 0..4 {
         client.refresh_layout().await.expect("a seed answers");
     }
     let (dials, open) = cluster.world(|world| (world.dials, world.open.len()));
     assert!(dials > NAMES.len() && open <= NAMES.len(), "{open} links are open after {dials} dials");
-    cluster.mood("n1", Mood::Babbles);
+    cluster.set_behavior("n1", Behavior::RepliesGarbage);
     for _ in 0..4 {
-        client.status(NodeId::from_name("n1")).await.expect_err("that is no status");
+        client.status(NodeId::from_name("n1")).await.expect_err("the reply cannot be decoded");
     }
     let open = cluster.world(|world| world.open.len());
     assert!(open <= NAMES.len(), "{open} links are open");
@@ -466,14 +469,14 @@ async fn no_more_links_stay_open_than_there_are_nodes() {
 
 /// A partitioned node reports all other members as down.
 #[tokio::test]
-async fn a_node_that_is_cut_off_draws_nobody_to_itself() {
+async fn a_partitioned_node_does_not_attract_requests() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for at in 0..20 {
         client.set(format!("k{at}"), "v").await.expect("written");
     }
     let unavailable = RequestError::Unavailable { needed: 2, reachable: 1, missing: vec!["n2".into(), "n3".into()] };
-    cluster.mood("n1", Mood::Refuses(unavailable));
+    cluster.set_behavior("n1", Behavior::Refuses(unavailable));
     cluster.world(|world| world.up = vec![true, false, false]);
     client.refresh_layout().await.expect("refreshed");
     let mut again = 0;
@@ -489,7 +492,7 @@ async fn a_node_whose_clock_is_ahead_is_asked_for_few_mutations() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for refusal in [RequestError::OpIdExpired { window_ms: 600_000 }, RequestError::ClockAhead { bound_ms: 500 }] {
-        cluster.mood("n1", Mood::RefusesMutations(refusal));
+        cluster.set_behavior("n1", Behavior::RefusesMutations(refusal));
         let mut again = 0;
         for at in 0..200 {
             again += usize::from(client.set(format!("k{at}"), "v").await.expect("written").attempts > 1);
@@ -502,7 +505,7 @@ async fn a_node_whose_clock_is_ahead_is_asked_for_few_mutations() {
         }
         let asked = cluster.world(|world| world.asked["n1"]) - before;
         assert!(asked > 10, "{asked} of 60 reads went to it, which it can answer as well as the others");
-        cluster.mood("n1", Mood::Answers);
+        cluster.set_behavior("n1", Behavior::Answers);
         tokio::time::sleep(Duration::from_millis(600)).await;
         let before = cluster.world(|world| world.asked["n1"]);
         for at in 0..60 {
@@ -519,13 +522,13 @@ async fn a_client_whose_clock_is_wrong_learns_the_time_from_the_nodes() {
         let cluster = Cluster::new();
         let client = cluster.client().await;
         cluster.world(|world| world.ahead_ms = ahead_ms);
-        let answer = client.increment("visits", 1).await.expect("done under a new name");
-        let named = answer.op_id.expect("a mutation has a name");
+        let answer = client.increment("visits", 1).await.expect("applied under a new operation ID");
+        let named = answer.op_id.expect("a write has an operation ID");
         let time_ms = cluster.world(|world| world.time_ms());
         assert!(named.wall_ms().abs_diff(time_ms) < 60_000 && answer.value == 1, "{answer:?}");
         let asked = cluster.world(|world| world.sent.len());
         assert_eq!(client.increment("visits", 1).await.expect("done").value, 2);
-        assert_eq!(cluster.world(|world| world.sent.len()), asked + 1, "it knows by now");
+        assert_eq!(cluster.world(|world| world.sent.len()), asked + 1, "the client has adopted the cluster's time");
         let own = client.freshly_named(Client::new_op_id());
         let refused = own.increment("visits", 1).await.expect_err("the caller's own name");
         assert!(matches!(refused.refusal(), Some(RequestError::OpIdExpired { .. })), "{refused}");
@@ -533,26 +536,30 @@ async fn a_client_whose_clock_is_wrong_learns_the_time_from_the_nodes() {
 }
 
 #[tokio::test]
-async fn who_names_operations_beforehand_can_learn_the_time_first() {
+async fn learn_time_corrects_operation_ids_generated_in_advance() {
     for ahead_ms in [3_600_000, -3_600_000] {
         let cluster = Cluster::new();
         let client = cluster.client().await;
         cluster.world(|world| world.ahead_ms = ahead_ms);
         client.learn_time().await;
         let time_ms = cluster.world(|world| world.time_ms());
-        assert!(client.time_ms().abs_diff(time_ms) < 60_000, "deadlines too are counted from it");
-        client.freshly_named(client.next_op_id()).increment("visits", 1).await.expect("the nodes take the name");
+        assert!(client.time_ms().abs_diff(time_ms) < 60_000, "time_ms follows the cluster's time");
+        client
+            .freshly_named(client.next_op_id())
+            .increment("visits", 1)
+            .await
+            .expect("the nodes accept the operation ID");
     }
 }
 
 /// Until the partition is detected, every request at the node waits for its peers. Only one caller at a time should pay
 /// that cost, and the node should get its share of requests back after the partition heals.
 #[tokio::test]
-async fn of_many_callers_one_at_a_time_waits_for_a_node_that_has_just_been_cut_off() {
+async fn one_caller_at_a_time_probes_a_newly_partitioned_node() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let timeout = RequestError::Timeout { needed: 2, got: 1, missing: vec!["n2".into(), "n3".into()], mutation: true };
-    cluster.mood("n1", Mood::RefusesAfter(Duration::from_millis(40), timeout));
+    cluster.set_behavior("n1", Behavior::RefusesAfter(Duration::from_millis(40), timeout));
     let work = async |rounds: u32| {
         let before = cluster.world(|world| world.asked.get("n1").copied().unwrap_or(0));
         let callers = (0..16).map(|caller| {
@@ -571,7 +578,7 @@ async fn of_many_callers_one_at_a_time_waits_for_a_node_that_has_just_been_cut_o
     };
     let asked = work(400).await;
     assert!((1..=40).contains(&asked), "{asked} of 6,400 requests went to the node that is cut off");
-    cluster.mood("n1", Mood::Answers);
+    cluster.set_behavior("n1", Behavior::Answers);
     tokio::time::sleep(Duration::from_millis(600)).await;
     let asked = work(400).await;
     assert!(asked > 1_000, "{asked} of 6,400 requests went to the node that is healed");
@@ -582,47 +589,47 @@ async fn an_operation_id_that_has_expired_for_all_is_refused() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for name in NAMES {
-        cluster.mood(name, Mood::Refuses(RequestError::OpIdExpired { window_ms: 600_000 }));
+        cluster.set_behavior(name, Behavior::Refuses(RequestError::OpIdExpired { window_ms: 600_000 }));
     }
     let error = client.set("a", "1").await.expect_err("refused");
     assert!(matches!(error, ClientError::Refused { attempts, .. } if attempts as usize == NAMES.len()), "{error}");
     let old = OpId::new(1, [0; 10]);
     let error = client.named(old).set("a", "1").await.expect_err("refused");
     assert!(matches!(error, ClientError::Refused { attempts: 1, .. }), "{error}");
-    assert_eq!(error.outcome(), Outcome::Unknown, "it may have been done when it was remembered");
+    assert_eq!(error.outcome(), Outcome::Unknown, "it may have been applied before the ID expired");
     let error = client.freshly_named(old).set("a", "1").await.expect_err("refused");
     assert_eq!(error.outcome(), Outcome::NotApplied);
 }
 
 #[tokio::test]
-async fn what_became_of_an_earlier_call_is_known_only_when_the_operation_is_judged() {
+async fn a_repeated_call_has_an_unknown_outcome_until_a_node_evaluates_it() {
     let unavailable = RequestError::Unavailable { needed: 2, reachable: 1, missing: vec!["n2".into(), "n3".into()] };
-    for (mood, wanted) in [
-        (Mood::Down, Outcome::Unknown),
-        (Mood::Refuses(unavailable), Outcome::Unknown),
-        (Mood::Refuses(RequestError::OpIdExpired { window_ms: WINDOW_MS }), Outcome::Unknown),
-        (Mood::Refuses(RequestError::WrongType), Outcome::NotApplied),
+    for (behavior, wanted) in [
+        (Behavior::Down, Outcome::Unknown),
+        (Behavior::Refuses(unavailable), Outcome::Unknown),
+        (Behavior::Refuses(RequestError::OpIdExpired { window_ms: WINDOW_MS }), Outcome::Unknown),
+        (Behavior::Refuses(RequestError::WrongType), Outcome::NotApplied),
     ] {
         let cluster = Cluster::new();
         let client = cluster.client().await.within(Duration::from_millis(300));
         for name in NAMES {
-            cluster.mood(name, mood.clone());
+            cluster.set_behavior(name, behavior.clone());
         }
         let op_id = Client::new_op_id();
-        let first = client.freshly_named(op_id).increment("n", 1).await.expect_err("nobody does it");
-        assert_eq!(first.outcome(), Outcome::NotApplied, "{mood:?}: {first}");
-        let again = client.named(op_id).increment("n", 1).await.expect_err("nobody does it");
-        assert_eq!((again.outcome(), again.op_id()), (wanted, Some(op_id)), "{mood:?}: {again}");
+        let first = client.freshly_named(op_id).increment("n", 1).await.expect_err("every node rejects the write");
+        assert_eq!(first.outcome(), Outcome::NotApplied, "{behavior:?}: {first}");
+        let again = client.named(op_id).increment("n", 1).await.expect_err("every node rejects the write");
+        assert_eq!((again.outcome(), again.op_id()), (wanted, Some(op_id)), "{behavior:?}: {again}");
     }
 }
 
 #[tokio::test]
-async fn a_refusal_for_good_is_told_at_once() {
+async fn a_permanent_error_is_not_retried() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for refusal in [RequestError::WrongType, RequestError::CollectionTooLarge { entries: 0, bytes: 1 << 20 }] {
         for name in NAMES {
-            cluster.mood(name, Mood::Refuses(refusal.clone()));
+            cluster.set_behavior(name, Behavior::Refuses(refusal.clone()));
         }
         let error = client.set("a", "1").await.expect_err("refused");
         assert_eq!(error.refusal(), Some(&refusal));
@@ -632,7 +639,7 @@ async fn a_refusal_for_good_is_told_at_once() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_into_a_message_is_refused_before_it_is_sent() {
+async fn an_oversized_request_is_rejected_before_it_is_sent() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let one = client.set("a", vec![0_u8; FRAME_BYTES_MAX]).await.expect_err("too large");
@@ -646,16 +653,16 @@ async fn what_does_not_fit_into_a_message_is_refused_before_it_is_sent() {
 }
 
 #[tokio::test]
-async fn what_is_longer_than_the_nodes_take_was_not_done_and_is_not_tried_again() {
+async fn a_request_over_the_nodes_frame_limit_is_not_applied_or_retried() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     for name in NAMES {
-        cluster.mood(name, Mood::TakesAtMost(1 << 10));
+        cluster.set_behavior(name, Behavior::TakesAtMost(1 << 10));
     }
     let error = client.set("a", vec![0_u8; 2 << 10]).await.expect_err("too large");
     assert!(matches!(error.refusal(), Some(RequestError::ValueTooLarge { limit: 1_024, .. })), "{error}");
     assert!(matches!(error, ClientError::Refused { attempts: 1, outcome: Outcome::NotApplied, .. }), "{error:?}");
-    client.set("a", "1").await.expect("that is taken");
+    client.set("a", "1").await.expect("a small request succeeds");
 }
 
 #[tokio::test]
@@ -676,7 +683,7 @@ async fn a_failure_says_whether_it_may_have_been_applied() {
     // Every node rejects the write before applying it: not applied.
     let unavailable = RequestError::Unavailable { needed: 3, reachable: 2, missing: vec!["n4".into()] };
     for name in NAMES {
-        cluster.mood(name, Mood::Refuses(unavailable.clone()));
+        cluster.set_behavior(name, Behavior::Refuses(unavailable.clone()));
     }
     let error = client.increment("n", 1).await.expect_err("unavailable");
     assert_eq!(error.outcome(), Outcome::NotApplied);
@@ -684,49 +691,52 @@ async fn a_failure_says_whether_it_may_have_been_applied() {
 
     // No node replies: the outcome is unknown for a write, and not applied for a read.
     for name in NAMES {
-        cluster.mood(name, Mood::Silent);
+        cluster.set_behavior(name, Behavior::Silent);
     }
     let started = entropy::instant();
     let error = client.increment("n", 1).await.expect_err("silence");
     assert!(started.elapsed() < Duration::from_millis(600), "{:?}", started.elapsed());
     assert_eq!(error.outcome(), Outcome::Unknown);
-    assert!(error.op_id().is_some(), "there must be a name to repeat it under");
+    assert!(error.op_id().is_some(), "the error carries the operation ID");
     assert_eq!(client.get("n").await.expect_err("silence").outcome(), Outcome::NotApplied);
 
     // No node can be dialled: not applied.
     for name in NAMES {
-        cluster.mood(name, Mood::Down);
+        cluster.set_behavior(name, Behavior::Down);
     }
     assert_eq!(client.increment("n", 1).await.expect_err("down").outcome(), Outcome::NotApplied);
 }
 
 #[tokio::test]
-async fn who_is_said_to_be_away_is_sent_no_mutation_before_it_answers() {
+async fn a_node_reported_down_is_probed_before_it_is_sent_a_write() {
     let cluster = Cluster::new();
     cluster.world(|world| world.up = vec![true, false, false]);
     let unavailable = RequestError::Unavailable { needed: 2, reachable: 1, missing: vec!["n2".into(), "n3".into()] };
-    cluster.mood("n1", Mood::Refuses(unavailable.clone()));
-    cluster.mood("n2", Mood::Silent);
-    cluster.mood("n3", Mood::Silent);
+    cluster.set_behavior("n1", Behavior::Refuses(unavailable.clone()));
+    cluster.set_behavior("n2", Behavior::Silent);
+    cluster.set_behavior("n3", Behavior::Silent);
     let client = cluster.client_with(|options| options.seeds = vec![address("n1")]).await;
     let error = client.within(Duration::from_secs(3)).set("a", "1").await.expect_err("n1 is alone");
     assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
     // The other nodes are partitioned only from n1, so they answer the probe and receive the write.
-    cluster.mood("n2", Mood::Answers);
+    cluster.set_behavior("n2", Behavior::Answers);
     client.within(Duration::from_secs(10)).set("a", "1").await.expect("n2 answers");
 }
 
 #[tokio::test]
-async fn an_earlier_try_that_may_have_been_applied_is_not_forgotten() {
+async fn an_earlier_attempt_keeps_the_outcome_unknown() {
     let cluster = Cluster::new();
     let client = cluster.client().await.within(Duration::from_millis(400));
     for name in NAMES {
-        cluster.mood(name, Mood::BreaksAfterDoing);
+        cluster.set_behavior(name, Behavior::BreaksAfterDoing);
     }
     let waiting = tokio::spawn(async move { client.increment("n", 1).await });
     tokio::time::sleep(Duration::from_millis(5)).await;
     for name in NAMES {
-        cluster.mood(name, Mood::Refuses(RequestError::Unavailable { needed: 2, reachable: 1, missing: vec![] }));
+        cluster.set_behavior(
+            name,
+            Behavior::Refuses(RequestError::Unavailable { needed: 2, reachable: 1, missing: vec![] }),
+        );
     }
     let error = waiting.await.expect("no panic").expect_err("unavailable in the end");
     assert_eq!(error.outcome(), Outcome::Unknown);
@@ -734,7 +744,7 @@ async fn an_earlier_try_that_may_have_been_applied_is_not_forgotten() {
 }
 
 #[tokio::test]
-async fn a_named_operation_counts_once_over_two_calls() {
+async fn two_calls_with_one_operation_id_count_once() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let op_id = Client::new_op_id();
@@ -746,11 +756,11 @@ async fn a_named_operation_counts_once_over_two_calls() {
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_bounded() {
+async fn requests_in_flight_are_bounded() {
     let cluster = Cluster::new();
     let client = cluster.client_with(|options| options.in_flight_max = 4).await.within(Duration::from_millis(150));
     for name in NAMES {
-        cluster.mood(name, Mood::Silent);
+        cluster.set_behavior(name, Behavior::Silent);
     }
     let mut calls = tokio::task::JoinSet::new();
     for at in 0..100 {
@@ -770,15 +780,15 @@ async fn a_dropped_call_gives_its_ticket_back() {
     let cluster = Cluster::new();
     let client = cluster.client_with(|options| options.in_flight_max = 2).await;
     for name in NAMES {
-        cluster.mood(name, Mood::Silent);
+        cluster.set_behavior(name, Behavior::Silent);
     }
     for _ in 0..20 {
         let _ = tokio::time::timeout(Duration::from_millis(1), client.get("a")).await;
     }
     for name in NAMES {
-        cluster.mood(name, Mood::Answers);
+        cluster.set_behavior(name, Behavior::Answers);
     }
-    client.get("a").await.expect("there is room again");
+    client.get("a").await.expect("the ticket was released");
 }
 
 #[tokio::test]
@@ -798,7 +808,7 @@ async fn many_callers_share_one_dial() {
 }
 
 #[tokio::test]
-async fn who_is_down_is_learnt_from_those_who_are_up() {
+async fn liveness_is_learnt_from_other_nodes() {
     let cluster = Cluster::new();
     cluster.world(|world| world.up = vec![true, true, false]);
     // Seed only with n1, so that the client has never had a reply from n3.
@@ -813,7 +823,7 @@ async fn who_is_down_is_learnt_from_those_who_are_up() {
 }
 
 #[tokio::test]
-async fn a_wrong_answer_is_told_as_such() {
+async fn a_reply_of_the_wrong_type_is_an_error() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let error = client.set_members("a").await.expect_err("an integer is no page of members");
@@ -823,7 +833,7 @@ async fn a_wrong_answer_is_told_as_such() {
 }
 
 #[tokio::test]
-async fn a_zone_that_there_is_not_is_refused() {
+async fn an_unknown_zone_is_rejected() {
     let options = ClientOptions { zone: Some("y".into()), ..options() };
     let error = Client::connect_over(Arc::new(Cluster::new()), options).await.expect_err("all are in zone z");
     assert!(matches!(error, ClientError::UnknownZone { .. }), "{error}");
@@ -843,7 +853,7 @@ async fn a_scan_walks_every_page_of_every_partition() {
 }
 
 #[tokio::test]
-async fn an_order_to_die_is_given_once_and_without_an_answer_it_may_have_been_obeyed() {
+async fn a_kill_order_is_sent_once_and_has_an_unknown_outcome_without_a_reply() {
     let cluster = Cluster::new();
     let client = cluster.client().await.within(Duration::from_millis(200));
     let node = NodeId::from_name("n2");

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_never_repeats_nor_goes_back_though_the_wall_does() {
+    fn timestamps_increase_when_the_wall_clock_goes_back() {
         let mut clock = HybridClock::default();
         let first = clock.tick(Now { mono_us: 0, wall_ms: 5_000 }, Hlc(0));
         let second = clock.tick(Now { mono_us: 1, wall_ms: 1_000 }, Hlc(0));
@@ -146,22 +146,22 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_far_ahead_is_exceeded_and_not_followed() {
+    fn a_far_future_timestamp_is_exceeded_without_advancing_the_clock() {
         let mut clock = HybridClock::default();
         let now = Now { mono_us: 0, wall_ms: 1_000 };
         let far = Hlc::from_wall_ms(9_000);
         assert!(clock.tick(now, far) > far && clock.next(now) < far);
         let next = clock.tick(now, Hlc(0));
-        assert!(next < far, "others would refuse it");
+        assert!(next < far, "replicas would reject that timestamp");
         assert!(!clock.begins_anew(now, 500) && clock.tick(now, Hlc(0)) > next);
         // The wall clock was ahead and has been corrected.
         let ahead = clock.tick(Now { mono_us: 1, wall_ms: 9_000 }, Hlc(0));
-        assert!(clock.tick(now, Hlc(0)) > ahead && !clock.begins_anew(now, 10_000), "others bear with it");
+        assert!(clock.tick(now, Hlc(0)) > ahead && !clock.begins_anew(now, 10_000), "the lead is within the bound");
         assert!(clock.begins_anew(now, 500) && clock.tick(now, Hlc(0)) < next, "as after a restart");
     }
 
     #[test]
-    fn a_wild_clock_is_refused() {
+    fn a_timestamp_beyond_the_bound_is_rejected() {
         let mut clock = HybridClock::default();
         let now = Now { mono_us: 0, wall_ms: 1_000 };
         assert!(!clock.observe(now, Hlc::from_wall_ms(1_501), 500));

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn two_parts_changed_nothing_only_if_neither_did() {
+    fn a_combined_receipt_is_unchanged_only_if_both_parts_are() {
         let receipt = |unchanged| Receipt { unchanged, ..Receipt::default() };
         for (first, second) in [(false, false), (false, true), (true, false), (true, true)] {
             assert_eq!(receipt(first).and(receipt(second)).unchanged, first && second);

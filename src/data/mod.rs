@@ -15,6 +15,9 @@
 //!
 //! The layer assumes that a dot identifies one mutation forever, which `node` guarantees. Placement is in `ring`.
 
+// The client API exposes these types.
+#![warn(missing_docs)]
+
 pub mod clock;
 pub mod consistency;
 pub mod context;

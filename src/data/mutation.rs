@@ -13,14 +13,14 @@ use super::clock::{Hlc, Stamp};
 use super::id::{Dot, OpId};
 use super::op::Key;
 use super::path::{Component, Path};
-use super::row::{Life, Put, Row};
+use super::row::{Generation, Put, Row};
 
 /// The estimated sizes that [`Delta::bytes`] adds up.
 const MUTATION_BYTES: usize = 24;
 const EFFECT_BYTES: usize = 48;
 const DOT_BYTES: usize = 12;
 /// The allowance in [`members_bytes`] for effects that accompany the members, such as starting a TTL generation.
-const BESIDE_BYTES: usize = 1 << 10;
+const OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The change that a mutation makes to one row.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub struct Entry {
     /// The row that holds the entry.
     pub path: Path,
     /// The entry's TTL generation.
-    pub life: Life,
+    pub life: Generation,
     /// The mutation that wrote the entry.
     pub dot: Dot,
 }
@@ -121,7 +121,8 @@ impl Delta {
     /// Returns true if the delta writes into a TTL generation whose expiry other nodes may have set concurrently.
     pub fn shares_life(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
-        self.life().is_some_and(|life| life == Life(0) || effects.any(|effect| effect.path == Path::deadline(life)))
+        self.life()
+            .is_some_and(|life| life == Generation(0) || effects.any(|effect| effect.path == Path::deadline(life)))
     }
 
     /// Returns true if the delta increments a string or a hash field.
@@ -144,7 +145,7 @@ impl Delta {
 
     /// Returns the TTL generation that the delta's entries join. If the delta relocates them, this is the final
     /// generation.
-    pub fn life(&self) -> Option<Life> {
+    pub fn life(&self) -> Option<Generation> {
         let effects = self.mutations.iter().rev().flat_map(|one| one.effects.iter().rev());
         effects.into_iter().find_map(|effect| effect.put.as_ref()?.joined(&effect.path))
     }
@@ -189,7 +190,7 @@ impl Delta {
 /// The bound allows two dots for each existing member, as concurrent adds leave.
 pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
     let names: usize = members.iter().map(Bytes::len).sum();
-    key.len() + BESIDE_BYTES + names + members.len() * (MUTATION_BYTES + EFFECT_BYTES) + held * 2 * DOT_BYTES
+    key.len() + OVERHEAD_BYTES + names + members.len() * (MUTATION_BYTES + EFFECT_BYTES) + held * 2 * DOT_BYTES
 }
 
 /// The result of applying one effect to a row.
@@ -259,7 +260,7 @@ mod tests {
     use crate::data::id::Incarnation;
 
     #[test]
-    fn what_members_will_count_is_known_before() {
+    fn members_bytes_bounds_the_size_of_the_delta() {
         let members: Vec<Bytes> = (0..9_000).map(|number| format!("member {number}").into()).collect();
         let dot = Dot { incarnation: Incarnation(5), counter: 2 };
         let effect = |member: &Bytes, put| Effect {
@@ -271,14 +272,14 @@ mod tests {
             let key = Key::new("key");
             Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations }.bytes()
         };
-        let add = |member| Mutation { dot, effects: vec![effect(member, Some(Put::Birth { life: Life(0) }))] };
+        let add = |member| Mutation { dot, effects: vec![effect(member, Some(Put::Birth { life: Generation(0) }))] };
         let added = bytes(members.iter().map(add).collect());
         let remove =
             |some: &[Bytes]| Mutation { dot, effects: some.iter().map(|member| effect(member, None)).collect() };
         let removed = bytes(members.chunks(4_096).map(remove).collect());
         let key = Bytes::from("key");
-        assert_eq!(members_bytes(&key, &members, members.len()), added + BESIDE_BYTES);
-        assert!((removed..removed + BESIDE_BYTES).contains(&members_bytes(&key, &members, 0)));
+        assert_eq!(members_bytes(&key, &members, members.len()), added + OVERHEAD_BYTES);
+        assert!((removed..removed + OVERHEAD_BYTES).contains(&members_bytes(&key, &members, 0)));
     }
 
     #[test]

@@ -15,7 +15,9 @@ use super::decimal::Decimal;
 use super::id::{Dot, OpId};
 use super::mutation::Entry;
 use super::path::{Component, Path, field_prefix};
-use super::row::{Floor, Holds, Life, Register, Retried, Row, Tally, tally_holds, tally_is_live, tally_value};
+use super::row::{
+    Generation, Holds, Register, ResetBaseline, Retried, Row, Tally, tally_holds, tally_is_live, tally_value,
+};
 
 /// Some or all of the rows of one key.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -26,18 +28,18 @@ pub struct Object {
 
 /// The deduplication state of one retried increment.
 #[derive(Clone, Copy)]
-struct Repeated {
+struct RetryState {
     amount: Decimal,
     /// True if the increment's own row exists and the increment has not been removed.
-    wanted: bool,
+    is_live: bool,
     /// The number of running totals that include the increment.
     tallied: i64,
 }
 
-impl Repeated {
+impl RetryState {
     /// See [`Object::times`].
     fn times(self) -> i64 {
-        i64::from(self.wanted) - self.tallied
+        i64::from(self.is_live) - self.tallied
     }
 }
 
@@ -66,7 +68,7 @@ impl Object {
     }
 
     /// Returns each TTL generation that has an expiry row, with its expiry. `None` means that the expiry was cleared.
-    pub fn deadlines(&self) -> impl Iterator<Item = (Life, Option<u64>)> + '_ {
+    pub fn deadlines(&self) -> impl Iterator<Item = (Generation, Option<u64>)> + '_ {
         self.of(Component::Deadline).filter_map(|(path, row)| match row {
             Row::Deadline(deadline) => Some((path.life()?, deadline.at_ms)),
             _ => None,
@@ -79,17 +81,17 @@ impl Object {
     }
 
     /// Returns the latest TTL generation that never expires, if there is one.
-    pub fn endless_life(&self) -> Option<Life> {
-        let told = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(life, _)| life).max();
-        told.or_else(|| (!self.rows.contains_key(&Path::deadline(Life(0)))).then_some(Life(0)))
+    pub fn endless_life(&self) -> Option<Generation> {
+        let persisted = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(life, _)| life).max();
+        persisted.or_else(|| (!self.rows.contains_key(&Path::deadline(Generation(0)))).then_some(Generation(0)))
     }
 
     /// Returns the expiry of a TTL generation. `born_with` is the expiry that the generation started with, if known.
-    pub fn deadline_of(&self, life: Life, born_with: Option<u64>) -> Option<u64> {
+    pub fn deadline_of(&self, life: Generation, born_with: Option<u64>) -> Option<u64> {
         match self.rows.get(&Path::deadline(life)) {
             Some(Row::Deadline(deadline)) => deadline.at_ms,
             // Generation 0 expires only through an expiry row, so a cleared expiry can be garbage-collected.
-            _ if life == Life(0) => None,
+            _ if life == Generation(0) => None,
             // A string's increments expire with its register.
             _ => born_with.or_else(|| match self.rows.get(&Path::new(Component::Register, Bytes::new())) {
                 Some(Row::Register(register)) if register.life == life => register.deadline_ms,
@@ -99,7 +101,7 @@ impl Object {
     }
 
     /// Returns true if a TTL generation has not expired. `born_with` is as in [`Object::deadline_of`].
-    pub fn is_alive(&self, life: Life, born_with: Option<u64>, wall_ms: u64) -> bool {
+    pub fn is_alive(&self, life: Generation, born_with: Option<u64>, wall_ms: u64) -> bool {
         self.deadline_of(life, born_with).is_none_or(|at_ms| at_ms > wall_ms)
     }
 
@@ -146,7 +148,7 @@ impl Object {
         &self,
         field: Option<&[u8]>,
         wall_ms: u64,
-    ) -> impl Iterator<Item = (&Path, &Option<Tally>, &Option<Floor>)> {
+    ) -> impl Iterator<Item = (&Path, &Option<Tally>, &Option<ResetBaseline>)> {
         self.counters(field).filter_map(move |(path, row)| match row {
             Row::Counter { tally, floor }
                 if tally_is_live(tally, floor) && self.is_alive(path.life()?, None, wall_ms) =>
@@ -176,36 +178,36 @@ impl Object {
     /// Returns how many times a retried increment must be added to its generation's running totals to count exactly
     /// once (or not at all, if it was removed). The result is negative if the totals include it too often.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
-        self.judged(path, retried).times()
+        self.retry_state(path, retried).times()
     }
 
-    fn judged(&self, path: &Path, retried: &Retried) -> Repeated {
-        let mut judged = Repeated { amount: retried.amount, wanted: !retried.removed, tallied: 0 };
+    fn retry_state(&self, path: &Path, retried: &Retried) -> RetryState {
+        let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0 };
         for tally in &retried.tallies {
             let Some(life) = path.life() else { continue };
             let field = path.field();
             let row = self.rows.get(&Path::tally(field.as_deref(), life, tally.incarnation));
             let Some(Row::Counter { tally: held, floor }) = row else { continue };
             match tally_holds(held, floor, tally.counter) {
-                Holds::Live => judged.tallied += 1,
+                Holds::Live => retry_state.tallied += 1,
                 // Resetting a total that included the increment also removed the increment.
-                Holds::Removed => judged.wanted = false,
+                Holds::Removed => retry_state.is_live = false,
                 Holds::Nothing => {}
             }
         }
-        judged
+        retry_state
     }
 
     /// Groups the retried increments of the string or of a hash field by operation ID. Attempts that observed different
     /// values are stored in different TTL generations, but still count as one increment.
-    fn repeated(&self, field: Option<&[u8]>, wall_ms: u64) -> BTreeMap<OpId, Repeated> {
+    fn repeated(&self, field: Option<&[u8]>, wall_ms: u64) -> BTreeMap<OpId, RetryState> {
         let mut all = BTreeMap::new();
         for (path, retried) in self.retries(field, wall_ms) {
             let Some(op_id) = path.op_id() else { continue };
-            let judged = self.judged(path, retried);
-            let known = all.entry(op_id).or_insert(Repeated { wanted: false, tallied: 0, ..judged });
-            known.wanted |= judged.wanted;
-            known.tallied += judged.tallied;
+            let retry_state = self.retry_state(path, retried);
+            let known = all.entry(op_id).or_insert(RetryState { is_live: false, tallied: 0, ..retry_state });
+            known.is_live |= retry_state.is_live;
+            known.tallied += retry_state.tallied;
         }
         all
     }
@@ -219,7 +221,7 @@ impl Object {
         for field in fields {
             let field = field.as_deref();
             let repeated = self.repeated(field, 0);
-            let live: Vec<Option<Life>> = self.tallies(field, 0).map(|(path, ..)| path.life()).collect();
+            let live: Vec<Option<Generation>> = self.tallies(field, 0).map(|(path, ..)| path.life()).collect();
             // A total that was reset may have included the increment too, which would remove it from that generation.
             let are_tallied = |life| !live.is_empty() || self.counters(field).any(|(path, _)| path.life() == life);
             for (path, retried) in self.retries(field, 0) {
@@ -235,7 +237,7 @@ impl Object {
 
     /// Returns the TTL generation whose running total includes the increment with dot `tally`. Returns `None` if no
     /// total does, or if several could.
-    pub fn life_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Life> {
+    pub fn life_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Generation> {
         let mut holding = self.tallies(field, 0).filter(|(_, held, floor)| {
             held.is_some_and(|held| held.dot.incarnation == tally.incarnation)
                 && tally_holds(held, floor, tally.counter) == Holds::Live
@@ -418,7 +420,7 @@ impl Object {
         let visible = self.rows.iter().filter(move |(path, row)| self.path_is_visible(path, row, wall_ms));
         visible.flat_map(move |(path, row)| {
             let counted = |dot: Dot| path.life().map(|life| (life, dot)).into_iter().collect();
-            let entries: Vec<(Life, Dot)> = match row {
+            let entries: Vec<(Generation, Dot)> = match row {
                 Row::Register(register) => vec![(register.life, register.dot)],
                 Row::Counter { tally, .. } => tally.map(|tally| tally.dot).map(counted).unwrap_or_default(),
                 Row::Retried(retried) => retried.dots.first().copied().map(counted).unwrap_or_default(),

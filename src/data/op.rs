@@ -754,7 +754,7 @@ pub struct ScanPage {
 
 /// The placement of a key, as shown by `tidewater where` and `TW.WHERE`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Whereabouts {
+pub struct KeyLocation {
     /// The key's Redis Cluster slot.
     pub slot: u16,
     /// The partition that contains the slot.
@@ -764,3 +764,6 @@ pub struct Whereabouts {
     /// The preference list, owners before fallback nodes, as `(ID, name, zone, is an owner, is up)`.
     pub nodes: Vec<(NodeId, String, String, bool, bool)>,
 }
+
+#[doc(hidden)]
+pub use KeyLocation as Whereabouts;

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::id::{Incarnation, Namespace, OpId, Partition, hash64};
 use super::op::Key;
-use super::row::Life;
+use super::row::Generation;
 
 /// The kinds of row that a key can have, in on-disk order: the rows of a string are adjacent and precede the
 /// collections, which can be large. Each variant documents the contents of [`Path::member`].
@@ -88,17 +88,17 @@ impl Path {
     }
 
     /// Returns the path of a TTL generation's expiry row.
-    pub fn deadline(life: Life) -> Self {
+    pub fn deadline(life: Generation) -> Self {
         Self::new(Component::Deadline, life.0.to_be_bytes().to_vec())
     }
 
     /// Returns the path of `incarnation`'s running total in a TTL generation, for the string or for a hash `field`.
-    pub fn tally(field: Option<&[u8]>, life: Life, incarnation: Incarnation) -> Self {
+    pub fn tally(field: Option<&[u8]>, life: Generation, incarnation: Incarnation) -> Self {
         Self::counted(field, life, &incarnation.0.to_be_bytes(), Component::Counter, Component::FieldCounter)
     }
 
     /// Returns the path of a retried increment in a TTL generation, for the string or for a hash `field`.
-    pub fn retry(field: Option<&[u8]>, life: Life, op_id: OpId) -> Self {
+    pub fn retry(field: Option<&[u8]>, life: Generation, op_id: OpId) -> Self {
         Self::counted(field, life, &op_id.0, Component::Retry, Component::FieldRetry)
     }
 
@@ -111,7 +111,7 @@ impl Path {
         Some(OpId(tail.try_into().ok()?))
     }
 
-    fn counted(field: Option<&[u8]>, life: Life, tail: &[u8], plain: Component, in_field: Component) -> Self {
+    fn counted(field: Option<&[u8]>, life: Generation, tail: &[u8], plain: Component, in_field: Component) -> Self {
         let mut member = Vec::with_capacity(32 + field.map_or(0, <[u8]>::len));
         if let Some(field) = field {
             member.extend_from_slice(&field_prefix(field));
@@ -122,7 +122,7 @@ impl Path {
     }
 
     /// Returns the TTL generation if this is the path of an expiry, a running total or a retried increment.
-    pub fn life(&self) -> Option<Life> {
+    pub fn life(&self) -> Option<Generation> {
         let rest = match self.component {
             Component::Deadline | Component::Counter | Component::Retry => &self.member[..],
             Component::FieldCounter | Component::FieldRetry => {
@@ -131,7 +131,7 @@ impl Path {
             }
             _ => return None,
         };
-        Some(Life(u64::from_be_bytes(rest.get(..8)?.try_into().ok()?)))
+        Some(Generation(u64::from_be_bytes(rest.get(..8)?.try_into().ok()?)))
     }
 
     /// Returns the hash of the set member or hash field, which orders collection rows on disk. `None` for other rows.
@@ -199,7 +199,8 @@ pub type KeyPrefix = SmallVec<[u8; 64]>;
 
 /// Returns the on-disk prefix of all rows of `key`. Panics if the key is 64 KiB or longer.
 pub fn key_prefix(partition: Partition, key: &Key) -> KeyPrefix {
-    let length = u16::try_from(key.bytes.len()).expect("key_size_max is checked at the door and is below 64 KiB");
+    let length =
+        u16::try_from(key.bytes.len()).expect("the key was checked against key_size_max, which is below 64 KiB");
     let mut head = [0; 14];
     head[..2].copy_from_slice(&partition.0.to_be_bytes());
     head[2..10].copy_from_slice(&key_hash(key).to_be_bytes());
@@ -265,28 +266,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_key_is_taken_apart_as_it_was_built() {
+    fn row_keys_round_trip() {
         let key = Key::new("key");
         let prefix = key_prefix(Partition(7), &key);
         for path in [
             Path::new(Component::Register, ""),
-            Path::tally(Some(b"field"), Life(3), Incarnation(9)),
+            Path::tally(Some(b"field"), Generation(3), Incarnation(9)),
             Path::new(Component::Member, "a member"),
             Path::new(Component::Member, ""),
             Path::new(Component::Field, "a field"),
-            Path::retry(Some(b"field"), Life(3), OpId([7; 16])),
+            Path::retry(Some(b"field"), Generation(3), OpId([7; 16])),
         ] {
             let (partition, hash, parsed, at) = parse_row_key(&row_key(&prefix, &path)).expect("a row key");
             assert_eq!((partition, hash, &parsed, &at), (Partition(7), key_hash(&key), &key, &path));
             assert_eq!(row_prefix(&row_key(&prefix, &path)), Some(&prefix[..]));
         }
-        let tally = Path::tally(Some(b"field"), Life(3), Incarnation(9));
-        assert_eq!(tally.life(), Some(Life(3)));
+        let tally = Path::tally(Some(b"field"), Generation(3), Incarnation(9));
+        assert_eq!(tally.life(), Some(Generation(3)));
         assert_eq!(tally.field().as_deref(), Some(&b"field"[..]));
         let beside = Path::new(Component::Member, "a member");
         let mut displaced = row_key(&prefix, &beside);
         *displaced.last_mut().expect("not empty") = b'!';
-        assert_eq!(parse_row_key(&displaced), None, "it does not stand where its name says");
+        assert_eq!(parse_row_key(&displaced), None, "the name hash does not match the member");
         assert_eq!(tally.place(), Path::new(Component::Field, "field").place());
         let start = [&row_key(&prefix, &beside)[..18], &place_start(beside.place().expect("a place")).expect("is one")]
             .concat();

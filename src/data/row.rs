@@ -25,7 +25,10 @@ use super::path::Path;
 /// A TTL generation: a part of a key's history whose entries all expire together. Keys that never had an expiry are in
 /// generation 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, Default)]
-pub struct Life(pub u64);
+pub struct Generation(pub u64);
+
+#[doc(hidden)]
+pub use Generation as Life;
 
 /// A last-writer-wins write of a string or a hash field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -35,7 +38,7 @@ pub struct Register {
     /// The timestamp that orders concurrent writes.
     pub stamp: Stamp,
     /// The TTL generation that the value belongs to.
-    pub life: Life,
+    pub life: Generation,
     /// The expiry, in Unix milliseconds, with which this write started its TTL generation. Generation 0 starts without
     /// one.
     pub deadline_ms: Option<u64>,
@@ -50,7 +53,7 @@ impl Register {
     /// Returns the value unless it is a tombstone or has expired. Valid only if the register is the key's only row.
     pub fn into_text(self, as_of: AsOf) -> Option<Bytes> {
         let has_ended =
-            self.life != Life(0) && self.deadline_ms.is_some_and(|at_ms| as_of.has_ended(self.stamp, at_ms));
+            self.life != Generation(0) && self.deadline_ms.is_some_and(|at_ms| as_of.has_ended(self.stamp, at_ms));
         self.payload.filter(|_| !has_ended)
     }
 }
@@ -58,14 +61,17 @@ impl Register {
 /// An add tag: the record of one add of a set member, or one enabling of a flag. The member or flag is present while
 /// any of its tags is.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Birth {
+pub struct AddTag {
     /// The mutation that made the add.
     pub dot: Dot,
     /// The TTL generation that the add belongs to.
-    pub life: Life,
+    pub life: Generation,
     /// The dots of the earlier tags that this add superseded.
     pub removes: Vec<Dot>,
 }
+
+#[doc(hidden)]
+pub use AddTag as Birth;
 
 /// One value of a multi-value register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -73,7 +79,7 @@ pub struct Sibling {
     /// The mutation that wrote the value.
     pub dot: Dot,
     /// The TTL generation that the value belongs to.
-    pub life: Life,
+    pub life: Generation,
     /// The value.
     pub payload: Bytes,
 }
@@ -101,7 +107,7 @@ impl Tally {
 
 /// A reset baseline: the part of a [`Tally`] that a delete or overwrite has removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Floor {
+pub struct ResetBaseline {
     /// The mutation that made the removal.
     pub dot: Dot,
     /// The removal covers the tally's increments up to and including this dot counter.
@@ -109,6 +115,9 @@ pub struct Floor {
     /// The tally's total at `upto`, which is subtracted from later totals.
     pub total: Decimal,
 }
+
+#[doc(hidden)]
+pub use ResetBaseline as Floor;
 
 /// An increment that may have been sent before. Its row is keyed by operation ID, so all its attempts merge into one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -143,7 +152,7 @@ pub enum Row {
     /// The writes of a hash field that no later write has superseded. Sorted by dot and never empty.
     Field(Vec<Register>),
     /// The add tags of a set member or a flag. Sorted by dot and never empty.
-    Births(Vec<Birth>),
+    Births(Vec<AddTag>),
     /// One value of a multi-value register.
     Sibling(Sibling),
     /// One incarnation's share of a counter. At least one of the two fields is set.
@@ -151,7 +160,7 @@ pub enum Row {
         /// The running total.
         tally: Option<Tally>,
         /// The removed part of the total.
-        floor: Option<Floor>,
+        floor: Option<ResetBaseline>,
     },
     /// An increment that is stored under its operation ID.
     Retried(Retried),
@@ -167,7 +176,7 @@ pub enum Put {
         /// The last-writer-wins timestamp.
         stamp: Stamp,
         /// The TTL generation.
-        life: Life,
+        life: Generation,
         /// The expiry in Unix milliseconds, if the write starts a generation that expires.
         deadline_ms: Option<u64>,
         /// The value, or `None` for a tombstone.
@@ -178,19 +187,19 @@ pub enum Put {
         /// The last-writer-wins timestamp.
         stamp: Stamp,
         /// The TTL generation.
-        life: Life,
+        life: Generation,
         /// The value.
         payload: Bytes,
     },
     /// Adds a set member or enables a flag.
     Birth {
         /// The TTL generation.
-        life: Life,
+        life: Generation,
     },
     /// Adds a [`Sibling`].
     Sibling {
         /// The TTL generation.
-        life: Life,
+        life: Generation,
         /// The value.
         payload: Bytes,
     },
@@ -252,7 +261,7 @@ impl Put {
 
     /// Returns the TTL generation whose expiry the new entry shares. Returns `None` for a value that brings its own
     /// expiry, and for removals and expiry rows.
-    pub fn joined(&self, path: &Path) -> Option<Life> {
+    pub fn joined(&self, path: &Path) -> Option<Generation> {
         match self {
             Put::Register { life, deadline_ms: None, payload: Some(_), .. } => Some(*life),
             Put::Field { life, .. } | Put::Birth { life } | Put::Sibling { life, .. } => Some(*life),
@@ -307,13 +316,13 @@ impl Row {
             Put::Field { stamp, life, payload } => {
                 Row::Field(vec![Register { dot, stamp, life, deadline_ms: None, payload: Some(payload), removes }])
             }
-            Put::Birth { life } => Row::Births(vec![Birth { dot, life, removes }]),
+            Put::Birth { life } => Row::Births(vec![AddTag { dot, life, removes }]),
             Put::Sibling { life, payload } => Row::Sibling(Sibling { dot, life, payload }),
             Put::Tally { run, total, added } => {
                 let tally = Tally { dot, run, total, added: added.unwrap_or(dot.counter) };
                 Row::Counter { tally: Some(tally), floor: None }
             }
-            Put::Floor { upto, total } => Row::Counter { tally: None, floor: Some(Floor { dot, upto, total }) },
+            Put::Floor { upto, total } => Row::Counter { tally: None, floor: Some(ResetBaseline { dot, upto, total }) },
             Put::Retried { amount } => {
                 Row::Retried(Retried { dots: vec![dot], amount, tallies: Vec::new(), removed: false })
             }
@@ -482,7 +491,7 @@ impl Row {
 
 /// Returns the value of a counter row: the total, minus the reset baseline if that belongs to the same run of
 /// increments.
-pub fn tally_value(tally: &Option<Tally>, floor: &Option<Floor>) -> Decimal {
+pub fn tally_value(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> Decimal {
     match (tally, floor) {
         (Some(tally), Some(floor)) if floor.upto >= tally.dot.counter => Decimal::ZERO,
         (Some(tally), Some(floor)) if floor.upto > tally.run => tally.total.saturating_sub(floor.total),
@@ -492,13 +501,13 @@ pub fn tally_value(tally: &Option<Tally>, floor: &Option<Floor>) -> Decimal {
 }
 
 /// Returns true if a counter row contains an increment that has not been removed.
-pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<Floor>) -> bool {
+pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> bool {
     tally.is_some_and(|tally| floor.is_none_or(|floor| floor.upto < tally.added))
 }
 
 /// Returns the state, in a counter row, of the increment with dot counter `counter`. A retracted increment, and the
 /// mutation that retracted it, are both reported as [`Holds::Nothing`].
-pub fn tally_holds(tally: &Option<Tally>, floor: &Option<Floor>, counter: u64) -> Holds {
+pub fn tally_holds(tally: &Option<Tally>, floor: &Option<ResetBaseline>, counter: u64) -> Holds {
     if floor.is_some_and(|floor| floor.upto >= counter) {
         Holds::Removed
     } else if tally.is_some_and(|tally| tally.run < counter && counter <= tally.added) {

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::fair::Spread;
 
 /// The input of [`assign`].
-pub(super) struct Wishes<'a> {
+pub(super) struct Preferences<'a> {
     /// The number of members.
     pub members: usize,
     /// For each partition, its candidate members, nearest first.
@@ -29,29 +29,29 @@ pub(super) struct Wishes<'a> {
 }
 
 /// Returns the owners of each partition, nearest first. Caps are exceeded only if the zone constraints force it.
-pub(super) fn assign(wishes: &Wishes<'_>) -> Vec<Vec<u16>> {
-    let mut market = Market {
-        wishes,
-        owners: vec![Vec::new(); wishes.walks.len()],
-        kept: vec![BTreeSet::new(); wishes.members],
-        refused: vec![false; wishes.walks.len() * wishes.members],
+pub(super) fn assign(input: &Preferences<'_>) -> Vec<Vec<u16>> {
+    let mut matching = Matching {
+        input,
+        owners: vec![Vec::new(); input.walks.len()],
+        kept: vec![BTreeSet::new(); input.members],
+        refused: vec![false; input.walks.len() * input.members],
     };
-    market.settle();
-    market.complete();
-    for (partition, owners) in market.owners.iter_mut().enumerate() {
-        owners.sort_unstable_by_key(|owner| (wishes.distance(partition, *owner), *owner));
+    matching.settle();
+    matching.complete();
+    for (partition, owners) in matching.owners.iter_mut().enumerate() {
+        owners.sort_unstable_by_key(|owner| (input.distance(partition, *owner), *owner));
     }
-    market.owners
+    matching.owners
 }
 
-impl Wishes<'_> {
+impl Preferences<'_> {
     fn distance(&self, partition: usize, member: u16) -> u64 {
         self.distances[partition * self.members + usize::from(member)]
     }
 }
 
-struct Market<'a> {
-    wishes: &'a Wishes<'a>,
+struct Matching<'a> {
+    input: &'a Preferences<'a>,
     owners: Vec<Vec<u16>>,
     /// For each member, the partitions that it holds, as `(distance, partition)`.
     kept: Vec<BTreeSet<(u64, usize)>>,
@@ -59,26 +59,26 @@ struct Market<'a> {
     refused: Vec<bool>,
 }
 
-impl Market<'_> {
+impl Matching<'_> {
     /// Runs proposals until no partition is rejected. This terminates because a partition never returns to a member
     /// that rejected it.
     fn settle(&mut self) {
         let mut asking: Vec<usize> = (0..self.owners.len()).rev().collect();
         let mut picked = Vec::new();
         while let Some(partition) = asking.pop() {
-            let Wishes { members, walks, zones, spread, .. } = *self.wishes;
+            let Preferences { members, walks, zones, spread, .. } = *self.input;
             let refused = &self.refused[partition * members..][..members];
             let open = walks[partition].iter().copied().filter(|member| !refused[usize::from(*member)]);
             spread.pick(open, zones, &mut picked);
             let before = std::mem::replace(&mut self.owners[partition], picked.clone());
             for member in before.iter().filter(|member| !picked.contains(member)) {
-                self.kept[usize::from(*member)].remove(&(self.wishes.distance(partition, *member), partition));
+                self.kept[usize::from(*member)].remove(&(self.input.distance(partition, *member), partition));
             }
             for member in &picked {
                 let kept = &mut self.kept[usize::from(*member)];
-                kept.insert((self.wishes.distance(partition, *member), partition));
-                if kept.len() > self.wishes.caps[usize::from(*member)] {
-                    let (_, last) = kept.pop_last().expect("it was just added to");
+                kept.insert((self.input.distance(partition, *member), partition));
+                if kept.len() > self.input.caps[usize::from(*member)] {
+                    let (_, last) = kept.pop_last().expect("an entry was just inserted");
                     self.owners[last].retain(|owner| owner != member);
                     self.refused[last * members + usize::from(*member)] = true;
                     asking.push(last);
@@ -91,8 +91,8 @@ impl Market<'_> {
     /// only when caps are tight.
     fn complete(&mut self) {
         for partition in 0..self.owners.len() {
-            while self.owners[partition].len() < self.wishes.spread.owners {
-                if !self.make_room(partition) {
+            while self.owners[partition].len() < self.input.spread.owners {
+                if !self.fill_owner_slot(partition) {
                     break;
                 }
             }
@@ -102,24 +102,24 @@ impl Market<'_> {
     /// Adds one owner to `partition` along the shortest augmenting path: it takes a full member, which passes another
     /// partition on, until a member has capacity. If there is no such path, the relatively least loaded member exceeds
     /// its cap. Returns false if the zone constraints allow no member.
-    fn make_room(&mut self, partition: usize) -> bool {
-        let members = self.wishes.members;
+    fn fill_owner_slot(&mut self, partition: usize) -> bool {
+        let members = self.input.members;
         // Breadth-first search. For each member reached, record the member and partition that it would take over from.
         let mut reached: Vec<Option<(u16, usize)>> = vec![None; members];
         let mut start: Vec<u16> =
-            self.wishes.walks[partition].iter().copied().filter(|to| self.may_take(partition, None, *to)).collect();
-        start.sort_unstable_by_key(|member| self.wishes.distance(partition, *member));
+            self.input.walks[partition].iter().copied().filter(|to| self.may_take(partition, None, *to)).collect();
+        start.sort_unstable_by_key(|member| self.input.distance(partition, *member));
         let mut queue: Vec<u16> = start.clone();
         let mut at = 0;
         while at < queue.len() {
             let full = queue[at];
             at += 1;
-            if self.kept[usize::from(full)].len() < self.wishes.caps[usize::from(full)] {
+            if self.kept[usize::from(full)].len() < self.input.caps[usize::from(full)] {
                 self.hand_over(partition, full, &start, &reached);
                 return true;
             }
             for (_, other) in &self.kept[usize::from(full)] {
-                for to in &self.wishes.walks[*other] {
+                for to in &self.input.walks[*other] {
                     let new = reached[usize::from(*to)].is_none() && !start.contains(to);
                     if new && self.may_take(*other, Some(full), *to) {
                         reached[usize::from(*to)] = Some((full, *other));
@@ -129,7 +129,7 @@ impl Market<'_> {
             }
         }
         let load = |member: &u16| {
-            let (kept, cap) = (self.kept[usize::from(*member)].len(), self.wishes.caps[usize::from(*member)].max(1));
+            let (kept, cap) = (self.kept[usize::from(*member)].len(), self.input.caps[usize::from(*member)].max(1));
             (kept * 1_000 / cap, *member)
         };
         let Some(emptiest) = start.into_iter().min_by_key(load) else { return false };
@@ -139,14 +139,14 @@ impl Market<'_> {
 
     fn may_take(&self, partition: usize, going: Option<u16>, coming: u16) -> bool {
         let owners = &self.owners[partition];
-        !owners.contains(&coming) && self.wishes.spread.allows(owners, going, coming, self.wishes.zones)
+        !owners.contains(&coming) && self.input.spread.allows(owners, going, coming, self.input.zones)
     }
 
     fn hand_over(&mut self, partition: usize, last: u16, start: &[u16], reached: &[Option<(u16, usize)>]) {
         let mut to = last;
         while !start.contains(&to) {
-            let (from, other) = reached[usize::from(to)].expect("the search came here from somewhere");
-            self.kept[usize::from(from)].remove(&(self.wishes.distance(other, from), other));
+            let (from, other) = reached[usize::from(to)].expect("every member on the path has a predecessor");
+            self.kept[usize::from(from)].remove(&(self.input.distance(other, from), other));
             self.owners[other].retain(|owner| *owner != from);
             self.give(other, to);
             to = from;
@@ -155,7 +155,7 @@ impl Market<'_> {
     }
 
     fn give(&mut self, partition: usize, to: u16) {
-        self.kept[usize::from(to)].insert((self.wishes.distance(partition, to), partition));
+        self.kept[usize::from(to)].insert((self.input.distance(partition, to), partition));
         self.owners[partition].push(to);
     }
 }
@@ -174,17 +174,17 @@ mod tests {
         }
         let zones = vec![0; members];
         let spread = Spread::new(&zones, 1, owners);
-        assign(&Wishes { members, walks, distances: &distances, zones: &zones, spread: &spread, caps })
+        assign(&Preferences { members, walks, distances: &distances, zones: &zones, spread: &spread, caps })
     }
 
     #[test]
-    fn the_nearest_are_taken_while_there_is_room() {
+    fn partitions_get_their_nearest_members_within_the_caps() {
         let walks = [vec![0, 1, 2], vec![1, 2, 0], vec![2, 0, 1]];
         assert_eq!(run(&walks, &[2, 2, 2], 2), [vec![0, 1], vec![1, 2], vec![2, 0]]);
     }
 
     #[test]
-    fn who_is_farthest_from_a_full_member_asks_on() {
+    fn a_full_member_rejects_its_farthest_partition() {
         // Both partitions are equally near member 0, which takes only one. The lower-numbered partition stays.
         assert_eq!(run(&[vec![0, 1], vec![0, 1]], &[1, 2], 1), [vec![0], vec![1]]);
         // Partition 0 reaches member 0 only after member 1 rejects it, and is farther from it than partition 1.
@@ -192,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn an_open_place_is_filled_by_a_chain_of_hand_overs() {
+    fn a_missing_owner_is_found_along_an_augmenting_path() {
         // Partition 2 has only member 0 as a candidate, so partition 0 must move to member 1.
         assert_eq!(run(&[vec![0, 1], vec![1, 0], vec![0]], &[1, 2, 1], 1), [vec![1], vec![1], vec![0]]);
     }
 
     #[test]
-    fn caps_give_way_before_a_place_stays_empty() {
+    fn a_cap_is_exceeded_rather_than_leaving_a_partition_without_an_owner() {
         assert_eq!(run(&[vec![0], vec![0]], &[1, 1], 1), [vec![0], vec![0]]);
     }
 }

@@ -79,12 +79,12 @@ pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions
     for (weight, zone) in weights.iter().zip(zones) {
         by_zone[usize::from(*zone)].push(*weight);
     }
-    let places = |count: usize| u128::from(partitions) * count as u128 * FINE;
+    let slots = |count: usize| u128::from(partitions) * count as u128 * FINE;
     let of_zone = |zone: usize, level: u128| filled(&by_zone[zone], level, partitions);
     let zone_at =
-        |zone: usize, level: u128| of_zone(zone, level).clamp(places(spread.low[zone]), places(spread.high[zone]));
+        |zone: usize, level: u128| of_zone(zone, level).clamp(slots(spread.low[zone]), slots(spread.high[zone]));
     let level = lowest(partitions, |level| {
-        (0..by_zone.len()).map(|zone| zone_at(zone, level)).sum::<u128>() >= places(spread.owners)
+        (0..by_zone.len()).map(|zone| zone_at(zone, level)).sum::<u128>() >= slots(spread.owners)
     });
     // A zone that is clamped at one of its limits has its own water level.
     let levels: Vec<u128> = (0..by_zone.len())

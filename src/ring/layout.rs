@@ -185,9 +185,9 @@ impl Layout {
         let tcp = self.members.iter().flat_map(|member| {
             [(member.resp.as_str(), door(member, "resp")), (member.http.as_str(), door(member, "http"))]
         });
-        let distinct = |mut doors: Vec<(&str, String)>| {
-            doors.sort_unstable();
-            match doors.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        let distinct = |mut listeners: Vec<(&str, String)>| {
+            listeners.sort_unstable();
+            match listeners.windows(2).find(|pair| pair[0].0 == pair[1].0) {
                 None => Ok(()),
                 Some(pair) => Err(LayoutError::SameAddress {
                     first: pair[0].1.clone(),
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_layout_is_taken_and_sorted() {
+    fn a_valid_layout_is_accepted_and_sorted() {
         let layout = Layout::first(3, 1_024, three()).unwrap();
         let names: Vec<&str> = layout.members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["n1", "n2", "n3"]);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_what_is_allowed() {
+    fn an_invalid_layout_is_rejected_with_the_allowed_range() {
         assert_eq!(Layout::first(3, 1_024, Vec::new()), Err(LayoutError::NoMembers));
         assert_eq!(Layout::first(0, 1_024, three()), Err(LayoutError::Replicas { replicas: 0 }));
         assert_eq!(Layout::first(8, 1_024, three()), Err(LayoutError::Replicas { replicas: 8 }));
@@ -327,17 +327,18 @@ mod tests {
     }
 
     #[test]
-    fn fewer_members_than_owners_is_told() {
+    fn fewer_members_than_replicas_gives_a_warning() {
         let layout = Layout::first(5, 1_024, three()).unwrap();
         assert!(layout.shortfall().unwrap().contains("each partition has 3 owners"));
     }
 
     #[test]
-    fn whatever_moves_keys_moves_the_hash_and_an_address_does_not() {
+    fn the_hash_covers_placement_settings_but_not_addresses() {
         let layout = Layout::first(3, 1_024, three()).unwrap();
         // Existing data directories and nodes of other versions use exactly this text.
-        let told = "layout.replicas = 3\nlayout.partitions = 1024\nlayout.members.n1 = \"weight 1 in zone default\"\n";
-        assert!(layout.placement().starts_with(told), "{}", layout.placement());
+        let expected =
+            "layout.replicas = 3\nlayout.partitions = 1024\nlayout.members.n1 = \"weight 1 in zone default\"\n";
+        assert!(layout.placement().starts_with(expected), "{}", layout.placement());
         let changes: [fn(&mut Layout); 6] = [
             |layout| layout.replicas += 1,
             |layout| layout.partitions *= 2,

@@ -16,7 +16,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use hashring::HashRing;
 
-use super::assign::{Wishes, assign};
+use super::assign::{Preferences, assign};
 use super::fair::{Spread, UNIT, shares};
 use super::layout::{Layout, MEMBERS_MAX};
 use crate::data::id::{NodeId, Partition, hash64};
@@ -53,7 +53,7 @@ impl Table {
         let distances = distances(&ids, &weights, layout.partitions);
         let walks = walks(&distances, members.len(), layout.partitions);
         let caps: Vec<usize> = fair.iter().map(|share| cap(*share, 5)).collect();
-        let owners = assign(&Wishes {
+        let owners = assign(&Preferences {
             members: members.len(),
             walks: &walks,
             distances: &distances,
@@ -61,7 +61,7 @@ impl Table {
             spread: &spread,
             caps: &caps,
         });
-        let owners = first_owners_level(owners, &distances, &fair, &spread);
+        let owners = balance_first_owners(owners, &distances, &fair, &spread);
         let preferences =
             walks.iter().zip(&owners).flat_map(|(walk, owners)| preference(walk, owners, &zones)).collect();
         Self { partitions: layout.partitions, members: members.len(), owners: spread.owners, preferences }
@@ -100,13 +100,13 @@ fn cap(share: u64, percent: u64) -> usize {
 
 /// Moves one owner of each partition to the front, so that each member is first for about 1/N of the partitions it
 /// owns.
-fn first_owners_level(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], spread: &Spread) -> Vec<Vec<u16>> {
+fn balance_first_owners(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], spread: &Spread) -> Vec<Vec<u16>> {
     let members = fair.len();
     let zones = vec![0; members];
     let one = Spread { owners: 1, low: vec![0], high: vec![1], extra: 1 };
     let caps: Vec<usize> = fair.iter().map(|share| cap(share / spread.owners.max(1) as u64, 5)).collect();
-    let wishes = Wishes { members, walks: &owners, distances, zones: &zones, spread: &one, caps: &caps };
-    let firsts = assign(&wishes);
+    let input = Preferences { members, walks: &owners, distances, zones: &zones, spread: &one, caps: &caps };
+    let firsts = assign(&input);
     let lead = |(mut owners, first): (Vec<u16>, Vec<u16>)| {
         if let Some(at) = owners.iter().position(|owner| first.contains(owner)) {
             owners[..=at].rotate_right(1);
@@ -124,13 +124,13 @@ fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     for owner in owners {
         counts[zone(*owner)] += 1;
     }
-    let mut stand_ins: Vec<(usize, u16)> = Vec::with_capacity(walk.len());
+    let mut fallbacks: Vec<(usize, u16)> = Vec::with_capacity(walk.len());
     for member in walk.iter().filter(|member| !owners.contains(member)) {
-        stand_ins.push((counts[zone(*member)], *member));
+        fallbacks.push((counts[zone(*member)], *member));
         counts[zone(*member)] += 1;
     }
-    stand_ins.sort_by_key(|(before, _)| *before);
-    owners.iter().copied().chain(stand_ins.into_iter().map(|(_, member)| member)).collect()
+    fallbacks.sort_by_key(|(before, _)| *before);
+    owners.iter().copied().chain(fallbacks.into_iter().map(|(_, member)| member)).collect()
 }
 
 /// Returns each partition's walk: all members, nearest first.
@@ -241,10 +241,10 @@ mod tests {
     fn layout(replicas: u8, partitions: u16, zones: &[&str]) -> Layout {
         let member = |(at, zone): (usize, &&str)| {
             let name = format!("n{at}");
-            let door = |base: usize| format!("127.0.0.1:{}", base + at);
+            let address = |base: usize| format!("127.0.0.1:{}", base + at);
             let id = NodeId::from_name(&name);
             let zone = zone.to_string();
-            Member { id, name, zone, weight: 1, quic: door(9_000), resp: door(7_000), http: door(8_000) }
+            Member { id, name, zone, weight: 1, quic: address(9_000), resp: address(7_000), http: address(8_000) }
         };
         Layout::first(replicas, partitions, zones.iter().enumerate().map(member).collect()).unwrap()
     }
@@ -276,7 +276,7 @@ mod tests {
     const PINNED: u64 = 13_336_680_218_453_314_818;
 
     #[test]
-    fn owners_and_stand_ins_spread_over_the_zones() {
+    fn owners_and_fallback_nodes_spread_over_the_zones() {
         let zones = ["a", "a", "b", "b", "c", "c"];
         let table = Table::build(&layout(3, 256, &zones));
         for partition in (0..256).map(Partition) {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_validated_does_not_panic() {
+    fn an_invalid_layout_does_not_panic() {
         let mut odd = layout(3, 16, &["a"; 3]);
         odd.members.iter_mut().for_each(|member| member.weight = 0);
         Table::build(&odd);

@@ -6,14 +6,14 @@ use super::layout::{Layout, Member};
 use super::slot;
 use super::table::Table;
 use crate::data::id::{NodeId, Partition, StoreId};
-use crate::data::op::{Key, Whereabouts};
+use crate::data::op::{Key, KeyLocation};
 
 /// A layout with its placement table and the liveness of each member. Clones share the layout and table, and copy only
 /// the per-member state.
 #[derive(Clone, Debug)]
 pub struct View {
     pub layout: Arc<Layout>,
-    places: Arc<Places>,
+    lookup: Arc<Lookup>,
     /// `up[i]` is the liveness of `layout.members[i]`.
     up: Vec<bool>,
     /// Each member's store ID, or 0 if it is unknown.
@@ -22,7 +22,7 @@ pub struct View {
 
 /// Lookup tables derived from the layout.
 #[derive(Debug)]
-struct Places {
+struct Lookup {
     table: Table,
     /// Each member's ID and index in the layout, sorted by ID.
     index: Vec<(NodeId, u16)>,
@@ -44,9 +44,9 @@ impl View {
     /// Creates a view in which `up[i]` is the liveness of `layout.members[i]`. Members beyond the end of `up` are down.
     pub fn with_liveness(layout: Arc<Layout>, mut up: Vec<bool>) -> Self {
         up.resize(layout.members.len(), false);
-        let places = Arc::new(Places::new(&layout));
+        let lookup = Arc::new(Lookup::new(&layout));
         let stores = vec![StoreId::default(); up.len()];
-        Self { layout, places, up, stores }
+        Self { layout, lookup, up, stores }
     }
 
     /// Returns a copy in which every member is up.
@@ -64,7 +64,7 @@ impl View {
     /// Returns a copy in which `node` is up or down. Has no effect if `node` is not a member.
     pub fn with_up(&self, node: NodeId, up: bool) -> Self {
         let mut view = self.clone();
-        if let Some(flag) = self.place(node).and_then(|at| view.up.get_mut(at)) {
+        if let Some(flag) = self.index_of(node).and_then(|at| view.up.get_mut(at)) {
             *flag = up;
         }
         view
@@ -73,7 +73,7 @@ impl View {
     /// Returns a copy that records the store ID of `node`. Has no effect if `node` is not a member.
     pub fn with_store(&self, node: NodeId, store: StoreId) -> Self {
         let mut view = self.clone();
-        if let Some(held) = self.place(node).and_then(|at| view.stores.get_mut(at)) {
+        if let Some(held) = self.index_of(node).and_then(|at| view.stores.get_mut(at)) {
             *held = store;
         }
         view
@@ -81,7 +81,7 @@ impl View {
 
     /// Returns the store ID that a member reported when it was last up, or `StoreId(0)` if it is unknown.
     pub fn store_of(&self, node: NodeId) -> StoreId {
-        self.place(node).map_or(StoreId::default(), |at| self.stores[at])
+        self.index_of(node).map_or(StoreId::default(), |at| self.stores[at])
     }
 
     /// Returns the owners of a partition in order of preference, or none if the partition does not exist.
@@ -91,7 +91,7 @@ impl View {
 
     /// Returns the number of owners of each partition: N, or the number of members if that is smaller.
     pub fn owner_count(&self) -> usize {
-        self.places.table.owner_count()
+        self.lookup.table.owner_count()
     }
 
     /// Returns true if `node` owns `partition`.
@@ -101,14 +101,14 @@ impl View {
 
     /// Returns the partition's fallback nodes, which are all members other than its owners, in order of preference.
     pub fn stand_ins(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
-        let preference = self.places.table.preference(partition);
+        let preference = self.lookup.table.preference(partition);
         let owners = self.owner_count().min(preference.len());
         preference[owners..].iter().map(|at| self.layout.members[usize::from(*at)].id)
     }
 
     /// Returns true if `node` is a member and is up.
     pub fn is_up(&self, node: NodeId) -> bool {
-        self.place(node).is_some_and(|at| self.up[at])
+        self.index_of(node).is_some_and(|at| self.up[at])
     }
 
     /// Returns the liveness of each member, in layout order.
@@ -128,7 +128,7 @@ impl View {
 
     /// Returns the member with this ID.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
-        self.place(node).map(|at| &self.layout.members[at])
+        self.index_of(node).map(|at| &self.layout.members[at])
     }
 
     /// Returns a member's name, or `?` if `node` is not a member.
@@ -138,7 +138,7 @@ impl View {
 
     /// Returns the index of a member's zone among the sorted zone names, or `u16::MAX` if `node` is not a member.
     pub fn zone_of(&self, node: NodeId) -> u16 {
-        self.place(node).map_or(u16::MAX, |at| self.places.zones[at])
+        self.index_of(node).map_or(u16::MAX, |at| self.lookup.zones[at])
     }
 
     /// Returns the name of a member's zone, or `?` if `node` is not a member.
@@ -148,7 +148,7 @@ impl View {
 
     /// Returns the sorted zone names, indexed by [`View::zone_of`].
     pub fn zone_names(&self) -> &[String] {
-        &self.places.zone_names
+        &self.lookup.zone_names
     }
 
     /// Returns the partition of a key.
@@ -162,32 +162,32 @@ impl View {
     }
 
     /// Describes a key's slot, partition and preference list, for display.
-    pub fn whereabouts(&self, key: &Key) -> Whereabouts {
+    pub fn whereabouts(&self, key: &Key) -> KeyLocation {
         let slot = slot::slot(&key.bytes);
         let partition = slot::partition_of_slot(slot, self.layout.partitions);
         let owners = self.owners(partition).map(|node| (node, true));
         let nodes = owners.chain(self.stand_ins(partition).map(|node| (node, false)));
-        let tell = |(node, owner)| {
+        let describe = |(node, owner)| {
             let (name, zone) = (self.name_of(node).to_owned(), self.zone_name(node).to_owned());
             (node, name, zone, owner, self.is_up(node))
         };
-        Whereabouts { slot, partition, layout: self.layout.version, nodes: nodes.map(tell).collect() }
+        KeyLocation { slot, partition, layout: self.layout.version, nodes: nodes.map(describe).collect() }
     }
 
     fn owner_ids(&self, partition: Partition) -> &[NodeId] {
         let count = self.owner_count();
         let from = usize::from(partition.0) * count;
-        self.places.owners.get(from..from + count).unwrap_or_default()
+        self.lookup.owners.get(from..from + count).unwrap_or_default()
     }
 
-    fn place(&self, node: NodeId) -> Option<usize> {
-        let index = &self.places.index;
+    fn index_of(&self, node: NodeId) -> Option<usize> {
+        let index = &self.lookup.index;
         let at = index.binary_search_by_key(&node, |(id, _)| *id).ok()?;
         Some(usize::from(index[at].1))
     }
 }
 
-impl Places {
+impl Lookup {
     fn new(layout: &Layout) -> Self {
         let table = Table::build(layout);
         let ids = layout.members.iter().map(|member| member.id);
@@ -214,10 +214,10 @@ mod tests {
     fn view() -> View {
         let member = |at: u16| {
             let name = format!("n{at}");
-            let door = |base: u16| format!("127.0.0.1:{}", base + at);
+            let address = |base: u16| format!("127.0.0.1:{}", base + at);
             let zone = ["east", "west"][usize::from(at % 2)].to_owned();
             let id = NodeId::from_name(&name);
-            Member { id, name, zone, weight: 1, quic: door(9_000), resp: door(7_000), http: door(8_000) }
+            Member { id, name, zone, weight: 1, quic: address(9_000), resp: address(7_000), http: address(8_000) }
         };
         View::new(Arc::new(Layout::first(3, 64, (1..=5).map(member).collect()).unwrap()))
     }
@@ -227,19 +227,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_up_changes_in_a_new_view_only() {
+    fn changing_liveness_leaves_the_original_view_unchanged() {
         let before = view();
         let after = before.with_up(id("n2"), true).with_up(id("stranger"), true);
         assert!(!before.is_up(id("n2")) && after.is_up(id("n2")) && !after.is_up(id("stranger")));
         assert_eq!(after.up_members().map(|member| member.name.as_str()).collect::<Vec<_>>(), ["n2"]);
         assert!(!after.with_up(id("n2"), false).is_up(id("n2")));
         assert_eq!(after.all_up().up(), [true; 5]);
-        assert!(Arc::ptr_eq(&before.places, &after.places), "the table is shared");
+        assert!(Arc::ptr_eq(&before.lookup, &after.lookup), "the table is shared");
         assert_eq!(View::with_liveness(before.layout.clone(), vec![true]).up(), [true, false, false, false, false]);
     }
 
     #[test]
-    fn owners_and_stand_ins_are_all_members_once() {
+    fn every_member_is_either_an_owner_or_a_fallback_node() {
         let view = view();
         assert_eq!(view.owner_count(), 3);
         for partition in (0..64).map(Partition) {
@@ -252,8 +252,8 @@ mod tests {
                 assert!(!view.is_owner(partition, node));
             }
         }
-        let places: usize = view.layout.members.iter().map(|member| view.partitions_owned(member.id).count()).sum();
-        assert_eq!(places, 3 * 64);
+        let slots: usize = view.layout.members.iter().map(|member| view.partitions_owned(member.id).count()).sum();
+        assert_eq!(slots, 3 * 64);
         assert_eq!(view.owners(Partition(64)).len() + view.stand_ins(Partition(64)).len(), 0);
         assert!(!view.is_owner(Partition(u16::MAX), id("n1")));
     }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn whereabouts_tell_owners_first() {
+    fn a_key_location_lists_owners_first() {
         let view = view().with_up(id("n1"), true);
         let found = view.whereabouts(&Key::new("foo"));
         assert_eq!((found.slot, found.partition, found.layout), (12_182, view.partition_of(b"foo"), 1));

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::ring::layout::Layout;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::status::{KeyStatus, NodeStatus};
@@ -43,7 +43,7 @@ pub enum ServerMessage {
     },
     Where {
         ticket: u64,
-        whereabouts: Whereabouts,
+        whereabouts: KeyLocation,
     },
     Status {
         ticket: u64,

@@ -200,13 +200,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_said_is_what_is_heard(request in request(), response in response()) {
+        fn messages_round_trip(request in request(), response in response()) {
             prop_assert_eq!(decode::<ClientMessage>(&encode(&request), LIMIT), Ok(request));
             prop_assert_eq!(decode::<ServerMessage>(&encode(&response), LIMIT), Ok(response));
         }
 
         #[test]
-        fn hostile_bytes_are_an_answer(mut noise in prop::collection::vec(any::<u8>(), 0..512)) {
+        fn arbitrary_bytes_never_panic(mut noise in prop::collection::vec(any::<u8>(), 0..512)) {
             let _ = decode::<ClientMessage>(&noise, LIMIT);
             if let Some(first) = noise.first_mut() {
                 *first = PROTOCOL_VERSION;
@@ -216,7 +216,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_message_is_refused_or_another_message(
+        fn a_flipped_bit_never_panics(
             request in request(), at in any::<prop::sample::Index>(), bit in 0..8_u8
         ) {
             let mut bytes = encode(&request).to_vec();
@@ -226,14 +226,14 @@ mod tests {
         }
 
         #[test]
-        fn a_prefix_is_never_a_message(request in request(), cut in any::<prop::sample::Index>()) {
+        fn a_truncated_message_is_rejected(request in request(), cut in any::<prop::sample::Index>()) {
             let bytes = encode(&request);
             let cut = cut.index(bytes.len());
             prop_assert!(decode::<ClientMessage>(&bytes[..cut], LIMIT).is_err());
         }
 
         #[test]
-        fn what_follows_a_message_is_refused(request in request(), extra in 1..9_usize) {
+        fn trailing_bytes_are_rejected(request in request(), extra in 1..9_usize) {
             let mut bytes = encode(&request).to_vec();
             bytes.resize(bytes.len() + extra, 0);
             prop_assert_eq!(decode::<ClientMessage>(&bytes, LIMIT), Err(DecodeError::Trailing { left: extra }));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_does_not_know_the_one_before() {
+    fn the_scratch_buffer_leaks_nothing_between_messages() {
         let (long, short) = (vec![7_u8; 3 * SCRATCH_BYTES_MAX], vec![9_u8; 300]);
         for message in [&short, &long, &short, &Vec::new(), &long, &short] {
             assert_eq!(decode::<Vec<u8>>(&encode(message), LIMIT).as_ref(), Ok(message));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn a_version_mismatch_reports_both_versions() {
         let mut bytes = encode(&5_u64).to_vec();
         bytes[0] = 9;
         let error = decode::<u64>(&bytes, LIMIT).expect_err("another version");
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_buys_no_memory() {
+    fn a_huge_declared_length_is_rejected() {
         // The varint marker 253 announces a u64, so these ten bytes claim a length of at least 1 GiB.
         for claimed in [1_u64 << 60, 1 << 30, u64::MAX] {
             let mut bytes = vec![PROTOCOL_VERSION, 253];
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn size_is_judged_before_content() {
+    fn the_size_limit_is_checked_before_decoding() {
         let bytes = encode(&Bytes::from(vec![7; 100]));
         assert_eq!(decode::<Bytes>(&bytes, 50), Err(DecodeError::TooLarge { size: bytes.len(), limit: 50 }));
     }

@@ -4,6 +4,9 @@
 //! affect only traffic between this node and the named peers, never clients. Loss, duplication, delay and jitter apply
 //! to outgoing packets; to affect both directions, send the order to both nodes.
 
+// The client API exposes these types.
+#![warn(missing_docs)]
+
 use serde::{Deserialize, Serialize};
 
 use crate::data::id::NodeId;

@@ -220,7 +220,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn whatever_the_cuts_the_frames_come_back(payloads in payloads(), takes in 1_usize..7, cuts in prop::collection::vec(1_usize..20_000, 1..20)) {
+        fn frames_round_trip_across_any_read_boundaries(payloads in payloads(), takes in 1_usize..7, cuts in prop::collection::vec(1_usize..20_000, 1..20)) {
             let mut writer = FrameWriter::new(FRAME_BYTES_MAX_DEFAULT);
             let mut stream = Vec::new();
             let mut frames_taken = 0;
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_frame_that_was_given_out_costs_the_reader_no_memory() {
+    fn the_reader_releases_a_large_frame_after_returning_it() {
         let mut writer = FrameWriter::new(FRAME_BYTES_MAX_DEFAULT);
         let (large, small) = (Bytes::from(vec![7_u8; READ_BYTES_MAX + 1]), Bytes::from_static(b"small"));
         writer.push(&large).unwrap();
@@ -318,7 +318,7 @@ mod tests {
         let frame = reader.next_frame().unwrap().unwrap();
         assert_eq!(reader.next_frame(), Ok(None));
         assert!(reader.space().capacity() < 64 << 10);
-        assert!(frame.is_unique(), "nobody else holds its memory");
+        assert!(frame.is_unique(), "the reader no longer shares the allocation");
         reader.push(later);
         assert_eq!((frame, reader.next_frame()), (large, Ok(Some(small))));
     }

@@ -170,7 +170,7 @@ pub struct Kept {
     /// follow it.
     pub newer: Option<Stamp>,
     /// Set if the replica suspects that the write joined the wrong TTL generation.
-    pub strays: Option<Box<Strays>>,
+    pub strays: Option<Box<PlacementReport>>,
     /// The increments that the write replaces. Set if the delta wrote a value that is now the replica's current one.
     pub counted: Option<Counted>,
 }
@@ -204,9 +204,9 @@ impl Counted {
 
     /// Drops the entries of other types from the report, keeping the string's increments, which are listed first.
     pub fn leave_kinds(&mut self) {
-        let told = self.counts.len();
+        let reported = self.counts.len();
         self.counts.retain(|count| matches!(count.floor.path.component, Component::Counter | Component::Retry));
-        self.more &= self.counts.len() == told;
+        self.more &= self.counts.len() == reported;
     }
 }
 
@@ -241,7 +241,7 @@ pub const BESIDE_MAX: usize = 16;
 /// An owner's evidence that a write may have joined the wrong TTL generation. Either the owner or the coordinator is
 /// out of date, and the coordinator uses this report to find out which.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct Strays {
+pub struct PlacementReport {
     /// The timestamp of the generation's expiry at the owner, if it is later than the one that the coordinator assumed.
     pub news: Option<Stamp>,
     /// True if the generation has already expired according to that later expiry.
@@ -256,6 +256,9 @@ pub struct Strays {
     pub seen: Context,
 }
 
+#[doc(hidden)]
+pub use PlacementReport as Strays;
+
 /// The reason why a replica rejected a message. The replica's data is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
@@ -268,7 +271,7 @@ pub enum Refusal {
     /// The replica is in the middle of a full sync of the partition and cannot apply the delta between its pages.
     Syncing,
     /// The write joins a TTL generation that has already expired, because the coordinator missed a change of expiry.
-    Ended(Box<Strays>),
+    Ended(Box<PlacementReport>),
     /// The replica's storage engine has failed.
     StoreFailed { cause: String },
     /// The replica's queue is full, or its disk is nearly full.

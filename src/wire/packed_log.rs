@@ -19,13 +19,13 @@ use crate::wire::message::LogRow;
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct PackedLog {
     incarnations: Vec<Incarnation>,
-    places: Vec<Place>,
+    places: Vec<KeyRows>,
     entries: Vec<Entry>,
 }
 
 /// A key and the current state of the rows that one or more mutations touched.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct Place {
+struct KeyRows {
     key: Key,
     rows: Vec<(Path, Option<Row>)>,
 }
@@ -57,7 +57,7 @@ impl PackedLog {
             let of_key = places.entry(key.clone()).or_default();
             let known = of_key.iter().copied().find(|place| page.places[*place as usize].rows == rows);
             let place = known.unwrap_or_else(|| {
-                page.places.push(Place { key, rows });
+                page.places.push(KeyRows { key, rows });
                 let place = page.places.len() as u32 - 1;
                 of_key.push(place);
                 place
@@ -84,7 +84,7 @@ impl PackedLog {
         let whole = |entry: Entry| {
             let Entry { incarnation, counter, place, removes, puts, tally, op_id, remember, made } = entry;
             let incarnation = *incarnations.get(incarnation as usize)?;
-            let Place { key, rows } = places.get(place as usize)?.clone();
+            let KeyRows { key, rows } = places.get(place as usize)?.clone();
             let dot = Dot { incarnation, counter };
             Some(LogRow { dot, key, rows, removes, puts, tally, op_id, remember, made })
         };
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::data::clock::Stamp;
     use crate::data::path::Component;
-    use crate::data::row::Life;
+    use crate::data::row::Generation;
     use crate::data::row::Register;
     use crate::wire::codec;
 
@@ -117,7 +117,7 @@ mod tests {
         let register = Register {
             dot,
             stamp,
-            life: Life(0),
+            life: Generation(0),
             deadline_ms: None,
             payload: Some(Bytes::from(vec![b'.'; 100])),
             removes: Vec::new(),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unpacked_is_what_was_packed() {
+    fn packing_round_trips() {
         let mut other = row("a", 1, 1);
         other.rows[0].1 = None;
         let rows =
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_written_over_and_over_goes_once() {
+    fn a_repeatedly_written_key_is_encoded_once() {
         let again = |counter| LogRow { dot: Dot { incarnation: Incarnation(1), counter }, ..row("a", 1, 9) };
         let one = codec::encode(&PackedLog::pack(vec![again(1)])).len();
         let ten = codec::encode(&PackedLog::pack((1..=10).map(again).collect())).len();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_name_nothing_are_left_out() {
+    fn entries_with_invalid_indexes_are_skipped() {
         let mut page = PackedLog::pack(vec![row("a", 1, 1), row("b", 1, 2)]);
         page.entries[0].place = 9;
         page.entries[1].incarnation = 9;

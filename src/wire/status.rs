@@ -2,6 +2,9 @@
 //!
 //! The string constants are names of gauges in [`NodeStatus::counters`].
 
+// The client API exposes these types.
+#![warn(missing_docs)]
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
