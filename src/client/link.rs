@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::data::op::Response;
+use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
 use crate::wire::client::{ClientMessage, ServerMessage};
-use crate::wire::codec;
+use crate::wire::{codec, transit};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -131,6 +131,10 @@ const TIMEOUTS_MAX: u32 = 3;
 /// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
+/// The amount by which a link's clock skips ahead when it has fallen behind the node's. It exceeds any suspension that
+/// a connection survives, so the node measures the offset between the clocks again from the next request.
+const CLOCK_SKIP_MS: u64 = 60_000;
+
 /// An open connection to a node. Dropping it closes the connection.
 pub(crate) struct Link {
     wire: Box<dyn FrameSender>,
@@ -143,7 +147,12 @@ pub(crate) struct LinkState {
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<ServerMessage>>>,
     in_flight_max: usize,
     frame_bytes_max: usize,
+    /// The sequence number of the next request, from which its ticket is built.
     next_ticket: AtomicU64,
+    /// The origin of the send times in tickets (see [`transit`]). It precedes the dial.
+    created: Instant,
+    /// The total of [`CLOCK_SKIP_MS`] steps added to send times.
+    skipped_ms: AtomicU64,
     /// The number of consecutive timeouts.
     silent: AtomicU32,
     /// The value of `next_ticket` when a frame last arrived or a timeout was last counted.
@@ -162,6 +171,8 @@ impl LinkState {
             in_flight_max,
             frame_bytes_max,
             next_ticket: AtomicU64::new(1),
+            created: entropy::instant(),
+            skipped_ms: AtomicU64::new(0),
             silent: AtomicU32::new(0),
             last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
@@ -174,7 +185,7 @@ impl LinkState {
         self.waiting.lock().expect("no code panics while holding this lock")
     }
 
-    /// Records that the request with ticket `number` timed out, and returns true if the link should be closed.
+    /// Records that request number `number` timed out, and returns true if the link should be closed.
     ///
     /// A request counts only if it was sent after the last received frame and the last counted timeout, so concurrent
     /// requests count as one timeout.
@@ -185,6 +196,18 @@ impl LinkState {
         let counts = number >= known
             && self.last_event_ticket.compare_exchange(known, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_MAX
+    }
+
+    /// Skips the link's clock ahead after the node wrongly found a request to have expired in transit. That happens if
+    /// this machine was suspended, which stops its monotonic clock. `skipped_ms` is the value that the request was sent
+    /// with, so concurrent rejections cause only one skip.
+    fn skip_clock(&self, skipped_ms: u64) {
+        let _ = self.skipped_ms.compare_exchange(
+            skipped_ms,
+            skipped_ms + CLOCK_SKIP_MS,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
     }
 
     fn handle_answer(&self, took: Duration) {
@@ -242,12 +265,12 @@ fn ticket(message: &ServerMessage) -> u64 {
 /// A guard that unregisters an in-flight request when its call ends or is cancelled.
 struct Ticket {
     shared: Arc<LinkState>,
-    number: u64,
+    id: u64,
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.shared.lock().remove(&self.number);
+        self.shared.lock().remove(&self.id);
     }
 }
 
@@ -279,6 +302,14 @@ fn is_refusal(message: &ServerMessage) -> bool {
         message,
         ServerMessage::Response { response: Response { result: Err(_), .. }, .. }
             | ServerMessage::ScanPage { page: Err(_), .. }
+    )
+}
+
+fn is_expired_in_transit(message: &ServerMessage) -> bool {
+    matches!(
+        message,
+        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
+            if *error == RequestError::expired_in_transit()
     )
 }
 
@@ -318,16 +349,24 @@ impl Link {
         limits: WaitLimits,
     ) -> Result<ServerMessage, CallFailure> {
         let number = self.shared.next_ticket.fetch_add(1, Ordering::Relaxed);
-        let frame = codec::encode(&build_message(number));
+        let (built, skipped_ms) = (entropy::instant(), self.shared.skipped_ms.load(Ordering::Relaxed));
+        let id = transit::ticket(number, (built - self.shared.created).as_millis() as u64 + skipped_ms);
+        let message = build_message(id);
+        let expires_after = match &message {
+            ClientMessage::Request { request, .. } => Duration::from_micros(request.timeout_us),
+            _ => Duration::ZERO,
+        };
+        let frame = codec::encode(&message);
+        drop(message);
         let (asker, mut answer) = oneshot::channel();
         {
             let mut waiting = self.shared.lock();
             if waiting.len() >= self.shared.in_flight_max {
                 return Err(CallFailure::Full);
             }
-            waiting.insert(number, asker);
+            waiting.insert(id, asker);
         }
-        let ticket = Ticket { shared: self.shared.clone(), number };
+        let ticket = Ticket { shared: self.shared.clone(), id };
         // Check after registering the ticket, so that a concurrent close is either seen here or wakes this call.
         if self.is_over() {
             return Err(self.broken(frame.len(), false));
@@ -343,6 +382,9 @@ impl Link {
         match self.wait(&mut answer, limits.longest, path_stats).await {
             Ok(Ok(message)) => {
                 self.shared.handle_answer(began.elapsed());
+                if is_expired_in_transit(&message) && built.elapsed() < expires_after {
+                    self.shared.skip_clock(skipped_ms);
+                }
                 Ok(message)
             }
             Ok(Err(_)) => Err(self.broken(frame.len(), true)),
@@ -404,7 +446,7 @@ fn parse_frame_limit(why: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::op::ScanPage;
+    use crate::data::op::{Key, Op, Request, ScanPage};
 
     /// A connection that accepts every frame and never replies.
     struct NeverReplies;
@@ -457,5 +499,31 @@ mod tests {
         }
         time_out(&link).await;
         assert!(link.is_over(), "later timeouts close the link");
+    }
+
+    /// Sends a request that the node immediately reports as expired, and returns the send time in its ticket.
+    async fn expire(link: &Link, timeout_us: u64) -> u64 {
+        let id = AtomicU64::new(0);
+        let build_message = |ticket| {
+            id.store(ticket, Ordering::Relaxed);
+            ClientMessage::Request { ticket, request: Request { timeout_us, ..Request::new(Key::new("k"), Op::Get) } }
+        };
+        let reject = async {
+            let response = Response { result: Err(RequestError::expired_in_transit()), receipt: Default::default() };
+            let ticket = id.load(Ordering::Relaxed);
+            link.shared.on_frames(vec![codec::encode(&ServerMessage::Response { ticket, response })]);
+        };
+        let call = link.call(build_message, WaitLimits::alone(Duration::from_secs(60)));
+        let (reply, ()) = tokio::join!(biased; call, reject);
+        assert!(reply.is_ok(), "the reply is matched to its request");
+        transit::sent_ms(id.load(Ordering::Relaxed)).expect("the ticket has a send time")
+    }
+
+    #[tokio::test]
+    async fn the_clock_skips_ahead_only_if_the_node_expires_a_request_too_early() {
+        let link = unresponsive_link();
+        assert!(expire(&link, 0).await < CLOCK_SKIP_MS);
+        assert!(expire(&link, 60_000_000).await < CLOCK_SKIP_MS, "the first request had really expired");
+        assert!(expire(&link, 0).await >= CLOCK_SKIP_MS, "the second had not");
     }
 }

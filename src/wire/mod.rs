@@ -11,3 +11,4 @@ pub mod frame;
 pub mod message;
 pub mod packed_log;
 pub mod status;
+pub(crate) mod transit;
