@@ -24,6 +24,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("duplicates_total", "retried operations that had already been applied"),
     ("exchange_rows_sent_total", "log entries sent by anti-entropy"),
     ("exchange_rows_taken_total", "log entries received by anti-entropy"),
+    ("expired_requests_total", "requests refused because their deadline passed before they could run"),
     ("expired_rows_dropped_total", "expired rows garbage-collected"),
     ("fenced_messages_total", "messages rejected because their sender is fenced"),
     ("floors_total", "garbage collection passes started after all members agreed on a GC watermark"),
