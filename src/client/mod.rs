@@ -73,6 +73,11 @@ use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::status::{KeyStatus, NodeStatus};
 
+/// Compiles the examples of the client guide as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust-client.md")]
+struct Guide;
+
 /// A handle to a cluster. Clones are cheap and share connections, the layout and the retry budget.
 /// [`with`](Client::with), [`within`](Client::within) and [`named`](Client::named) return clones with different
 /// options.
