@@ -214,9 +214,10 @@ impl Receipt {
         Receipt { missing, disagreed, repaired, unchanged, doubted, took_us, ..self.weaker(other) }
     }
 
-    /// Returns the receipt with fewer acknowledgements relative to the number that it needed.
+    /// Returns the weaker receipt: a degraded one, or else the one with fewer acknowledgements to spare.
     pub fn weaker(self, other: Receipt) -> Receipt {
-        let strength = |receipt: &Receipt| receipt.acks.len() as i64 - i64::from(receipt.needed);
+        let strength =
+            |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len() as i64 - i64::from(receipt.needed));
         if strength(&other) < strength(&self) { other } else { self }
     }
 
@@ -290,6 +291,10 @@ mod tests {
         assert!(!is_degraded(vec![ack(1, None), ack(2, None), ack(4, Some(3))]), "the owners alone form a quorum");
         assert!(is_degraded(vec![ack(1, None), ack(4, Some(3))]), "a fallback node made up the quorum");
         assert!(is_degraded(vec![ack(1, None), ack(2, Some(2))]), "an owner is still catching up");
+
+        let clean = Receipt { acks: vec![ack(1, None), ack(2, None)], needed: 2, ..Receipt::default() };
+        let degraded = Receipt { acks: vec![ack(1, None), ack(4, Some(2)), ack(5, Some(3))], ..clean.clone() };
+        assert!(clean.clone().and(degraded.clone()).is_degraded() && degraded.and(clean).is_degraded());
     }
 
     #[test]
