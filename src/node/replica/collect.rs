@@ -1,18 +1,28 @@
-//! Dropping what nobody needs any more: delete rows, closed lives, floors of counters, deadlines and operation ids.
+//! Garbage collection of tombstones, expired TTL generations, counter reset baselines, expiry rows and operation IDs.
+//!
+//! Every write of a row that may become collectable adds a *note* to the GC index:
 //!
 //! ```text
-//! Meta  'g' partition | due u64 | row key  -> of a deadline, when life 0 was first found empty; of a count, how far its floor went
+//! Meta  'g' | partition | due u64 | row key  ->  optional mark u64
 //! ```
-//! Every write of a row that may go one day notes it there, under 0 when only the floor is to pass it, else under the moment before
-//! which it cannot go. That is an index and no more: each note is judged by the row as it stands when its time has come. How long the
-//! floor of a count has stood only its note tells: where it went farther since, a later one does.
 //!
-//! Nothing here decides *whether* the time has come: that is [`Cut`], which the owners agreed on (`node::floor`). Each owner then drops
-//! for itself, without telling: a row whose dots all owners have seen, and that one of them does not hold, is gone by the law.
+//! `due` is the earliest time at which the row can be collected, or 0 if only the GC watermark has to pass it. A note
+//! is only an index entry: when it falls due, the row's current state decides. For a counter row, the mark is how far
+//! the reset reached when the note was written. The row does not store the age of its reset, so a note with an outdated
+//! mark is replaced by a later one. For the expiry row of generation 0, the mark is the time at which the generation
+//! was first found empty.
 //!
-//! Life 0 is the one that may begin again, so it is ended in steps: one owner removes what it held, by name; when all have seen that, it
-//! is given a deadline of never; and when all have seen that too, the deadline is dropped. Otherwise what one owner puts into the new
-//! life 0 would be hidden, and dropped, by another that still knows when the old one ended.
+//! This module does not decide *when* collection is safe; it is given a [`Cut`], the GC watermark and stable frontier
+//! that the owners agreed on (`node::gc_watermark`). Each owner then collects independently. No message is needed,
+//! because the merge rule treats a row as removed if a replica has seen its dots and does not store it.
+//!
+//! Generation 0, which holds values created without an expiry, is the only one that is reused. It is closed in three
+//! steps:
+//! 1. One owner removes its entries by dot.
+//! 2. When all owners have seen the removal, that owner sets the expiry to "never".
+//! 3. When all owners have seen that too, each drops the expiry row.
+//!
+//! Without these steps, an owner that still had the old expiry would hide and then collect new writes to generation 0.
 
 use std::collections::BTreeSet;
 
@@ -34,75 +44,88 @@ use crate::wire::message::Scope;
 use super::keys::{tagged, upper_bound};
 use super::{PartitionState, Replica, Turn, decode, get_row};
 
-/// Notes, or rows of one key, that one step looks at.
+/// The maximum number of GC index notes, or rows of one key, that one collection step examines.
 const STEP_MAX: usize = 256;
-/// Lives that one step ends at most: each is a look at a key, and a node may have thousands of them a second.
+/// The maximum number of TTL generations that one step closes. Each costs a scan of its key, and thousands can expire
+/// per second.
 const CLOSED_MAX: usize = 64;
-/// What cannot go yet for another reason than the floor is looked at again after this, in milliseconds.
+/// The delay before retrying a row that something other than the GC watermark keeps from being collected, in
+/// milliseconds.
 const LOOK_AGAIN_MS: u64 = 60_000;
-/// Beyond so many keys that were removed from under one cut, no life begins again under it.
+/// The maximum size of [`Position::removed_from`]. Once it is full, no generation 0 is reopened in this GC round.
 const NAMED_MAX: usize = 4096;
 
-/// A note with the mark on it.
+/// The key of a GC index note and its optional mark.
 type Marked = (Vec<u8>, Option<u64>);
 
-/// How far the collector has come in a partition.
+/// The progress of one garbage-collection round through a partition.
 #[derive(Default)]
 pub struct Position {
-    /// The last note looked at.
+    /// The last GC index note examined.
     after: Option<Vec<u8>>,
     closing: Option<Closing>,
-    /// Keys of which something was removed by name under this cut, for up to [`NAMED_MAX`] of them: that is not yet seen by all, whatever
-    /// another note of the same life has marked before.
+    /// Keys from which this round removed entries by dot. Other owners have not seen those removals yet, so generation
+    /// 0 of these keys must not be reopened, even if another note marked it empty earlier.
     named: BTreeSet<Key>,
-    /// All notes have been looked at.
+    /// True once all due notes have been examined.
     notes_done: bool,
 }
 
-/// A life whose rows are being dropped, in order; whatever carries the deadline goes last.
+/// A scan in progress over the rows of one TTL generation. The row that stores the expiry is dropped last.
 struct Closing {
     note: Vec<u8>,
     mark: Option<Hlc>,
     key: Key,
     life: Life,
-    /// What comes of it: rows dropped here, rows removed by name, or just looked at.
     way: Way,
     after: Option<Vec<u8>>,
-    /// Something of it must stay for now.
+    /// True if some row cannot be dropped yet, because not all owners have seen it.
     stays: bool,
+    /// True if the scan found an entry that would be live had the generation not expired.
     content: bool,
 }
 
+/// How the scan of a TTL generation treats the rows that it finds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
+    /// Delete them locally.
     Drop,
+    /// Remove them by dot, with a mutation that is replicated to the other owners.
     Name,
+    /// Only check whether any exist.
     Look,
 }
 
-/// What became of a note.
+/// The next action for a GC index note after its row has been evaluated.
 enum Fate {
+    /// Delete the note.
     Forget,
+    /// Keep the note for the next round.
     Stay,
-    /// Not before this.
+    /// Reschedule the note to this time, in Unix milliseconds.
     Later(u64),
+    /// Scan the rows of this key's TTL generation.
     Close(Key, Life, Way),
 }
 
-/// How many were dropped, by what they were.
+/// Counts of the items dropped by one garbage-collection step.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Collected {
+    /// True if the round has finished this partition.
     pub done: bool,
+    /// Register tombstones.
     pub delete_rows: u64,
     pub expired_rows: u64,
     pub counter_rows: u64,
+    /// Expiry rows.
     pub deadlines: u64,
+    /// Keys whose expired generation 0 was made available for new writes.
     pub reopened: u64,
     pub op_ids: u64,
 }
 
 impl Replica {
-    /// Notes a row that may go one day.
+    /// Adds a GC index note for a row that is being written, if the row may become collectable.
     pub(super) fn watch(
         &mut self,
         turn: &mut Turn,
@@ -120,7 +143,8 @@ impl Replica {
         self.note_due(turn, partition, due_ms, at, floor_mark(row))
     }
 
-    /// When a row may go at the earliest; 0: as soon as the floor has passed it.
+    /// Returns the earliest time at which a row can be collected, or `None` if it never can. 0 means as soon as the GC
+    /// watermark has passed it.
     fn due_ms(&self, path: &Path, row: &Row) -> Option<u64> {
         let clock_ms = self.clock.last().wall_ms();
         match row {
@@ -132,7 +156,8 @@ impl Replica {
             }
             Row::Counter { tally, floor: Some(floor) } => {
                 let strips = tally.is_none_or(|tally| floor.upto <= tally.run);
-                // A retry of what was removed with it must find it removed.
+                // Keep the reset for the whole retry window, so that a retry of an increment that it removed stays
+                // removed.
                 (strips || !tally_is_live(tally, &Some(*floor))).then_some(clock_ms + self.op_id_window_ms)
             }
             Row::Retried(retried) => retried.removed.then_some(clock_ms + self.op_id_window_ms),
@@ -171,7 +196,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Is there anything that might go at this time?
+    /// Returns true if the partition may have rows or operation IDs that are due for collection at `wall_ms`.
     pub fn has_due(&self, partition: Partition, wall_ms: u64) -> bool {
         let window_ms = self.op_id_window_ms;
         self.loaded(partition).is_some_and(|state| {
@@ -179,8 +204,9 @@ impl Replica {
         })
     }
 
-    /// Promises to mint nothing more here below the time that it gives: no more than `upto`, and nothing to come by the wall clock. The
-    /// clock of stamps may be ahead of that for long, once it has met a stamp of a clock that was.
+    /// Durably promises to create no more writes in this partition below the returned timestamp, this node's share of
+    /// the GC watermark. The timestamp is at most `upto` and at most the wall clock, because the hybrid clock can stay
+    /// ahead of real time for long after it has observed a fast clock.
     pub fn promise(&mut self, turn: &mut Turn, now: Now, partition: Partition, upto: Hlc) -> Result<Hlc, StoreError> {
         let floor = self.clock.tick(now, Hlc(0)).min(Hlc::from_wall_ms(now.wall_ms)).min(upto);
         let state = self.state(turn, partition)?;
@@ -189,7 +215,8 @@ impl Replica {
         Ok(floor)
     }
 
-    /// All members have promised this floor, and what had ended below it may be dropped.
+    /// Stores a GC watermark that all members have promised. Values that expired before it may be collected, so they
+    /// stay expired even if the clock is set back.
     pub fn agree(&self, turn: &mut Turn, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
         if floor > self.agreed(turn, partition)? {
             turn.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
@@ -202,10 +229,11 @@ impl Replica {
         Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
     }
 
-    /// What has ended in a partition.
+    /// Returns the time by which expiry is evaluated in a partition: the wall clock, plus the agreed GC watermark if
+    /// the clock is behind it.
     pub fn as_of(&mut self, turn: &Turn, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
         let wall_ms = now.wall_ms;
-        // Mostly the clock is past all that was ever promised, and that costs no look.
+        // The clock is normally past every promised watermark, and then no store read is needed.
         let is_behind = self.state(turn, partition)?.promised.wall_ms() > wall_ms;
         let floor = match is_behind && self.planted != Planted::PromiseForgotten {
             true => self.agreed(turn, partition)?,
@@ -214,7 +242,8 @@ impl Replica {
         Ok(AsOf { wall_ms, floor })
     }
 
-    /// One step of dropping what the cut allows. `names`: this owner is the one to remove by name where that is needed.
+    /// Runs one bounded garbage-collection step, dropping rows that `cut` proves safe to drop. `names` is true on the
+    /// one owner that issues replicated removals where those are needed.
     pub fn collect(
         &mut self,
         turn: &mut Turn,
@@ -237,7 +266,7 @@ impl Replica {
         let (mut closed, mut looked) = (0, 0);
         for (note, mut mark) in notes {
             if closed > 0 {
-                // What was done for another note of the key may have changed this one.
+                // Closing a generation for another note of the same key may have changed this note.
                 let Some(held) = turn.get(Space::Meta, &note)? else { continue };
                 mark = parse_mark(&held);
             }
@@ -254,7 +283,7 @@ impl Replica {
                     looked += self.close_on(turn, now, partition, cut, position, &mut collected)?;
                     closed += 1;
                     if position.closing.is_some() || closed >= CLOSED_MAX || looked >= STEP_MAX {
-                        // The notes behind it are read again after it.
+                        // The next step reads the remaining notes again.
                         position.notes_done = false;
                         break;
                     }
@@ -291,7 +320,7 @@ impl Replica {
         Ok(notes)
     }
 
-    /// Judges the row that a note is about, and drops it when that is all there is to do.
+    /// Evaluates the row that a due note points to. Drops the row directly if no scan of its key is needed.
     #[allow(clippy::too_many_arguments)]
     fn judge(
         &mut self,
@@ -311,7 +340,7 @@ impl Replica {
         let below = |stamp: Option<crate::data::clock::Stamp>| stamp.is_none_or(|stamp| stamp.hlc < cut.floor);
         if !settled(&row) || !below(row.stamp()) {
             return Ok(match &row {
-                // A newer write of the row, which has a note of its own or needs none.
+                // A newer value without an expiry has replaced the row and needs no note.
                 Row::Register(register) if register.payload.is_some() && register.deadline_ms.is_none() => Fate::Forget,
                 _ => Fate::Stay,
             });
@@ -330,7 +359,7 @@ impl Replica {
             }
             Row::Register(register) => {
                 let ends_ms = match deadline_of(register.life)? {
-                    // It has a note of its own.
+                    // The expiry row overrides the register's expiry and has its own note.
                     Some(Row::Deadline(_)) => None,
                     _ => register.deadline_ms.filter(|_| register.life != Life(0)),
                 };
@@ -350,10 +379,10 @@ impl Replica {
             Row::Deadline(deadline) => {
                 let Some(life) = path.life() else { return Ok(Fate::Forget) };
                 match deadline.at_ms {
-                    // The floor may have been promised when all clocks were ahead.
+                    // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => Fate::Later(at_ms),
                     Some(_) if life != Life(0) => Fate::Close(key, life, Way::Drop),
-                    // As if it were not there.
+                    // For generation 0, "never expires" is the same as having no expiry row.
                     None if life == Life(0) => {
                         turn.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
@@ -370,7 +399,7 @@ impl Replica {
                 if live && !strips {
                     return Ok(Fate::Forget);
                 }
-                // It went farther since, and what was removed with that may still be tried again.
+                // A later reset has raised the baseline, and the increments that it removed may still be retried.
                 if mark != Some(floor.upto) {
                     self.watch(turn, partition, at, &path, &row)?;
                     return Ok(Fate::Forget);
@@ -412,16 +441,19 @@ impl Replica {
         })
     }
 
-    /// Does anything stand that was counted on a value of this life? Nothing but the value says when that ended, and another owner may
-    /// have the value overwritten by who has dropped it already, and so does not remove the count: then it would stand there for good.
-    /// So one owner removes it by name before any drops it.
+    /// Returns true if this TTL generation of a string has live counter contributions.
+    ///
+    /// Only the register stores their expiry. A node that has already collected the register can overwrite the value
+    /// without resetting the counter, and the contributions would then stay forever. So one owner removes them with a
+    /// replicated mutation before any owner drops the register.
     fn is_counted(&mut self, turn: &Turn, key: &Key, life: Life) -> Result<bool, StoreError> {
         let rows = self.read(turn, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| of_life(path, row, life));
         Ok(parts.any(|part| part.counts && part.content))
     }
 
-    /// Does a retried increment that stands say that this tally contains it? Its worth hangs on the tally's row.
+    /// Returns true if a retried-increment row refers to the tally at `path`. The tally's row is then needed to decide
+    /// whether that increment counts.
     fn is_claimed(&self, turn: &Turn, partition: Partition, key: &Key, path: &Path) -> Result<bool, StoreError> {
         let component = if path.component == Component::Counter { Component::Retry } else { Component::FieldRetry };
         let Some((shared, incarnation)) = path.member.split_last_chunk::<8>() else { return Ok(false) };
@@ -445,7 +477,8 @@ impl Replica {
         }
     }
 
-    /// Goes on with a life that has ended: the next rows of its key, and at the end what carries its deadline. Tells how many rows it looked at.
+    /// Processes the next rows of the generation being closed, and its expiry after the last row. Returns the number of
+    /// rows examined.
     fn close_on(
         &mut self,
         turn: &mut Turn,
@@ -504,7 +537,7 @@ impl Replica {
         collected.expired_rows += effects.len() as u64;
         if !effects.is_empty() || !floors.is_empty() {
             self.mint(turn, now, &closing.key, None, false, Hlc(0), |mint| {
-                // What is put stands in a mutation of its own (`plan`).
+                // Each write needs its own dot: a mutation may write at most one entry.
                 let floors = floors.into_iter().map(|floor| vec![floor]);
                 let all = floors.chain((!effects.is_empty()).then_some(effects));
                 all.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
@@ -524,7 +557,7 @@ impl Replica {
         Ok(looked)
     }
 
-    /// All rows of a life have been looked at.
+    /// Finishes closing a TTL generation after all its rows have been examined.
     fn close(
         &mut self,
         turn: &mut Turn,
@@ -562,7 +595,7 @@ impl Replica {
                 self.forget_note(turn, partition, note)
             }
             Way::Look if content => self.put_off(turn, partition, note, clock_ms + LOOK_AGAIN_MS),
-            // Nothing is left of this life: that it had no end need not be known. Unless it was given one while its rows were looked at.
+            // The generation is empty, so its "never expires" row can go, unless an expiry was set during the scan.
             Way::Look => match get_row(turn, &deadline_at)? {
                 Some(Row::Deadline(Deadline { dot, stamp, at_ms: None }))
                     if cut.target.contains(dot) && stamp.hlc < cut.floor =>
@@ -573,16 +606,17 @@ impl Replica {
                 }
                 _ => Ok(()),
             },
-            // What was there has just been removed by name, or is to be as soon as all have seen it.
+            // The entries were just removed by dot, or will be once all owners have seen them. The generation is not
+            // yet empty everywhere.
             Way::Name if content => {
                 if mark.is_some() {
                     turn.put(Space::Meta, note, Bytes::new());
                 }
                 Ok(())
             }
-            // One that was set when the clock was ahead says nothing any more.
+            // Ignore a mark that was set while the clock was ahead.
             Way::Name => match mark.filter(|mark| *mark <= self.clock.last()) {
-                // Whoever removed the last of it did so before this cut was asked for: all have seen that it is gone.
+                // The generation was already empty before this round began, so all owners have seen the last removal.
                 mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == Planted::LifeReopenedEarly => {
                     self.mint(turn, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
@@ -635,7 +669,7 @@ fn parse_mark(note: &[u8]) -> Option<u64> {
     note.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// What the note of a count says of it.
+/// Returns the mark for a counter row's note: the last dot counter that its reset covers.
 fn floor_mark(row: &Row) -> Option<u64> {
     match row {
         Row::Counter { floor, .. } => floor.map(|floor| floor.upto),
@@ -643,19 +677,19 @@ fn floor_mark(row: &Row) -> Option<u64> {
     }
 }
 
-/// The dots of what a row would show if this life had not ended.
+/// Returns the dots of a row's entries that would be live if the TTL generation `life` had not expired.
 pub fn content_of(path: &Path, row: &Row, life: Life) -> Vec<crate::data::id::Dot> {
     of_life(path, row, life).filter(|part| part.content).map(|part| part.dots).unwrap_or_default()
 }
 
-/// What a row has of one life.
+/// The part of a row that belongs to one TTL generation.
 struct Part {
     dots: Vec<crate::data::id::Dot>,
-    /// Its deadline stands here: it goes last.
+    /// True if the row stores the generation's expiry, and so must be dropped last.
     carries: bool,
-    /// It is counted: all of the row belongs to the life.
+    /// True for a counter row, which belongs to the generation as a whole.
     counts: bool,
-    /// Something of it would be visible if the life had not ended.
+    /// True if some entry would be live had the generation not expired.
     content: bool,
 }
 
@@ -663,7 +697,7 @@ fn of_life(path: &Path, row: &Row, life: Life) -> Option<Part> {
     let (dots, carries, counts, content) = match row {
         Row::Register(register) => {
             let mine = register.life == life && register.payload.is_some();
-            // Life 0 has its deadline in a row of its own.
+            // Generation 0 never stores its expiry in the register.
             (mine.then_some(register.dot).into_iter().collect(), life != Life(0), false, true)
         }
         Row::Deadline(deadline) => {
@@ -691,7 +725,8 @@ fn of_life(path: &Path, row: &Row, life: Life) -> Option<Part> {
     (!dots.is_empty()).then_some(Part { dots, carries, counts, content })
 }
 
-/// Rounded up, the coarser the farther it is: a key whose deadline is moved with every write leaves few notes.
+/// Rounds a due time up, more coarsely the further away it is, so that a key whose expiry moves with every write leaves
+/// few notes.
 fn coarse(due_ms: u64, clock_ms: u64) -> u64 {
     let step = (due_ms.saturating_sub(clock_ms) / 8).max(1_000).next_power_of_two();
     due_ms.saturating_add(step) / step * step
@@ -704,13 +739,13 @@ fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
     key
 }
 
-/// When a note is due, and the row key that it is about.
+/// Splits a note's key into its due time and the row key that it points to.
 fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
     let due_ms = u64::from_be_bytes(note.get(3..11)?.try_into().ok()?);
     Some((due_ms, &note[11..]))
 }
 
-/// Counts what a store holds of garbage.
+/// Initializes a partition's garbage count and earliest due times from the store.
 pub(super) fn load(turn: &Turn, partition: Partition, state: &mut PartitionState) -> Result<(), StoreError> {
     let mut count = 0;
     turn.scan(Space::Meta, &note_key(partition, 0, &[]), &note_key(partition, 1, &[]), &mut |_, _| {
@@ -722,7 +757,7 @@ pub(super) fn load(turn: &Turn, partition: Partition, state: &mut PartitionState
     Ok(())
 }
 
-/// When the first row falls due, and how old the oldest operation id is.
+/// Returns the earliest nonzero due time in the GC index and the creation time of the oldest stored operation ID.
 fn firsts(turn: &Turn, partition: Partition) -> Result<(u64, u64), StoreError> {
     let (mut due_ms, mut op_ms) = (u64::MAX, u64::MAX);
     let end = upper_bound(&tagged(b'g', partition));
@@ -765,7 +800,7 @@ mod tests {
         delta.unwrap().mutations[0].dot
     }
 
-    /// All that has been seen by now is known to all owners.
+    /// Returns a cut in which all owners have seen everything that `replica` has.
     fn cut(replica: &Replica, now: Now) -> Cut {
         let floor = Hlc::from_wall_ms(now.wall_ms);
         Cut { floor, began: floor, target: replica.loaded(P).unwrap().seen.clone() }
@@ -775,7 +810,7 @@ mod tests {
         while !replica.collect(turn, now, P, cut, &mut position, true).unwrap().done {}
     }
 
-    /// Found by reading: the deadline was deleted with the one that had never been there.
+    /// The scan starts because the expiry row says "never". An expiry set during the scan must not be deleted with it.
     #[test]
     fn a_life_that_is_given_an_end_while_its_rows_are_looked_at_keeps_it() {
         let store = MemoryStore::default();
@@ -798,7 +833,7 @@ mod tests {
         assert!(matches!(held, Some(Row::Deadline(deadline)) if deadline.at_ms == at_ms), "{held:?}");
     }
 
-    /// Found by reading: the note of an earlier floor fell due, and the later one went with it.
+    /// The note of an earlier reset must not cause a later reset of the same counter to be dropped early.
     #[test]
     fn the_floor_of_a_count_stands_for_as_long_as_an_operation_is_remembered() {
         let store = MemoryStore::default();

@@ -1,4 +1,4 @@
-//! Digests of rows, for a scrub; and forgetting a partition that a scrub found to be wrong.
+//! Row digests for the scrub, which compares owners' data, and discarding a partition that the scrub found to differ.
 
 use std::collections::BTreeSet;
 
@@ -15,29 +15,33 @@ use crate::wire::codec;
 use super::keys::{log_range, tagged, upper_bound};
 use super::{PartitionState, Replica, Turn, corrupt, decode, get_row};
 
-/// A piece of a partition has so many rows, or so many bytes, about.
+/// The row limit of a piece: the range of a partition that one scrub step hashes.
 const PIECE_ROWS: usize = 2_048;
+/// The approximate byte limit of a piece.
 const PIECE_BYTES: usize = 4 << 20;
-/// What is one piece to its asker may be up to so many here, where more waits to be dropped.
+/// The maximum number of local pieces read to check one of a peer's pieces. The same key range is larger here if it
+/// holds more uncollected garbage.
 const PIECES_MAX: usize = 16;
 
-/// By rows of these the others of their key are judged.
+/// The components whose rows determine whether a key's other rows are live.
 const JUDGES: [Component; 4] = [Component::Register, Component::Deadline, Component::Counter, Component::FieldCounter];
 
-/// A piece of a partition, summed up.
+/// The digest of one piece (a bounded key range) of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Digest {
+    /// The wrapping sum of the hashes of the rows counted in `standing`.
     pub sum: u128,
+    /// The number of rows in the piece, including garbage.
     pub rows: u64,
-    /// How many of them do not merely wait to be dropped: the sum is of these.
+    /// The number of rows that are not just waiting for garbage collection.
     pub standing: u64,
-    /// The key of the row with which the next piece begins; `None`: this was the last.
+    /// The row key at which the next piece starts; `None` for the last piece.
     pub next: Option<Bytes>,
-    /// Rows with dots that have not been seen, which must not be.
+    /// The number of rows with dots outside the causal context. Anything but zero violates a replica invariant.
     pub unseen: u64,
 }
 
-/// A row as it lies on disk.
+/// A decoded row with its storage key.
 struct Kept {
     at: Vec<u8>,
     path: Path,
@@ -45,8 +49,11 @@ struct Kept {
 }
 
 impl Replica {
-    /// Sums up the piece that begins at `from`, a row's key; empty: at the first. It begins and ends anywhere, inside a large set too:
-    /// what a row adds to the sum does not depend on where pieces end, nor on what each owner has dropped so far.
+    /// Computes the digest of the piece that starts at the row key `from`, or at the partition's start if `from` is
+    /// empty.
+    ///
+    /// A piece can start and end inside a large collection. A row's hash depends neither on piece boundaries nor on how
+    /// much garbage an owner has collected.
     pub fn digest(
         &mut self,
         turn: &Turn,
@@ -67,8 +74,9 @@ impl Replica {
         })
     }
 
-    /// What another owner's piece sums up to here. He has `standing_max` rows in it that stand: where there is one more the two differ, and
-    /// nothing is read beyond it. `None`: too much waits to be dropped here to go through it in one turn.
+    /// Computes the local digest sum over the key range of another owner's piece, which has `standing_max` non-garbage
+    /// rows. Reading stops at one row more, since the replicas then differ anyway. Returns `None` if the range holds
+    /// too much garbage to read in one batch.
     pub fn sum_between(
         turn: &Turn,
         partition: Partition,
@@ -95,9 +103,11 @@ impl Replica {
         Ok(None)
     }
 
-    /// Forgets all rows of a partition and what has been seen of it, so that the others send it anew. Promises stand: no dot is
-    /// minted twice, nothing below a promised floor. A new incarnation is asked for: without its own totals this one could count only
-    /// under operation ids until it has got them back, see [`Replica::holds_its_own`].
+    /// Discards a partition's rows, log and causal context, so that the other owners send it again.
+    ///
+    /// Allocated dots and the promised GC watermark are kept, so no dot is reused and no write is timestamped below the
+    /// watermark. This also requests a new incarnation: without its own tallies, the current one could store increments
+    /// only by operation ID until the tallies return (see [`Replica::holds_its_own`]).
     pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;
@@ -133,7 +143,7 @@ impl Replica {
 }
 
 impl Kept {
-    /// What the keys of all rows of its object begin with.
+    /// Returns the prefix shared by all row keys of this row's object.
     fn prefix(&self) -> Option<&[u8]> {
         row_prefix(&self.at)
     }
@@ -148,7 +158,7 @@ impl Kept {
         }
     }
 
-    /// Where the tallies stand that a retried increment was added to as well.
+    /// For a retried increment, returns the paths of the tallies that also contain it.
     fn tallies(&self) -> Vec<Path> {
         let (Row::Retried(retried), Some(life)) = (&self.row, self.path.life()) else { return Vec::new() };
         let field = self.path.field();
@@ -156,7 +166,7 @@ impl Kept {
     }
 }
 
-/// The rows from `from` on, to `to` or until it is a piece; and where the next one begins.
+/// Reads rows from `from` until `to` or the piece size limit. Also returns the row key at which the next piece starts.
 fn piece(
     turn: &Turn,
     partition: Partition,
@@ -193,7 +203,7 @@ fn piece(
     }
 }
 
-/// The digests of those rows that do not merely wait to be dropped, in order.
+/// Returns the hashes, in key order, of the rows that are not just waiting for garbage collection.
 fn standing(turn: &Turn, rows: &[Kept], wall_ms: u64) -> Result<Vec<u128>, StoreError> {
     let ends = [rows.first(), rows.last()].map(|kept| kept.and_then(Kept::prefix));
     let mut digests = Vec::with_capacity(rows.len());
@@ -201,7 +211,7 @@ fn standing(turn: &Turn, rows: &[Kept], wall_ms: u64) -> Result<Vec<u128>, Store
         let judges = of_key.iter().filter(|kept| JUDGES.contains(&kept.path.component));
         let mut object = Object::new(judges.map(|kept| (kept.path.clone(), kept.row.clone())));
         let prefix = of_key[0].prefix();
-        // The first key and the last may have other rows outside of the piece.
+        // The first and the last key may have more rows outside the piece.
         if ends.contains(&prefix)
             && let Some(prefix) = prefix
         {
@@ -216,7 +226,8 @@ fn standing(turn: &Turn, rows: &[Kept], wall_ms: u64) -> Result<Vec<u128>, Store
     Ok(digests)
 }
 
-/// Looks up by which other rows of their key these are judged. Only what they name: a key may have had any number of deadlines.
+/// Loads the register, expiry and tally rows that determine whether `rows` are live. Only the referenced ones are read,
+/// because a key can have any number of expiry rows.
 fn add_judges(turn: &Turn, prefix: &[u8], rows: &[Kept], object: &mut Object) -> Result<(), StoreError> {
     let lives: BTreeSet<Life> = rows.iter().flat_map(Kept::lives).collect();
     let register = Path::new(Component::Register, Bytes::new());
@@ -246,7 +257,8 @@ mod tests {
     const MEMBERS: u64 = 5_000;
     const NOW_MS: u64 = 100;
 
-    /// A large set, of which every second member has ended: those are not there any more that `is_dropped`.
+    /// Builds a store with one large set in which every second member has expired. `is_dropped` selects the expired
+    /// members that are already collected.
     fn store(is_dropped: impl Fn(u64) -> bool) -> MemoryStore {
         let store = MemoryStore::new();
         let mut turn = Turn::new(&store as &dyn Storage);
@@ -287,7 +299,7 @@ mod tests {
                 None => break,
             }
         }
-        // The deadline that is yet to come stands too.
+        // The unexpired expiry row counts too.
         assert_eq!((pieces, standing), (3, MEMBERS / 2 + 1));
     }
 

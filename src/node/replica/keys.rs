@@ -1,5 +1,4 @@
-//! The keys of what a partition keeps beside its rows: log entries, the checkpoint, dead dots and operation ids; and where a range
-//! of keys begins and ends.
+//! Storage keys and key ranges for a partition's log entries, checkpoint, pre-removed dots and operation IDs.
 
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 
@@ -14,7 +13,7 @@ pub(super) fn after_components(prefix: &[u8]) -> Vec<u8> {
     component_start(prefix, u8::MAX)
 }
 
-/// The least key that is above everything beginning with `prefix`.
+/// Returns an exclusive upper bound for a scan over all keys that start with `prefix`.
 pub fn upper_bound(prefix: &[u8]) -> Vec<u8> {
     let mut bound = prefix.to_vec();
     while let Some(last) = bound.pop() {

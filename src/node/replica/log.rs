@@ -1,6 +1,8 @@
-//! Serving the log: what a peer lacks, page by page, and what became of an operation that is tried again.
+//! Serves the replication log: pages of mutations that a peer lacks, and the mutations of a retried operation.
 //!
-//! Rows show the present, so an entry whose dot is gone comes with what removed it: whoever took a dot without that would be wrong for good.
+//! The log stores no values, so entries are sent with their rows' current state. If an entry's write has since been
+//! removed, the mutation that removed it is sent too. A receiver that applied the dot without its remover would diverge
+//! permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,39 +20,42 @@ use super::keys::log_key;
 use super::sync::size;
 use super::{LogEntry, Replica, Turn, corrupt, decode, get_row};
 
-/// Rows are read for a page of the log up to this many times the bytes that are sent.
+/// A log page stops once the row bytes read for it exceed this multiple of its size limit.
 const READ_FOR_SENT: usize = 8;
 
-/// Up to so many mutations are searched, for each page of the log, for what removed a dot: about 20 ms, in which requests wait.
+/// The maximum number of mutations searched per log page for the removers of its dots. The search takes about 20 ms at
+/// this limit and blocks the lane's requests.
 const SEARCHED_MAX: u64 = 20_000;
-/// About how many bytes are sent of what has overwritten a repeated operation, one after the other.
+/// The approximate byte limit for the chain of later mutations that is sent with a retried operation that they
+/// overwrote.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
-/// Mutations of one incarnation searched before those of the next, where the newest come first.
+/// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
 
-/// A page of the log.
+/// One page of replication log entries for a peer.
 #[derive(Default)]
 pub struct LogPage {
     pub entries: Vec<LogRow>,
-    /// There is more behind it.
+    /// True if the peer lacks further entries after this page.
     pub more: bool,
-    /// What the asker lacks begins below the start of this log: it needs a full sync.
+    /// True if the log cannot supply the mutations that the peer lacks, so the peer needs a full sync.
     pub trimmed: bool,
 }
 
-/// So many usual pages make one of the largest: each has some 200 rows then, which take a few milliseconds where they are read and where they
-/// are taken.
+/// The ratio of the largest log page to a normal one. A normal page then has about 200 rows, which take a few
+/// milliseconds to read and to apply.
 const PAGES_IN_LARGEST: usize = 8;
-/// What an entry of the log takes in it at least.
+/// The minimum size of one entry in a log page, in bytes.
 const ENTRY_BYTES_MIN: usize = 64;
 
 impl Replica {
-    /// Log rows that `have` lacks: about `bytes_max` of them where removals had to be searched for, else an eighth of that.
-    /// Rows show the present, so each brings the entries of all dots in it
-    /// that the asker lacks into the same page, and one whose dot is gone the entry that removed it: should that be lost here before
-    /// the next page, nobody could tell a third what has become of the dot. Where that comes to more than `whole_max`, which is all that
-    /// can be sent at once, or where what removed a dot would have to be searched for among too many, the asker is told to take the partition
-    /// row by row instead.
+    /// Returns the next page of log entries that are missing from the peer's causal context `have`. The page holds
+    /// about `bytes_max` bytes if removers had to be searched for, otherwise an eighth of that.
+    ///
+    /// Each page is self-contained: it includes the entries of all missing dots in its rows, and the remover of every
+    /// removed dot. If this node lost its data between two pages, no other node could supply them. The peer is told to
+    /// run a full sync if one such group exceeds `whole_max`, the message size limit, or if the search for removers
+    /// would be too long.
     pub fn log_page(
         &mut self,
         turn: &Turn,
@@ -66,7 +71,7 @@ impl Replica {
         let mut page = LogPage { trimmed, ..LogPage::default() };
         let mut met = BTreeSet::new();
         let mut removers = None;
-        // What is sent, and what is read for it: rows that several entries tell alike go once (`PackedLog`).
+        // Bytes sent and bytes read differ, because rows shared by several entries are sent once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
         let sent_max = bytes_max / PAGES_IN_LARGEST;
         let entries_max = (sent_max / ENTRY_BYTES_MIN).max(1);
@@ -102,7 +107,7 @@ impl Replica {
             }
             let cut_at = wanted.get(entries_max - 1).map(|(dot, _)| dot.counter);
             for (dot, entry) in wanted {
-                // What removed dots has been searched for: as many as fit go by that.
+                // After an expensive search for removers, use the result for as many entries as fit.
                 let sent_max = if removers.is_some() { bytes_max } else { sent_max };
                 if bytes > sent_max || bytes_read > bytes_max.saturating_mul(READ_FOR_SENT) {
                     page.more = true;
@@ -167,7 +172,7 @@ impl Replica {
                 }
             }
             if let Some(counter) = cut_at {
-                // The next page would search for removals anew, so this one reads on until it is full.
+                // The next page would repeat the search for removers, so keep reading until this one is full.
                 page.more |= removers.is_none() || page.entries.len() >= bytes_max / ENTRY_BYTES_MIN;
                 unread.push((incarnation, counter + 1, last));
             }
@@ -175,8 +180,11 @@ impl Replica {
         Ok(page)
     }
 
-    /// The log rows of an operation that is known here; none when the log has let them go. Mostly every owner has had them for long then, but
-    /// not where the log had grown too long, or a full sync has come in between.
+    /// Returns the log entries of a known operation, followed by the mutations that have since removed its writes.
+    /// Returns `None` if the operation is unknown.
+    ///
+    /// The list is empty if the entries were trimmed. Usually every owner has them by then, but not if the log was
+    /// trimmed for its size or replaced by a full sync.
     pub fn op_rows(
         &mut self,
         turn: &Turn,
@@ -188,7 +196,7 @@ impl Replica {
         let is_its = |entry: &LogEntry| entry.op_id == Some(op_id);
         let Dot { incarnation, counter } = known.dot;
         let mut at = counter;
-        // The dots of one operation are neighbours.
+        // The dots of one operation are consecutive.
         while let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(is_its) {
             rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
             at += 1;
@@ -200,7 +208,7 @@ impl Replica {
             rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
             at -= 1;
         }
-        // What removed a dot may have put another in its place that is gone as well.
+        // A remover may have written a replacement that has been removed in turn, so follow the chain.
         let state = self.state(turn, partition)?;
         let mut search = Search {
             removers: BTreeMap::new(),
@@ -216,7 +224,7 @@ impl Replica {
             }
             at += 1;
             bytes += row.rows.iter().map(|(_, row)| 64 + row.as_ref().map_or(0, size)).sum::<usize>();
-            // What was overwritten too often is told by what came next alone: the exchange brings the others.
+            // If the chain is too long, send only the direct removers; anti-entropy delivers the rest.
             if at > own && bytes > CHAIN_BYTES_MAX {
                 rows.truncate(named);
                 break;
@@ -240,7 +248,7 @@ pub(super) fn log_entry(turn: &Turn, partition: Partition, dot: Dot) -> Result<O
     }
 }
 
-/// How far each incarnation has come of which anything has been seen.
+/// Returns the greatest dot counter of each incarnation in a causal context.
 fn greatest_seen(seen: &Context) -> Vec<(Incarnation, u64)> {
     let mut incarnations: Vec<_> = seen.vector().map(|(incarnation, _)| incarnation).collect();
     incarnations.extend(seen.cloud().map(|dot| dot.incarnation));
@@ -249,8 +257,10 @@ fn greatest_seen(seen: &Context) -> Vec<(Incarnation, u64)> {
     incarnations.into_iter().map(|one| (one, seen.greatest(one))).collect()
 }
 
-/// A search for what removed dots of one key by name. The newest mutations come first: what is tried again was mostly done just now. All are
-/// looked at before it is said that there is none, since whoever took a dot without what removed it would be wrong for good.
+/// An incremental search of the log for the mutations that removed dots of one key.
+///
+/// It starts with the newest entries, because retried operations are usually recent. It reports "not found" only after
+/// the whole log, because a receiver that applied a dot without its remover would diverge permanently.
 struct Search {
     removers: BTreeMap<Dot, Dot>,
     unsearched: Vec<(Incarnation, u64)>,
@@ -276,7 +286,9 @@ impl Search {
     }
 }
 
-/// May what the mutation put have been removed by name since? Registers are only once every owner has seen them, counts and deadlines never.
+/// Returns true if the mutation wrote an entry that a later mutation may have removed by dot. That applies to fields,
+/// members, flags and siblings. Registers are removed by dot only after every owner has seen them; counter and expiry
+/// rows never are.
 fn is_gone(one: &LogRow) -> bool {
     let is_missing = |(path, row): &(Path, Option<Row>)| {
         let by_name =
@@ -286,7 +298,7 @@ fn is_gone(one: &LogRow) -> bool {
     one.puts && one.rows.iter().any(is_missing)
 }
 
-/// Which mutations that `have` lacks removed a dot by name: whoever has one that did knows what has become of the dot.
+/// Maps each removed dot to the mutations that removed it, among the mutations missing from `have`.
 fn named_removals(
     turn: &Turn,
     partition: Partition,
@@ -302,8 +314,8 @@ fn named_removals(
     Ok(removers)
 }
 
-/// What an incarnation's mutations behind the first counter, up to the last, removed by name, each with the mutation; without those in `have`.
-/// `only`: of this key.
+/// Returns `(removed dot, remover)` pairs for one incarnation's mutations with a counter above `counters.start`, up to
+/// and including `counters.end`. Skips mutations in `have` and, if `only` is set, those of other keys.
 fn removals(
     turn: &Turn,
     partition: Partition,
@@ -333,7 +345,7 @@ fn removals(
     }
 }
 
-/// An entry with its rows as they stand now.
+/// Pairs a log entry with the current state of the rows that it touched.
 fn log_row(turn: &Turn, partition: Partition, dot: Dot, entry: LogEntry) -> Result<LogRow, StoreError> {
     let prefix = key_prefix(partition, &entry.key);
     let mut rows = Vec::with_capacity(entry.paths.len());
@@ -345,8 +357,8 @@ fn log_row(turn: &Turn, partition: Partition, dot: Dot, entry: LogEntry) -> Resu
     Ok(LogRow { dot, key, rows, removes, puts, tally, op_id, remember, made })
 }
 
-/// Is a row gone that the entry put and nobody removes by name? Then it was dropped, when all owners had seen it: the asker has lost what it
-/// once had, and without the row it would keep what the row had superseded. It needs a full sync.
+/// Returns true if a row that the entry wrote has been garbage-collected. That happens only after all owners had seen
+/// it, so the requesting peer has lost data. It needs a full sync, or it would keep the values that the row superseded.
 fn was_dropped(entry: &LogRow) -> bool {
     let unnamed = |component| {
         matches!(
@@ -362,8 +374,8 @@ fn was_dropped(entry: &LogRow) -> bool {
     entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && unnamed(path.component))
 }
 
-/// Is all that was dropped of the entry totals of which the asker has later ones? Those contain it, so that it has lost nothing: one message of
-/// several did not arrive.
+/// Returns true if the entry's garbage-collected rows are all tallies of which the peer has a later version. A later
+/// tally includes the earlier one, so the peer only missed a message and needs no full sync.
 fn is_overtaken(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
     let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);
@@ -431,7 +443,8 @@ mod tests {
         assert_eq!((page.entries.len(), page.more), (1_501, false));
     }
 
-    /// What removed a member lies far behind what added it. Found by reading: the whole log was read for it with every page.
+    /// A member's remover can be far later in the log than its addition. Finding it must not scan an unbounded log for
+    /// every page.
     #[test]
     fn what_removed_a_dot_comes_along_and_is_not_searched_for_among_too_many() {
         let store = MemoryStore::default();

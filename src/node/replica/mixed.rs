@@ -1,26 +1,27 @@
-//! Which parts of a partition have never held anything but strings.
+//! A per-partition bitmap that proves that a key has only ever been a plain string.
 //!
-//! Most keys of most stores are plain strings, one row each. Where that is certain, a row of which nothing is held in memory is one look-up
-//! instead of a walk, and a `SET` needs none. It is certain by parts, so that a few sets and counters cost only their neighbours that.
+//! Most keys are plain strings with a single register row. For those, an uncached read is one point lookup instead of a
+//! range scan, and a `SET` needs no read at all. The bitmap has one bit per key-hash bucket, so a few sets and counters
+//! slow down only the keys in their own buckets.
 
 use serde::{Deserialize, Serialize};
 
-/// What a row's key has before the hash by which the keys of a partition are ordered.
+/// The length of the partition number that precedes the key hash in a row key.
 const PARTITION_BYTES: usize = 2;
 const WORDS: usize = 8;
 
-/// For each part of a partition's keys, by some bits of their hashes: was any row but a register ever put there? Only grows.
+/// One bit per key-hash bucket, set once any row other than a register has been written there. Bits are never cleared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Mixed([u64; WORDS]);
 
 impl Mixed {
-    /// Could the object whose rows begin so have any but a register?
+    /// Returns true if the key with this row-key prefix may have a row other than a register.
     pub fn has(&self, prefix: &[u8]) -> bool {
         let (word, bit) = place(prefix);
         self.0[word] & bit != 0
     }
 
-    /// Returns false when it was known.
+    /// Sets the bit for the key with this row-key prefix. Returns false if it was already set.
     pub fn add(&mut self, prefix: &[u8]) -> bool {
         let (word, bit) = place(prefix);
         let before = self.0[word];

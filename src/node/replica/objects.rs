@@ -1,11 +1,14 @@
-//! What has lately been read or written of objects: which components may have rows and, of a small object, all its rows. Bounded by
-//! bytes; what is used stays (`quick_cache`, a Clock-PRO much like the S3-FIFO of Yang et al., SOSP 2023).
+//! The object cache: for recently used keys, which components may have rows and, for a small object, all its rows.
 //!
-//! 1. A mask never leaves out a component that has rows: every put of a row that did not stand before goes through
-//!    [`Replica::saw`](super::Replica), but for registers, of which a turn tells by what it has touched, and [`Objects::changed`] at its end.
-//!    It may name one whose rows have gone since.
-//! 2. Rows are those of the store as it was last committed. Whoever reads asks first whether its turn has touched the object, and
-//!    what a turn has changed is changed here before it is committed ([`Objects::changed`]). A commit that fails ends the store.
+//! The cache is bounded in bytes and evicts with `quick_cache`'s Clock-PRO variant, which resembles S3-FIFO (Yang et
+//! al., SOSP 2023).
+//!
+//! Invariants:
+//! 1. A cached mask never omits a component that has rows, though it may include one whose rows are gone. Every row
+//!    write updates it through [`Objects::saw`]. Registers are the exception: readers check the current batch for them
+//!    until [`Objects::changed`] runs at its end.
+//! 2. Cached rows equal the committed rows. Readers bypass the cache for a key that the current batch has touched, and
+//!    [`Objects::changed`] applies the batch's changes just before the commit. A failed commit stops the store.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -16,16 +19,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::packed::{self, Packed};
 use crate::data::path::Component;
 
-/// About what an object takes beside its key and its packed rows. A fixed number, so that what is forgotten when is the same on every
-/// machine.
+/// The estimated overhead of a cache entry besides its key and rows. It is a constant so that eviction is the same on
+/// every machine.
 const OBJECT_BYTES: usize = 128;
 
-/// Rows are held of objects that have up to this many, which is also what is read of an object in one walk, whatever is asked of it.
+/// The maximum number of rows of an object that is cached whole. A read of an uncached key first scans up to this many
+/// rows, whatever its scope.
 pub const SMALL_ROWS: usize = 8;
-/// And that take up to this many bytes.
+/// The maximum size of an object that is cached whole, in bytes.
 pub const SMALL_BYTES: usize = 4 << 10;
 
-/// A set of components.
+/// A bit set of row components (register, counter, set members and so on).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mask(u16);
 
@@ -42,12 +46,12 @@ impl Mask {
         self.0 == 0
     }
 
-    /// Is there no row but a register, if that?
+    /// Returns true if the mask contains no component other than the register.
     pub fn is_plain(self) -> bool {
         self.0 & !Self::of(Component::Register).0 == 0
     }
 
-    /// Is there anything but a string, and what belongs to it?
+    /// Returns true if the mask contains a component that does not belong to a string.
     pub fn is_mixed(self) -> bool {
         let of_strings = [Component::Register, Component::Deadline, Component::Counter, Component::Retry];
         Component::ALL.into_iter().any(|component| !of_strings.contains(&component) && self.has_any(&[component]))
@@ -58,15 +62,15 @@ impl Mask {
     }
 }
 
-/// What is remembered of an object's rows.
+/// The cached rows of an object.
 #[derive(Clone, Debug, Default)]
 pub enum Held {
-    /// They have not been looked at, or have changed since.
+    /// The rows have not been read, or have changed since.
     #[default]
     Nothing,
-    /// All of them.
+    /// All rows of the object.
     All(Packed),
-    /// They are too many, or too large, to be kept. Said until the object is forgotten, though they may have become less.
+    /// The object was too large to cache. This state lasts until the entry is evicted, even if the object shrinks.
     TooMuch,
 }
 
@@ -75,7 +79,7 @@ impl Held {
         if let Held::All(rows) = self { rows.bytes() } else { 0 }
     }
 
-    /// After one row has become `row`, or has gone.
+    /// Returns the state after one row has been set to `row`, or deleted if that is `None`.
     fn changed(self, component: Component, member: &[u8], row: Option<&[u8]>) -> Self {
         let mut rows = match self {
             Held::All(rows) => rows,
@@ -92,6 +96,7 @@ impl Held {
     }
 }
 
+/// The cache entry of one object.
 #[derive(Clone, Debug)]
 pub struct Known {
     pub mask: Mask,
@@ -99,19 +104,21 @@ pub struct Known {
     bytes: usize,
 }
 
-/// What the keys of all rows of an object begin with.
+/// The prefix shared by all row keys of one object.
 type Prefix = Box<[u8]>;
 
+/// A lane's cache of component masks and small objects, keyed by row-key prefix.
 pub struct Objects {
     cache: Cache<Prefix, Known, Weight, Seeded, DefaultLifecycle<Prefix, Known>>,
     hasher: Seeded,
-    /// Reads that needed no look into the store, and reads that did.
+    /// The number of reads answered from the cache.
     pub hits: u64,
+    /// The number of reads that went to the store.
     pub misses: u64,
 }
 
 impl Objects {
-    /// Keeps up to about `bytes`, 0 for none. `seed`: see [`ShardOptions::seed`](crate::node::turn::ShardOptions).
+    /// Creates a cache of about `bytes` bytes; 0 disables caching. `seed` seeds the key hash.
     pub fn new(bytes: u64, seed: u64) -> Self {
         let objects = (bytes / 1024) as usize;
         let hasher = Seeded::new(seed);
@@ -132,8 +139,9 @@ impl Objects {
         self.cache.insert(prefix.into(), Known { mask, held, bytes });
     }
 
-    /// A row was put. An object that is not remembered stays so: its mask is not known. Registers are left for the turn's end: most puts are
-    /// theirs, and few objects are in the processor's cache.
+    /// Adds `component` to an object's mask when a row is written. An uncached object stays uncached, because the rest
+    /// of its mask is unknown. Registers are deferred to [`Objects::changed`]: they are the most common write, and each
+    /// lookup here is likely a CPU cache miss.
     pub fn saw(&mut self, prefix: &[u8], component: Component) {
         if component == Component::Register {
             return;
@@ -143,8 +151,8 @@ impl Objects {
         }
     }
 
-    /// A row has become `row`, or has gone; `is_all`: the object has no other. What grows by it, or becomes known, is held as long as
-    /// nothing else has to go for that: room is made for what is read.
+    /// Updates the cache after a row has been set to `row`, or deleted if that is `None`. `is_all` is true if the
+    /// object has no other row. A write only uses free capacity; only reads evict other entries.
     pub fn changed(&mut self, prefix: &[u8], component: Component, member: &[u8], row: Option<&[u8]>, is_all: bool) {
         let room = self.cache.capacity().saturating_sub(self.cache.weight()) as usize;
         if let Some(mut known) = self.cache.peek_mut(prefix) {
@@ -169,12 +177,12 @@ impl Objects {
         }
     }
 
-    /// By which keys are hashed, so that clients cannot choose some that collide.
+    /// Returns the seeded key hasher. The seed keeps clients from choosing colliding keys.
     pub fn hasher(&self) -> Seeded {
         self.hasher
     }
 
-    /// Anything may have changed.
+    /// Empties the cache.
     pub fn clear(&mut self) {
         self.cache.clear();
     }
@@ -188,7 +196,7 @@ impl Weighter<Prefix, Known> for Weight {
     }
 }
 
-/// The same for the same seed everywhere, as the simulator wants it.
+/// A hasher builder that gives the same hashes for the same seed on every machine, as the simulator requires.
 #[derive(Clone, Copy)]
 pub struct Seeded {
     seed: u64,
@@ -215,7 +223,7 @@ impl Hasher for SeededHasher {
         self.0 = xxh3_64_with_seed(bytes, self.0);
     }
 
-    // The length that a slice is hashed with says nothing that its bytes do not.
+    // Skip a slice's length prefix: the hash of its bytes already depends on the length.
     fn write_usize(&mut self, _: usize) {}
 
     fn finish(&self) -> u64 {

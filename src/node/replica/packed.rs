@@ -1,10 +1,13 @@
-//! Rows as they are compared and held: one after the other, in the order of their paths, each as it is on disk.
+//! A compact encoding of one object's rows, used in the object cache and for read digests.
+//!
+//! Rows are concatenated in path order, each in its on-disk encoding:
 //!
 //! ```text
-//!   | component u8 | member length u32 | row length u32 | member | row |   ... the next
+//! | component u8 | member length u32 | row length u32 | member | row | next row ...
 //! ```
-//! Rows are canonical, so equal rows are equal bytes: two replicas find by a digest of these whether they hold the same, and what is held
-//! so is told the same without being decoded.
+//!
+//! The row encoding is canonical, so equal rows have equal bytes. Two replicas can compare an object by a hash of this
+//! form, and a cached object is hashed without being decoded.
 
 use std::collections::BTreeMap;
 
@@ -16,28 +19,28 @@ use crate::wire::codec;
 
 const HEAD_BYTES: usize = 1 + 4 + 4;
 
-/// Rows of one object, packed. Made here only, so what is in it can be taken apart.
+/// The rows of one object in a single buffer. Only this module builds the buffer, so it is always well formed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Packed(Box<[u8]>);
 
-/// One packed row.
+/// One row within a [`Packed`] buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Piece<'a> {
     pub component: Component,
     pub member: &'a [u8],
-    /// As on disk.
+    /// The row in its on-disk encoding.
     pub row: &'a [u8],
 }
 
 impl Piece<'_> {
-    /// Paths in order are pieces in this order.
+    /// Returns a sort key that orders pieces like their paths.
     fn order(&self) -> (Component, &[u8]) {
         (self.component, self.member)
     }
 }
 
 impl Packed {
-    /// Pieces in the order of their paths.
+    /// Packs `pieces`, which must be sorted by path.
     pub fn new<'a>(pieces: impl Iterator<Item = Piece<'a>> + Clone) -> Self {
         let bytes = pieces.clone().map(|piece| bytes(piece.member, piece.row)).sum();
         let mut packed = Vec::with_capacity(bytes);
@@ -45,7 +48,7 @@ impl Packed {
         Self(packed.into())
     }
 
-    /// What is held in memory.
+    /// Returns the size of the buffer in bytes.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }
@@ -58,7 +61,7 @@ impl Packed {
         Pieces(&self.0)
     }
 
-    /// With a row in the place of the one with its path, or without it.
+    /// Returns a copy in which the row at this path is set to `row`, or removed if that is `None`.
     pub fn with(&self, component: Component, member: &[u8], row: Option<&[u8]>) -> Self {
         let new = row.map(|row| Piece { component, member, row });
         let at = (component, member);
@@ -67,7 +70,7 @@ impl Packed {
         Self::new(before.chain(new).chain(after))
     }
 
-    /// Puts a row in the place of one with its path that has the same length. False: there is none, and nothing was done.
+    /// Replaces a row in place. Returns false and changes nothing unless a row of the same length exists at this path.
     pub fn overwrite(&mut self, component: Component, member: &[u8], row: &[u8]) -> bool {
         let mut end = 0;
         let held = self.pieces().find(|piece| {
@@ -81,13 +84,13 @@ impl Packed {
         true
     }
 
-    /// Are they a register, or nothing?
+    /// Returns true if the buffer is empty or holds only a register row.
     pub fn is_plain(&self) -> bool {
         let mut pieces = self.pieces();
         pieces.next().is_none_or(|piece| piece.component == Component::Register && pieces.next().is_none())
     }
 
-    /// See [`digest`].
+    /// Returns the same hash as [`digest`] does for the decoded rows.
     pub fn digest(&self) -> u128 {
         xxh3_128(&self.0)
     }
@@ -111,7 +114,7 @@ impl<'a> Iterator for Pieces<'a> {
     }
 }
 
-/// What one row takes.
+/// Returns the packed size of one row in bytes.
 pub fn bytes(member: &[u8], row: &[u8]) -> usize {
     HEAD_BYTES + member.len() + row.len()
 }
@@ -124,7 +127,7 @@ fn push(packed: &mut Vec<u8>, Piece { component, member, row }: Piece) {
     packed.extend_from_slice(row);
 }
 
-/// A digest of rows by which two replicas find that they hold the same.
+/// Hashes an object's rows, so that two replicas can check that they agree without sending the rows.
 pub fn digest(rows: &BTreeMap<Path, Row>) -> u128 {
     let mut packed = Vec::new();
     for (path, row) in rows {

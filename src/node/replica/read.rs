@@ -1,12 +1,11 @@
-//! Reading: which kinds of rows an object has, and the rows of a scope of it, in as few steps through the store as may be.
+//! Local reads: the rows of one key that fall within a [`Scope`], with as few store accesses as possible.
 //!
-//! ```text
-//!  touched by this turn ──no──▶ all rows held ──────────────────────────────────▶ those of the scope
-//!          │ yes                     │ not held                                         ▲
-//!          ▼                         ▼                                                  │
-//!     the store, through what this turn has written; what is read of a small, untouched object is held
-//!     one look-up, where nothing but registers was ever put (`mixed`); else a walk, or several
-//! ```
+//! 1. If all the key's rows are cached and the current batch has not touched it, the cache answers.
+//! 2. If the key has only ever been a plain string (`type_filter`), one point lookup answers.
+//! 3. If the key is small, one range scan reads all its rows and caches them.
+//! 4. Otherwise each component that the scope covers and the key has is scanned separately.
+//!
+//! Store accesses go through the current batch, so they see its uncommitted writes.
 
 use bytes::Bytes;
 
@@ -23,7 +22,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
 impl Replica {
-    /// Is it known without a look into the store that a key has no row but a register, and none that says when a life ends?
+    /// Returns true if memory alone proves that a key has no row other than a register, and so no expiry row either.
     pub fn is_plain_text(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -31,8 +30,8 @@ impl Replica {
             || self.objects.get(&prefix).is_some_and(|known| known.mask.is_plain()))
     }
 
-    /// Have a key's fields and members more than so many rows, or about so many bytes? Looks at no more of them than that, and at none that
-    /// are remembered.
+    /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan
+    /// stops at those limits and is skipped for a fully cached key.
     pub fn has_more_entries(
         &mut self,
         turn: &Turn,
@@ -54,14 +53,15 @@ impl Replica {
         Ok(met > count || bytes > bytes_max)
     }
 
-    /// All rows of a key, where they are held and it has none but a register.
+    /// Returns a key's cached rows if the cache is current and the key has at most a register row.
     pub fn plain_text(&self, turn: &Turn, key: &Key) -> Option<&Packed> {
         let prefix = key_prefix(self.partition_of(key), key);
         let Held::All(rows) = &self.objects.get(&prefix)?.held else { return None };
         (rows.is_plain() && !turn.touches(Space::Rows, &prefix)).then_some(rows)
     }
 
-    /// Which components of a key may have rows: none that has is left out.
+    /// Returns the set of components in which a key may have rows. It can include empty components, but never omits one
+    /// that has rows.
     pub fn mask(&mut self, turn: &Turn, key: &Key) -> Result<Mask, StoreError> {
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -74,7 +74,7 @@ impl Replica {
         }
     }
 
-    /// The same, where it is remembered.
+    /// Returns a key's component mask if it is cached.
     pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
         let mut mask = self.objects.get(prefix)?.mask;
         if turn.touches(Space::Rows, prefix) {
@@ -87,7 +87,8 @@ impl Replica {
         let mut mask = Mask::default();
         let mut next = Component::Register as u8;
         let end = after_components(prefix);
-        // Most objects are small, and a step of a walk costs less than the beginning of another one.
+        // Most objects are small, and advancing an iterator is cheaper than creating one. So step through the first
+        // rows, and seek to the next component only in a large object.
         let (mut ended, mut total) = (false, 0);
         while !ended {
             let (mut steps, mut unknown) = (0, false);
@@ -114,7 +115,7 @@ impl Replica {
         Ok(mask)
     }
 
-    /// The rows of a scope, in order.
+    /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, turn: &Turn, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -160,7 +161,7 @@ impl Replica {
                 for component in Component::ALL.into_iter().filter(|component| mask.has_any(&[*component])) {
                     let from = component_start(&prefix, component as u8);
                     let to = component_start(&prefix, component as u8 + 1);
-                    // Without its deadline a life would seem to have none.
+                    // All expiry rows are needed: a generation whose row was left out would appear never to expire.
                     let most = if component == Component::Deadline { usize::MAX } else { GLANCE };
                     collect(turn, &from, &to, most, &mut rows)?;
                 }
@@ -213,8 +214,8 @@ impl Replica {
         Ok(rows)
     }
 
-    /// Of a key's fields and members, no more than `most` that are visible, the fields without their values; of its other components all.
-    /// However many have ended.
+    /// Returns up to `most` live hash fields (without their values) and set members of a key, plus all rows of its
+    /// other components. Expired fields and members are skipped, however many there are.
     pub fn read_visible(
         &mut self,
         turn: &Turn,
@@ -245,7 +246,7 @@ impl Replica {
         Ok(object.rows.into_iter().collect())
     }
 
-    /// The rows of a scope of an object that has none but a register.
+    /// Reads a key that is known to have at most a register row, with one point lookup.
     fn read_register(
         &mut self,
         turn: &Turn,
@@ -269,9 +270,9 @@ impl Replica {
         }
     }
 
-    /// The digest of the rows of a scope, where they are held. `None` says nothing of them.
+    /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
     pub fn held_digest(&self, turn: &Turn, key: &Key, scope: &Scope) -> Option<u128> {
-        // Where a page ends is told by its rows.
+        // The end of a page depends on its rows, so a page cannot be selected by path alone.
         if matches!(scope, Scope::Page { .. }) {
             return None;
         }
@@ -287,8 +288,8 @@ impl Replica {
         Some(Packed::new(packed.pieces().filter(covers)).digest())
     }
 
-    /// The rows of a scope of an object of which nothing is held, if it is small: one walk over all its rows finds them and which
-    /// components there are. `None`: it has many.
+    /// Reads an uncached key with a single scan and caches the result. Returns the rows in `scope`, or `None` if the
+    /// key has more than [`SMALL_ROWS`] rows.
     fn read_small(
         &mut self,
         turn: &Turn,
@@ -307,7 +308,7 @@ impl Replica {
                 return false;
             };
             mask.add(path.component);
-            // What is not of the scope is read to be held, as long as all of it may be.
+            // Rows outside the scope are kept for the cache while the whole object still fits.
             if bytes <= SMALL_BYTES {
                 all.push((path.clone(), value.to_vec()));
             }
@@ -348,12 +349,12 @@ impl Replica {
     }
 }
 
-/// The rows themselves.
+/// Decodes all rows of a cached object.
 pub fn unpack_all(packed: &Packed) -> Result<Vec<(Path, Row)>, StoreError> {
     unpack(packed, &Scope::Everything)
 }
 
-/// What a key says whose rows are a register, or nothing.
+/// Returns the unexpired string value of a cached object that has at most a register row.
 pub fn text(packed: &Packed, as_of: AsOf) -> Result<Option<Bytes>, StoreError> {
     let Some(piece) = packed.pieces().next() else { return Ok(None) };
     match decode(piece.row, "a row")? {
@@ -392,7 +393,8 @@ fn range(
     collect(turn, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
 }
 
-/// The rows of one component at the first places from `from` on, with at most one more behind them.
+/// Appends one page of a component's rows: up to `limit` cursor positions starting at `from`, plus the first row after
+/// them, if any, which shows that more follow.
 fn page(
     turn: &Turn,
     prefix: &[u8],
@@ -427,7 +429,7 @@ fn collect(turn: &Turn, from: &[u8], to: &[u8], limit: usize, rows: &mut Vec<(Pa
     })
 }
 
-/// Rows in order, to the first of which it is not true, with that.
+/// Appends the rows in `from..to` in order, up to and including the first for which `goes_on` returns false.
 fn collect_while(
     turn: &Turn,
     from: &[u8],
@@ -491,7 +493,7 @@ mod tests {
         ]
     }
 
-    /// Any row will do: what is read is not looked at. Some are large.
+    /// Row contents do not matter to these tests. Some rows are large, to exceed the cache's size limit.
     fn row() -> impl Strategy<Value = Row> {
         prop_oneof![5 => Just(0), 1 => Just(400)].prop_map(|removes| {
             let dot = |counter| Dot { incarnation: Incarnation(1 << 40), counter };
@@ -531,12 +533,12 @@ mod tests {
     enum Step {
         Put(usize, Path, Row),
         Delete(usize, Path),
-        /// All that the first key's partition holds.
+        /// Discards the first key's whole partition.
         Forget,
         Look,
-        /// The turn ends and is committed.
+        /// Commits the current batch.
         Commit,
-        /// So it does, and another process goes on.
+        /// Commits the current batch and starts a new replica on the same store.
         Restart,
     }
 
@@ -552,9 +554,9 @@ mod tests {
     }
 
     proptest! {
-        /// The law: a scope is read alike, whether its object is remembered, in part remembered or forgotten, before a change, amid the
-        /// turn that makes it and after that has been committed. A row that one replica counted to the scope and another did not would
-        /// be taken for removed there.
+        /// A read returns the same rows whether the object is cached, partly cached or uncached, and whether its last
+        /// change is committed or not. If replicas disagreed on which rows a scope covers, a merge would treat the
+        /// missing row as removed.
         #[test]
         fn a_scope_is_read_alike_in_every_way(
             steps in proptest::collection::vec(step(), 1..60),

@@ -1,7 +1,7 @@
-//! Operation ids of the last moments, in memory: what answers a door's own retries.
+//! An in-memory cache of recent operation IDs, used to deduplicate a frontend's own retries.
 //!
-//! They lie in generations, each small enough to stay in the processor's cache while it is being filled, and are forgotten a generation at
-//! a time. An id tells when it was made, so mostly only one generation has to be asked.
+//! IDs are stored in generations: hash tables small enough to stay in the CPU cache while they are filled. A whole
+//! generation is evicted at once. An ID contains its creation time, so most lookups check only one generation.
 
 use std::collections::{HashMap, VecDeque}; // lookup only
 
@@ -10,27 +10,28 @@ use serde::{Deserialize, Serialize};
 use super::objects::Seeded;
 use crate::data::id::{Dot, OpId};
 
-/// Ids of one generation, and generations that the lanes of a node share: about twenty megabytes at most. A table of ids is full at seven
-/// eighths of a power of two.
+/// The number of IDs per generation. The hash table grows at 7/8 of a power of two, so this fills it exactly.
 const GENERATION_MAX: usize = (1 << 12) / 8 * 7;
+/// The number of generations shared among a node's lanes, about 20 MB in total.
 const GENERATIONS_MAX: usize = 128;
-/// A lane has this many however many lanes there are, five megabytes: a hundred thousand ids, which last for four seconds where one core does
-/// nothing but write. A door tries again for two, unless it is told otherwise.
+/// The minimum number of generations per lane, about 5 MB. That is 100,000 IDs, or four seconds of writes on one
+/// saturated core; frontends retry for two seconds by default.
 const GENERATIONS_MIN: usize = 32;
 
-/// What an operation became.
+/// The record of an applied operation, used to recognize its retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Known {
+    /// One of the dots that the operation was applied as.
     pub dot: Dot,
-    /// It is contained in a tally.
+    /// True if the operation is an increment that was added to a tally (one incarnation's running total).
     pub tally: bool,
 }
 
 struct Generation {
     known: HashMap<OpId, Known, Seeded>, // lookup only
-    /// When the last of them came, on the monotonic clock.
+    /// The monotonic time of the last insertion, in microseconds.
     last_us: u64,
-    /// When they were made, by whoever made them.
+    /// The range of the creation times embedded in the IDs, in Unix milliseconds.
     oldest_ms: u64,
     newest_ms: u64,
 }
@@ -41,11 +42,12 @@ impl Generation {
     }
 }
 
-/// The newest first.
+/// A bounded map from recent operation IDs to the dots that they were applied as.
 pub struct RecentOps {
     generations_max: usize,
+    /// Newest first.
     generations: VecDeque<Generation>,
-    /// Nothing made later is in any generation but the first.
+    /// The newest creation time in any generation but the first. A later ID can only be in the first.
     older_ms: u64,
     hasher: Seeded,
 }
@@ -55,12 +57,12 @@ impl RecentOps {
         Self { generations_max: GENERATIONS_MAX, generations: VecDeque::new(), older_ms: 0, hasher }
     }
 
-    /// So many lanes share a node's operations, and the memory for them as far as it goes.
+    /// Limits this cache to its share of the node's memory budget, given the number of lanes.
     pub fn divide(&mut self, lanes: u16) {
         self.generations_max = (GENERATIONS_MAX / usize::from(lanes.max(1))).max(GENERATIONS_MIN);
     }
 
-    /// How many generations may have it, from the newest on.
+    /// Returns how many generations, starting with the newest, may contain the ID.
     fn reach(&self, op_id: OpId) -> usize {
         if op_id.wall_ms() > self.older_ms { 1 } else { self.generations.len() }
     }
@@ -74,14 +76,14 @@ impl RecentOps {
         let reach = self.reach(op_id);
         let mut asked = self.generations.iter_mut().take(reach).filter(|generation| generation.may_have(op_id));
         if let Some(held) = asked.find_map(|generation| generation.known.get_mut(&op_id)) {
-            // A retry that was counted on its own meets the tally that contains it: the tally is what counts.
+            // If an increment exists both as a retry row and in a tally, keep the record of the tally.
             if known.tally && !held.tally {
                 *held = known;
             }
             return;
         }
         if self.generations.front().is_none_or(|newest| newest.known.len() >= GENERATION_MAX) {
-            // Where one has been filled the next will be.
+            // A cache that has filled one generation will fill the next, so allocate that at full size.
             self.older_ms = self.generations.iter().map(|generation| generation.newest_ms).max().unwrap_or(0);
             let room = if self.generations.is_empty() { 0 } else { GENERATION_MAX };
             let known = HashMap::with_capacity_and_hasher(room, self.hasher);
@@ -95,7 +97,7 @@ impl RecentOps {
         newest.newest_ms = newest.newest_ms.max(op_id.wall_ms());
     }
 
-    /// Forgets generations of which nothing came since: what is younger stays.
+    /// Evicts the generations whose last insertion was before `before_us`.
     pub fn forget(&mut self, before_us: u64) {
         while self.generations.back().is_some_and(|oldest| oldest.last_us < before_us) {
             self.generations.pop_back();
@@ -123,7 +125,7 @@ mod tests {
         let mut recent = RecentOps::new(Seeded::new(7));
         let total = (GENERATION_MAX * (GENERATIONS_MAX + 2)) as u64;
         for number in 0..total {
-            // Made by clocks that do not agree, and not told in order.
+            // The IDs come from skewed clocks and arrive out of order.
             let id = op_id(number, 1_000 + number / 10 + 50 * (number % 3));
             assert_eq!(recent.get(id), None);
             recent.insert(id, known(number, false), number);
@@ -143,7 +145,7 @@ mod tests {
     fn a_lane_among_many_knows_what_a_door_may_still_try_again() {
         let mut recent = RecentOps::new(Seeded::new(7));
         recent.divide(64);
-        // 25,000 a second.
+        // 25,000 operations per second.
         let at = |number: u64| (op_id(number, number / 25), number * 40);
         for number in 0..300_000 {
             let (id, at_us) = at(number);

@@ -1,5 +1,9 @@
-//! An increment that was tried twice may stand twice: within a total, and in a row under its operation id. Whoever knows both says so, in
-//! such a row of the life that the total belongs to: the two tries may have met different values, and so stand in different lives.
+//! Increment deduplication on the replica.
+//!
+//! A retried increment can be stored twice: the first attempt inside a tally (one incarnation's running total), and the
+//! retry in its own row under the operation ID. A replica that knows both writes a mutation that links them, so that
+//! the increment counts once. The link goes into the tally's TTL generation, because the two attempts may have seen
+//! different values and landed in different generations.
 
 use std::collections::BTreeMap;
 
@@ -17,28 +21,31 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::row::{Holds, Life, Put, Row, tally_holds};
 use crate::storage::{Space, StoreError};
 
-/// What is older may have been tried before without being remembered here.
+/// The age in milliseconds beyond which an operation may have had an earlier attempt that is no longer in the in-memory
+/// cache.
 const YOUNG_MS: u64 = 5_000;
 
-/// A retried increment that a tally may contain as well.
+/// A retried increment that may also be contained in a tally.
 struct Claim {
-    /// Where it stands under its operation id.
+    /// The path of the row that stores the increment under its operation ID.
     path: Path,
-    /// By which dot it was added to the tally, and the life of that.
+    /// The dot that added the increment to the tally.
     tally: Dot,
+    /// The tally's TTL generation.
     life: Life,
 }
 
 impl Replica {
-    /// May this operation, which a tally contains, have been tried before? Asked before it is noted.
+    /// Returns true if this increment, which was added to a tally, may have another attempt stored here. Call it before
+    /// the entry is logged.
     pub(super) fn comes_again(&self, now: Now, partition: Partition, noted: &LogEntry) -> bool {
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
         let is_old = |op_id: OpId| op_id.wall_ms().saturating_add(YOUNG_MS) < now.wall_ms;
         noted.tally && retries && noted.op_id.is_some_and(|op_id| is_old(op_id) || self.knows_recent(op_id))
     }
 
-    /// An operation was counted twice if a tally contains it and a retried increment stands under its id as well: which, when `path`, just
-    /// written, makes that possible.
+    /// Returns the possible duplicates created by writing the row at `path`. An increment is a duplicate if it is both
+    /// in a tally and in a retry row.
     fn claims(
         &self,
         turn: &Turn,
@@ -65,7 +72,7 @@ impl Replica {
         Ok(lives.into_iter().map(|other| Claim { path: at(other), tally: dot, life }).collect())
     }
 
-    /// The tally that contains the increment which stands here, if one is known.
+    /// If `path` is a retry row whose increment is known to be in a tally too, returns that duplicate.
     fn claim(&self, turn: &Turn, partition: Partition, key: &Key, path: &Path) -> Result<Option<Claim>, StoreError> {
         let (Some(op_id), Some(own)) = (path.op_id(), path.life()) else { return Ok(None) };
         let Some(known) = self.known_op(turn, partition, op_id)?.filter(|known| known.tally) else { return Ok(None) };
@@ -74,7 +81,7 @@ impl Replica {
         let mut counted = noted.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
         let life = match counted.next().and_then(|path| path.life()) {
             Some(life) => life,
-            // Every owner has had it, and the log has let it go.
+            // The entry was trimmed from the log, so find the generation from the tally rows.
             None => {
                 let field = path.field();
                 let known = tallies(turn, &key_prefix(partition, key), field.as_deref())?;
@@ -84,9 +91,11 @@ impl Replica {
         Ok(Some(Claim { path: path.clone(), tally, life }))
     }
 
-    /// Says of increments found both retried and in a tally that they are. That is a mutation like any other, so that replicas that
-    /// cannot know it by themselves learn it; several may say the same. What was removed under the one name goes under the other too:
-    /// otherwise a counter that was deleted would stand again, as 0.
+    /// Links each duplicate's retry row to its tally. The link is an ordinary replicated mutation, so replicas that
+    /// cannot detect the duplicate learn of it; several replicas may write the same link.
+    ///
+    /// If the retry was removed, the tally's copy is removed too. Otherwise a deleted counter would reappear with the
+    /// value 0.
     fn settle(&mut self, turn: &mut Turn, now: Now, key: &Key, claims: Vec<Claim>) -> Result<(), StoreError> {
         for Claim { path, tally, life } in claims {
             let prefix = key_prefix(self.partition_of(key), key);
@@ -103,7 +112,7 @@ impl Replica {
             let at = Path::retry(field.as_deref(), life, op_id);
             let (mut is_told, mut is_removed) = (retried.tallies.contains(&tally), retried.removed);
             if at != path {
-                // In another life it has only been removed from there.
+                // The tally is in another generation, where a link is needed only while the increment is live in it.
                 if held.is_none() {
                     continue;
                 }
@@ -121,7 +130,7 @@ impl Replica {
             match held.filter(|_| retried.removed) {
                 Some(held) if held.holds_only(tally.counter) => {
                     put(&counted, Put::Floor { upto: held.dot.counter, total: held.total });
-                    // With all of it gone, nothing is left to be said in that life.
+                    // The reset removes the whole tally, so its generation needs no link.
                     is_told |= at != path;
                 }
                 Some(_) if !is_removed => put(&at, Put::RetriedRemoved { amount: retried.amount }),
@@ -140,7 +149,8 @@ impl Replica {
         Ok(())
     }
 
-    /// An increment may have been counted twice: by what was just noted, and before. `again`: see [`Replica::comes_again`].
+    /// Deduplicates the increments touched by a log entry that was just applied. `again` is the result of
+    /// [`Replica::may_be_retry`].
     pub(super) fn settle_entry(
         &mut self,
         turn: &mut Turn,
@@ -157,7 +167,7 @@ impl Replica {
         self.settle(turn, now, &noted.key, claims)
     }
 
-    /// A retried increment may have come of which this replica knows that a tally has it.
+    /// Deduplicates the increment at `path` after its row arrived without a log entry.
     pub(super) fn settle_row(
         &mut self,
         turn: &mut Turn,
@@ -173,7 +183,8 @@ impl Replica {
     }
 }
 
-/// The lives in which increments of a number stand under their operation ids. One look for each, however many stand there.
+/// Returns the TTL generations in which a counter has retry rows. Costs one seek per generation, however many rows each
+/// has.
 fn retried_lives(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Life>, StoreError> {
     let (mut lives, mut next) = (Vec::new(), Some(Life(0)));
     while let Some(from) = next {
@@ -194,7 +205,7 @@ fn retried_lives(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec
     Ok(lives)
 }
 
-/// The tallies of a number, of every life.
+/// Returns a counter's tally rows from all TTL generations.
 fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
     let from = row_key(prefix, &Path::tally(field, Life(0), Incarnation(0)));
     let mut rows = BTreeMap::new();
@@ -211,7 +222,8 @@ fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, S
     damaged.map_or(Ok(Object { rows }), Err)
 }
 
-/// Behind a number's rows of one kind: as it is called where the number is the key's, and where it is a field's.
+/// Returns the exclusive end key of one kind of counter row: component `plain` for a string's counter, or `in_field`
+/// for the counter of `field`.
 fn end_of(prefix: &[u8], [plain, in_field]: [Component; 2], field: Option<&[u8]>) -> Vec<u8> {
     let path = match field {
         None => Path::new(plain, Bytes::new()),

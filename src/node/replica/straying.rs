@@ -1,4 +1,9 @@
-//! Does what is about to be put belong elsewhere? Whoever coordinated it, or this owner, may have missed a deadline or a new beginning.
+//! Checks that an owner runs on an incoming write whose coordinator did not read other replicas first.
+//!
+//! The coordinator, or this owner, may have missed an expiry or the deletion and re-creation of the key. The write then
+//! lands in the wrong TTL generation (the part of a key's history that shares one expiry). The coordinator may also
+//! have missed counter entries or entries of another type that a new value must replace. The owner reports both in its
+//! acknowledgement.
 
 use std::cmp::Reverse;
 
@@ -18,7 +23,7 @@ use crate::node::planted::Planted;
 use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, COUNTED_BYTES_MAX, COUNTED_MAX, Count, Counted, LogRow, Scope, Strays};
 
-/// What a string takes the place of beside text and counts.
+/// The components of non-string types. A string write replaces them in addition to the old text and counter.
 const FOREIGN: [Component; 6] = [
     Component::Field,
     Component::FieldCounter,
@@ -28,25 +33,31 @@ const FOREIGN: [Component; 6] = [
     Component::Flag,
 ];
 
-/// What a replica holds of an entry that another told of.
+/// The state of an entry on this replica, when another node asks about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryHeld {
+    /// The entry is live.
     Stands,
-    /// It has been removed from a total, or will be when it comes.
+    /// The entry is a counter contribution covered by a reset. The reset also applies if the contribution arrives
+    /// later.
     Floored,
+    /// The entry is absent: it never arrived, was removed or has expired.
     Nothing,
 }
 
-/// Operations of which it is remembered that their value met counts.
+/// The maximum number of operations whose counter-reset report is kept for retries.
 const RESETS_MAX: usize = 1_024;
-/// And about how many bytes of what was told, of each.
+/// The approximate size limit of each kept counter-reset report, in bytes.
 const RESET_BYTES_MAX: usize = 4 << 10;
 
 impl Replica {
-    /// Does what a delta puts belong elsewhere, as far as is known here? Asked before it is taken: its coordinator may have missed the
-    /// deadline of the life that it joined, or that what it stands beside has been deleted and begun anew since; or this owner has. Who
-    /// knows more is found out by the coordinator. That it were certain beforehand would cost a read of a quorum before every
-    /// addition; this costs a look at one row, or two where the life ends, and none where no life was ever given a deadline.
+    /// Checks whether a delta writes into the wrong TTL generation, as far as this replica knows. Call it before
+    /// applying the delta. Returns `None` if this replica agrees with the coordinator's assumptions.
+    ///
+    /// The coordinator may have missed the generation's expiry, or missed that the key was deleted and re-created. This
+    /// owner may equally be the stale one; the coordinator decides from the report. Preventing the case would need a
+    /// quorum read before every addition. This check reads one row, two if the generation expires, and none if the
+    /// partition never had an expiry.
     pub fn strays(&mut self, turn: &mut Turn, now: Now, delta: &Delta) -> Result<Option<Box<Strays>>, StoreError> {
         let (Some(basis), Some(life)) = (&delta.basis, delta.life()) else { return Ok(None) };
         if self.planted == Planted::StraysNotTold {
@@ -60,7 +71,7 @@ impl Replica {
         let as_of = self.as_of(turn, now, partition)?;
         let prefix = key_prefix(partition, &delta.key);
         let remembered = self.known_mask(turn, &prefix);
-        // A string's counts end with its register, which may have been born with a deadline.
+        // A string's counter expires with its register, which may carry an expiry of its own.
         let counts = delta.counts_a_string();
         let matters: &[Component] =
             if counts { &[Component::Deadline, Component::Register] } else { &[Component::Deadline] };
@@ -71,7 +82,7 @@ impl Replica {
         let deadline = Path::deadline(life);
         let mut effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
         let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
-        // Whoever has given a deadline to a life that it began has seen what it puts.
+        // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
         let begins = own.is_some() && basis.deadline.is_none();
         if let Some(Row::Deadline(held)) = get_row(turn, &row_key(&prefix, &deadline))?
             && !begins
@@ -83,11 +94,12 @@ impl Replica {
         let (mut gone, mut floored) = (false, None);
         if let Some(entry) = &basis.beside {
             let held = self.held(turn, &delta.key, entry, as_of)?;
-            // A floor takes away what has not come yet as well.
+            // A counter reset also removes contributions that have not arrived yet.
             floored = (held == EntryHeld::Floored).then_some(entry.dot);
             let state = self.state(turn, partition)?;
             let is_known = floored.is_some() || state.seen.contains(entry.dot) || state.dead.contains(&entry.dot);
-            // The exchange may have brought it before: then what it takes the place of is gone by its own doing.
+            // Anti-entropy may have delivered this delta already. The anchor is then gone because the delta itself
+            // replaced it.
             let replaces = |mutation: &Mutation| {
                 mutation.effects.iter().any(|effect| effect.removes.contains(&entry.dot))
                     && state.seen.contains(mutation.dot)
@@ -104,19 +116,21 @@ impl Replica {
         if news.is_none() && !gone && !valued {
             return Ok(None);
         }
-        // The first rows of each kind: should all of them have ended, what was put may stand for longer than the others, never less.
+        // Only the first rows of each component are read. If all of those have expired, the write may outlive the key's
+        // other entries, but it never expires too early.
         let rows = if delta.puts_a_value() { Vec::new() } else { self.read(turn, &delta.key, &Scope::Glance)? };
         let mut object = Object::new(delta.left_out(rows));
         object.end_by(as_of);
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
         let ends = |entry: &Entry| object.deadline_of(entry.life, None).unwrap_or(u64::MAX);
-        // Of its coordinator's own last what came last: that may stand there by the same error.
+        // List the coordinator's own entries last, oldest first: its recent writes may be misplaced for the same
+        // reason.
         let made_by = delta.mutations.first().map(|mutation| mutation.dot.incarnation);
         let newness = |dot: Dot| (Some(dot.incarnation) == made_by).then_some(dot.counter);
         beside.sort_by_key(|entry| (Reverse((ends(entry), entry.life)), newness(entry.dot), entry.dot));
         beside.truncate(BESIDE_MAX);
         let apart = beside.first().is_some_and(|entry| object.deadline_of(entry.life, None) != ends_ms);
-        // What was removed before it came is known as well.
+        // Pre-removed dots count as known too.
         let state = self.state(turn, partition)?;
         let mut seen = state.seen.clone();
         for dot in state.dead.iter().copied().chain(floored) {
@@ -126,7 +140,8 @@ impl Replica {
         Ok(Some(Box::new(Strays { news, ended, beside, apart, gone, seen })))
     }
 
-    /// What is known here of an entry. What has been added to a total since it was removed stands for itself.
+    /// Returns the state of `entry` on this replica. A counter contribution that a reset covers is reported as reset
+    /// even if its tally has grown since.
     pub fn held(&self, turn: &Turn, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
         let row = get_row(turn, &row_key(&prefix, &entry.path))?;
@@ -141,8 +156,8 @@ impl Replica {
         Ok(if stands { EntryHeld::Stands } else { EntryHeld::Nothing })
     }
 
-    /// Could a value that a delta puts have met anything that it takes the place of and its coordinator did not know? Mostly not, and that costs
-    /// no look.
+    /// Returns true if the key may hold counter entries or entries of another type that the delta's value must replace.
+    /// Usually false, and then answered from memory.
     fn may_meet(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
         let counted = self.state(turn, self.partition_of(&delta.key))?.counted;
         if !counted && !delta.puts_a_value() || self.is_plain_text(turn, &delta.key)? {
@@ -152,13 +167,14 @@ impl Replica {
         Ok(mask.has_any(&FOREIGN) || mask.has_any(&[Component::Counter, Component::Retry]))
     }
 
-    /// Has a delta's operation not been heard of, where its value may meet anything? Asked before it is taken: see [`met`](Self::met).
+    /// Returns true if the delta's value may have entries to replace and its operation is reaching this replica for the
+    /// first time. Call it before applying the delta and pass the result to [`Replica::replaced_entries`].
     pub fn comes_anew(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
         if !self.may_meet(turn, delta)? || delta.op_id.is_some_and(|op_id| self.recent.get(op_id).is_some()) {
             return Ok(false);
         }
         let partition = self.partition_of(&delta.key);
-        // Read repair brings a value without its operation.
+        // Read repair delivers a value without its operation ID, so the rows must be checked too.
         let prefix = key_prefix(partition, &delta.key);
         for effect in delta.mutations.iter().flat_map(|mutation| &mutation.effects) {
             if let Some(put) = effect.put.as_ref().filter(|put| put.is_value())
@@ -170,9 +186,11 @@ impl Replica {
         Ok(true)
     }
 
-    /// What had been counted where a delta has just put a value, and what of another kind stood under its key. Asked when it has been taken;
-    /// `anew`: its operation had not been heard of, so that nothing has been added since. Otherwise what was said then is said again. `None`: it
-    /// put no value, or none that stands there now.
+    /// Returns the counter entries and entries of other types that a just-applied value replaces, so that the
+    /// coordinator can remove them. Returns `None` if the delta wrote no value, or a newer value has won.
+    ///
+    /// `anew` is the result of [`Replica::is_first_arrival`]. If true, all entries found predate the value. A retry
+    /// gets the report of the first attempt, because entries added since then must survive.
     pub fn met(&mut self, turn: &Turn, now: Now, delta: &Delta, anew: bool) -> Result<Option<Counted>, StoreError> {
         let puts = || delta.mutations.iter().flat_map(|mutation| &mutation.effects);
         let mut valued = puts().filter(|effect| effect.put.as_ref().is_some_and(Put::is_value)).peekable();
@@ -186,7 +204,8 @@ impl Replica {
         let partition = self.partition_of(&delta.key);
         match delta.op_id.and_then(|op_id| self.resets.get(&op_id)) {
             Some(Some(told)) => return Ok(Some(told.clone())),
-            // It met no counts, or came first by another way: then what it met stays, rather than what was counted since goes.
+            // The first attempt found no counters, or the value arrived by another path. Keeping old contributions is
+            // safer than removing ones that were added after the value.
             None if !anew => return Ok(Some(counted)),
             _ => {}
         }
@@ -202,7 +221,8 @@ impl Replica {
         let stands = |effect: &&Effect| {
             object.rows.get(&effect.path).and_then(Row::stamp) == effect.put.as_ref().and_then(Put::stamp)
         };
-        // What was counted beside a newer value is not for this one to take out. Put once more above that, it comes anew.
+        // Contributions on top of a newer value are not this write's to reset. If the write is re-timestamped and wins,
+        // it is evaluated again.
         let stands = valued.iter().all(stands);
         let mut bytes = 0;
         let is_met = |entry: &Entry| {
@@ -221,7 +241,7 @@ impl Replica {
                 counted.more = true;
                 break;
             }
-            // What is no longer in the log is old.
+            // A dot that has been trimmed from the log is treated as older than the delta.
             let later = entry.dot.incarnation != self.incarnation
                 && log_entry(turn, partition, entry.dot)?.is_some_and(|entry| entry.made > delta.made);
             counted.counts.push(Count { dot: entry.dot, later, floor });
@@ -237,8 +257,9 @@ impl Replica {
         Ok(stands.then_some(counted))
     }
 
-    /// What had been counted here when the value of an operation came and has not been taken out since, for another coordinator that finds the
-    /// value put. `None`: nobody knows.
+    /// Returns the entries that an operation's value replaced on arrival and that have not been removed yet. A second
+    /// coordinator that finds the value already written uses this to finish the reset. Returns `None` if no report was
+    /// kept.
     pub fn counts_left(&self, turn: &Turn, key: &Key, op_id: Option<OpId>) -> Result<Option<Counted>, StoreError> {
         let Some(Some(told)) = op_id.and_then(|op_id| self.resets.get(&op_id)) else { return Ok(None) };
         let mut left = told.clone();
@@ -258,13 +279,14 @@ impl Replica {
                 }
             }
         });
-        // They are taken out together. Where none is known by name, nobody can say whether they were.
+        // The entries are removed together, so the unlisted ones are gone once the listed ones are. With none listed,
+        // their fate is unknown and `more` stays set.
         left.more &= told.counts.is_empty() || !left.counts.is_empty();
         damaged.map_or(Ok(Some(left)), Err)
     }
 
-    /// Were these, the mutations of one operation, put, as far as is known here, into lives that had already ended then, and nowhere else?
-    /// Asked before they are taken.
+    /// Returns true if `entries`, the mutations of one operation, wrote only into TTL generations that had already
+    /// expired at the time of the write, as far as this replica knows. Call it before applying them.
     pub fn came_too_late(&mut self, turn: &mut Turn, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
         let mut late = false;
         for entry in entries {
@@ -279,11 +301,11 @@ impl Replica {
             let prefix = key_prefix(partition, &entry.key);
             for (path, row) in &entry.rows {
                 let object = Object::new(row.clone().map(|row| (path.clone(), row)));
-                // A total has been added to since.
+                // The tally may have grown since, and then carries a later dot.
                 let counted = path.component.counts() && row.as_ref().is_some_and(|row| row.holds(entry.dot));
                 for held in object.visible_entries(0).filter(|held| held.dot == entry.dot || counted) {
                     let path = Path::deadline(held.life);
-                    // It may have brought another.
+                    // The operation may have set a new expiry itself.
                     let own = entries.iter().flat_map(|entry| &entry.rows).find(|(at, _)| *at == path);
                     let own = own.and_then(|(_, row)| row.clone());
                     let deadline = match (get_row(turn, &row_key(&prefix, &path))?, own) {
@@ -293,7 +315,8 @@ impl Replica {
                     let Some(Row::Deadline(Deadline { at_ms: Some(at_ms), stamp, .. })) = deadline else {
                         return Ok(false);
                     };
-                    // What has not ended now had not then, though the clock of stamps may be ahead.
+                    // The hybrid clock may run ahead of the wall clock. A generation that has not expired by now had
+                    // not expired at the write either.
                     if at_ms > entry.made.wall_ms() || !self.as_of(turn, now, partition)?.has_ended(stamp, at_ms) {
                         return Ok(false);
                     }
@@ -305,7 +328,8 @@ impl Replica {
     }
 }
 
-/// What is remembered of it: all, or that there was something, by the count that takes the least room.
+/// Shrinks a counter-reset report to [`RESET_BYTES_MAX`]. An oversized report keeps only its smallest entry, if that
+/// fits, and is marked incomplete.
 fn in_short(told: &Counted) -> Counted {
     let room = |count: &Count| size_of::<Count>() + count.floor.path.member.len();
     if told.counts.iter().map(room).sum::<usize>() <= RESET_BYTES_MAX {

@@ -1,8 +1,12 @@
-//! Coming level: taking a peer's log, and serving and taking rows.
+//! The replica's side of anti-entropy and read repair: applying a peer's log pages, full syncs and log trimming.
 //!
-//! Rows travel as they stand now. From a page of log rows only the dots named are taken as seen, and only what they name is removed:
-//! what a replica holds is a function of what it has seen, so owners that have seen the same hold the same. A peer's whole context
-//! is taken only at the end of a complete full sync (rule 22), and then the one it had at the beginning.
+//! Rows are sent in their current state. From a log page, a replica adds only the listed dots to its causal context and
+//! removes only the dots that those mutations name. Its rows are therefore a function of its context, and owners with
+//! equal contexts hold equal rows.
+//!
+//! A replica may add a dot to its context only if it has applied the dot's effects or knows them to be superseded.
+//! Otherwise the merge rule would treat a write that it never received as deleted. So a peer's whole context is adopted
+//! only after the last page of a full sync, and it is the context that the peer had when the sync began.
 
 use std::collections::BTreeMap;
 
@@ -23,20 +27,25 @@ use crate::wire::message::{LogRow, RepairRow};
 use super::keys::{dead_key, log_key, log_range, upper_bound};
 use super::{LogEntry, Replica, Turn, decode, get_row};
 
-/// Up to here single deletes are cheaper for the store than a range.
+/// The largest number of log entries trimmed with point deletes. Beyond it, one range delete is cheaper.
 const POINT_DELETES_MAX: u64 = 16;
 
-/// A page of a partition's rows.
+/// One page of a partition's rows, sent during a full sync.
 pub struct RowPage {
+    /// The sender's causal context.
     pub seen: Context,
+    /// The sender's pre-removed dots.
     pub dead: Vec<Dot>,
     pub rows: Vec<(Bytes, Row)>,
+    /// The row key after which the next page starts; `None` on the last page.
     pub next: Option<Bytes>,
 }
 
 impl Replica {
-    /// Takes log rows of a peer, all but those of this incarnation that were never minted here. What a row lacks says nothing: that
-    /// something was removed is told by the mutation that did it, so equal `seen` means equal rows.
+    /// Applies a page of a peer's log. A missing row removes nothing; only a mutation that names a dot removes it.
+    ///
+    /// An entry with a dot of this incarnation that was never allocated here proves local data loss. It is skipped and
+    /// sets [`Replica::amnesia`].
     pub fn take_log_rows(
         &mut self,
         turn: &mut Turn,
@@ -83,14 +92,15 @@ impl Replica {
             }
             self.settle_entry(turn, now, partition, entry.dot, &noted, again)?;
         }
-        // Whatever came with the rows and has no entry of its own.
+        // The rows can contain dots that have no log entry in this page.
         for (key, path, row) in brought {
             self.adopt(turn, now, partition, &key, &path, row)?;
         }
         Ok(())
     }
 
-    /// Joins a row as it came, without these dots of the row held here and without what this replica knows to be gone.
+    /// Joins a received row into the stored one. Drops the dots in `removes` from the stored row, and the dots known to
+    /// be removed from the received row.
     #[allow(clippy::too_many_arguments)]
     fn join_named(
         &mut self,
@@ -113,7 +123,7 @@ impl Replica {
         self.put_row(turn, partition, at, path, before, after)
     }
 
-    /// Writes a row that changed, and what goes with it.
+    /// Writes or deletes a row if it changed, and updates the partition state and the GC index.
     #[allow(clippy::too_many_arguments)]
     fn put_row(
         &mut self,
@@ -149,7 +159,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Merges one row of a peer by the law. Gives the entries of it that this replica had seen and that are gone now.
+    /// Merges a peer's row with the local one using both causal contexts. Returns the locally applied dots that the
+    /// merge removed.
     #[allow(clippy::too_many_arguments)]
     fn join_row(
         &mut self,
@@ -174,7 +185,7 @@ impl Replica {
         Ok(gone)
     }
 
-    /// Read repair: takes merged rows. They add and never take away.
+    /// Applies rows sent by read repair. A row missing from `rows` is never removed.
     pub fn take_repair(
         &mut self,
         turn: &mut Turn,
@@ -189,7 +200,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Some rows of a key as they stand; those that are gone are left out.
+    /// Returns the current rows of a key at `paths`, omitting those that do not exist.
     pub fn rows_at<'a>(
         &self,
         turn: &Turn,
@@ -205,9 +216,11 @@ impl Replica {
         Ok(rows)
     }
 
-    /// Takes a row with the dots in it. What was put by a dot is in one row (`plan`), and the row tells what the dot removed: whoever
-    /// takes the row has taken the dot. It is seen from now on and told to the others like any other; a row that nobody has seen
-    /// would never reach an owner that lacks it. Its operation is told when its entry comes.
+    /// Joins a row that arrived without log entries, and adds its new dots to the causal context and the log.
+    ///
+    /// This is safe because a mutation writes at most one row, and the row lists the dots that the mutation removed. It
+    /// is needed because anti-entropy never forwards a row whose dots are in no context. The operation ID is filled in
+    /// when the original log entry arrives.
     fn adopt(
         &mut self,
         turn: &mut Turn,
@@ -238,7 +251,8 @@ impl Replica {
         self.settle_row(turn, now, partition, key, path)
     }
 
-    /// Drops the log up to what every owner has seen.
+    /// Deletes the log entries covered by `stable`, the dots that every owner has seen. Returns the number of dots
+    /// newly trimmed.
     pub fn trim(&mut self, turn: &mut Turn, partition: Partition, stable: &Context) -> Result<u64, StoreError> {
         let state = self.state(turn, partition)?;
         let stable = stable.meet(&state.seen);
@@ -247,7 +261,7 @@ impl Replica {
             .map(|(incarnation, upto)| (incarnation, state.log_start.upto(incarnation), upto))
             .filter(|(_, start, upto)| upto > start)
             .collect();
-        // What came by a full sync has no entry.
+        // This can exceed the number of entries deleted, because dots received by full sync have no log entry.
         let dropped = state.log_start.lacks(&stable);
         for (incarnation, start, upto) in ranges {
             if upto - start <= POINT_DELETES_MAX {
@@ -274,7 +288,7 @@ impl Replica {
         Ok(dropped)
     }
 
-    /// Rows of a partition in order, after `after`.
+    /// Returns about `bytes_max` bytes of a partition's rows in key order, starting after the row key `after`.
     pub fn row_page(
         &mut self,
         turn: &Turn,
@@ -319,8 +333,11 @@ impl Replica {
         }
     }
 
-    /// Takes a page of a peer's rows: a merge-join over the range that it covers, so that what the peer removed goes here too. Gives after
-    /// which row to go on: before the page's end where more than `bytes_max` stands here that the peer does not have.
+    /// Applies one page of a full sync by merge-joining the key range that it covers, so that rows the peer removed are
+    /// removed here too.
+    ///
+    /// Returns the row key after which to continue. That key is before the end of the page if the range holds more than
+    /// `bytes_max` bytes of local rows that the peer lacks.
     #[allow(clippy::too_many_arguments)]
     pub fn take_row_page(
         &mut self,
@@ -368,15 +385,19 @@ impl Replica {
                 gone.entry(key).or_default().push(Effect { path, removes, put: None });
             }
         }
-        // Should this full sync not come to its end, nobody may know by name what was removed.
+        // Log the removals as a local mutation. If this sync never finishes, no other log may record which dots were
+        // removed.
         for (key, effects) in gone {
             self.mint(turn, now, &key, None, false, Hlc(0), |mint| vec![Mutation { dot: mint.dot(), effects }])?;
         }
         Ok(next)
     }
 
-    /// Does this row say that a life is over? What is left of that may come with a later page, and would be seen again without the row: it
-    /// stays until the collector drops the one with the other. Not that of life 0, which may have begun again at the peer.
+    /// Returns true if this is the expiry row of an expired TTL generation, which a full sync must keep even if the
+    /// peer has dropped it.
+    ///
+    /// The generation's other rows may be in later pages and would become visible again without it, so garbage
+    /// collection drops them together. Generation 0 is exempt, because the peer may have reopened it.
     fn tells_an_end(
         &mut self,
         turn: &Turn,
@@ -393,8 +414,9 @@ impl Replica {
         Ok(deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
-    /// The end of a full sync: what the peer had seen when it began is seen here, and what was dead there is dead here. Without the
-    /// latter what one of the mutations seen had removed by name would be put when it comes. `left`: see [`Replica::begin_sync`].
+    /// Completes a full sync by adopting the causal context (`seen`) and the pre-removed dots (`dead`) that the peer
+    /// had when the sync began. Without `dead`, a write that the peer had already removed would be applied when it
+    /// arrives. `left` is the result of [`Replica::begin_sync`].
     pub fn finish_sync(
         &mut self,
         turn: &mut Turn,
@@ -411,7 +433,7 @@ impl Replica {
         }
         state.seen.join(seen);
         state.unsure = left;
-        // What came as rows has no entry in this log, or one that is not whole: whoever lacks it is sent rows as well.
+        // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
         state.log_start.join(seen);
         let known = state.seen.clone();
         state.dead.retain(|dot| {
@@ -451,8 +473,9 @@ impl Replica {
         Ok(())
     }
 
-    /// A full sync begins: its rows come before what was seen of them. Should it not come to its end, they are entered afterwards.
-    /// True: an earlier one left some behind.
+    /// Durably marks the start of a full sync, during which rows are stored before their dots enter the causal context.
+    /// If the sync is interrupted, [`Replica::enter_rows`] adds those dots. Returns true if an earlier interrupted sync
+    /// has left such rows.
     pub fn begin_sync(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
         let state = self.state(turn, partition)?;
         let left = std::mem::replace(&mut state.unsure, true);
@@ -460,8 +483,9 @@ impl Replica {
         Ok(left)
     }
 
-    /// Enters as seen what a full sync brought that did not come to its end: some rows after `after`. Whoever takes a row has taken its
-    /// dots; a row that nobody has seen would never reach an owner that lacks it. Gives where to go on.
+    /// Adds the dots of rows left by an interrupted full sync to the causal context, for one page of rows after
+    /// `after`. Otherwise anti-entropy would never forward those rows. Returns the row key after which to continue, or
+    /// `None` when done.
     pub fn enter_rows(
         &mut self,
         turn: &mut Turn,
@@ -486,7 +510,7 @@ impl Replica {
     }
 }
 
-/// About how many bytes a row takes on its way.
+/// Returns the approximate size of a row on the wire, in bytes.
 pub fn size(row: &Row) -> usize {
     match row {
         Row::Register(register) => 32 + register.payload.as_ref().map_or(0, Bytes::len),
@@ -513,8 +537,8 @@ mod tests {
     const MEMBERS: usize = 2_000;
     const PAGE_BYTES: usize = 10_000;
 
-    /// Found by reading: what a peer had dropped was read and removed in one turn, however much it was, and the deadline went before what had
-    /// ended by it.
+    /// Rows that a peer has garbage-collected are removed in bounded batches, and the expiry row outlives the rows that
+    /// it hides.
     #[test]
     fn what_a_peer_has_dropped_goes_some_at_a_time_and_its_deadline_last() {
         let store = MemoryStore::default();
