@@ -24,7 +24,8 @@ const PIECE_BYTES: usize = 4 << 20;
 const PIECES_MAX: usize = 16;
 
 /// The components whose rows determine whether a key's other rows are live.
-const JUDGES: [Component; 4] = [Component::Register, Component::Deadline, Component::Counter, Component::FieldCounter];
+const LIVENESS_COMPONENTS: [Component; 4] =
+    [Component::Register, Component::Deadline, Component::Counter, Component::FieldCounter];
 
 /// The digest of one piece (a bounded key range) of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +43,7 @@ pub struct Digest {
 }
 
 /// A decoded row with its storage key.
-struct Kept {
+struct StoredRow {
     at: Vec<u8>,
     path: Path,
     row: Row,
@@ -63,8 +64,8 @@ impl Replica {
     ) -> Result<Digest, StoreError> {
         let seen = &self.state(turn, partition)?.seen;
         let (rows, next) = piece(turn, partition, from, None)?;
-        let unseen = rows.iter().filter(|kept| !kept.row.dots().iter().all(|dot| seen.contains(*dot))).count();
-        let standing = standing(turn, &rows, wall_ms)?;
+        let unseen = rows.iter().filter(|stored| !stored.row.dots().iter().all(|dot| seen.contains(*dot))).count();
+        let standing = live_hashes(turn, &rows, wall_ms)?;
         Ok(Digest {
             sum: standing.iter().fold(0, |sum: u128, digest| sum.wrapping_add(*digest)),
             rows: rows.len() as u64,
@@ -88,7 +89,7 @@ impl Replica {
         let (mut sum, mut count) = (0_u128, 0_u64);
         for _ in 0..PIECES_MAX {
             let (rows, next) = piece(turn, partition, &from, to)?;
-            for digest in standing(turn, &rows, wall_ms)? {
+            for digest in live_hashes(turn, &rows, wall_ms)? {
                 sum = sum.wrapping_add(digest);
                 count += 1;
                 if count > standing_max {
@@ -128,7 +129,7 @@ impl Replica {
         let entries = state.log_entries;
         *state = forgotten;
         self.log_entries = self.log_entries.saturating_sub(entries);
-        self.checkpoint(partition);
+        self.schedule_checkpoint(partition);
         let start = partition.0.to_be_bytes();
         turn.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
         let (from, to) = log_range(partition);
@@ -142,13 +143,13 @@ impl Replica {
     }
 }
 
-impl Kept {
+impl StoredRow {
     /// Returns the prefix shared by all row keys of this row's object.
     fn prefix(&self) -> Option<&[u8]> {
         row_prefix(&self.at)
     }
 
-    fn lives(&self) -> Vec<Life> {
+    fn generations(&self) -> Vec<Life> {
         match &self.row {
             Row::Register(register) => vec![register.life],
             Row::Field(entries) => entries.iter().map(|entry| entry.life).collect(),
@@ -172,10 +173,10 @@ fn piece(
     partition: Partition,
     from: &[u8],
     to: Option<&Bytes>,
-) -> Result<(Vec<Kept>, Option<Bytes>), StoreError> {
+) -> Result<(Vec<StoredRow>, Option<Bytes>), StoreError> {
     let start = partition.0.to_be_bytes();
     let end = to.map_or_else(|| upper_bound(&start), |to| to.to_vec());
-    let (mut rows, mut bytes, mut next, mut damaged) = (Vec::new(), 0, None, None);
+    let (mut rows, mut bytes, mut next, mut failure) = (Vec::new(), 0, None, None);
     turn.scan(Space::Rows, from.max(&start[..]), &end, &mut |at, value| {
         if rows.len() >= PIECE_ROWS || bytes >= PIECE_BYTES {
             next = Some(Bytes::copy_from_slice(at));
@@ -184,40 +185,40 @@ fn piece(
         match (parse_row_key(at), decode::<Row>(value, "a row")) {
             (Some((_, _, _, path)), Ok(row)) => {
                 bytes += at.len() + value.len();
-                rows.push(Kept { at: at.to_vec(), path, row });
+                rows.push(StoredRow { at: at.to_vec(), path, row });
                 true
             }
             (None, _) => {
-                damaged = Some(corrupt("a row key"));
+                failure = Some(corrupt("a row key"));
                 false
             }
             (_, Err(error)) => {
-                damaged = Some(error);
+                failure = Some(error);
                 false
             }
         }
     })?;
-    match damaged {
+    match failure {
         Some(error) => Err(error),
         None => Ok((rows, next)),
     }
 }
 
 /// Returns the hashes, in key order, of the rows that are not just waiting for garbage collection.
-fn standing(turn: &Turn, rows: &[Kept], wall_ms: u64) -> Result<Vec<u128>, StoreError> {
-    let ends = [rows.first(), rows.last()].map(|kept| kept.and_then(Kept::prefix));
+fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128>, StoreError> {
+    let ends = [rows.first(), rows.last()].map(|stored| stored.and_then(StoredRow::prefix));
     let mut digests = Vec::with_capacity(rows.len());
     for of_key in rows.chunk_by(|one, other| one.prefix() == other.prefix()) {
-        let judges = of_key.iter().filter(|kept| JUDGES.contains(&kept.path.component));
-        let mut object = Object::new(judges.map(|kept| (kept.path.clone(), kept.row.clone())));
+        let liveness_rows = of_key.iter().filter(|stored| LIVENESS_COMPONENTS.contains(&stored.path.component));
+        let mut object = Object::new(liveness_rows.map(|stored| (stored.path.clone(), stored.row.clone())));
         let prefix = of_key[0].prefix();
         // The first and the last key may have more rows outside the piece.
         if ends.contains(&prefix)
             && let Some(prefix) = prefix
         {
-            add_judges(turn, prefix, of_key, &mut object)?;
+            load_liveness_rows(turn, prefix, of_key, &mut object)?;
         }
-        for Kept { at, path, row } in of_key {
+        for StoredRow { at, path, row } in of_key {
             if let Some(row) = object.essential(path, row, wall_ms) {
                 digests.push(xxh3_128(&[&at[..], &codec::encode(&row)[..]].concat()));
             }
@@ -228,11 +229,12 @@ fn standing(turn: &Turn, rows: &[Kept], wall_ms: u64) -> Result<Vec<u128>, Store
 
 /// Loads the register, expiry and tally rows that determine whether `rows` are live. Only the referenced ones are read,
 /// because a key can have any number of expiry rows.
-fn add_judges(turn: &Turn, prefix: &[u8], rows: &[Kept], object: &mut Object) -> Result<(), StoreError> {
-    let lives: BTreeSet<Life> = rows.iter().flat_map(Kept::lives).collect();
+fn load_liveness_rows(turn: &Turn, prefix: &[u8], rows: &[StoredRow], object: &mut Object) -> Result<(), StoreError> {
+    let lives: BTreeSet<Life> = rows.iter().flat_map(StoredRow::generations).collect();
     let register = Path::new(Component::Register, Bytes::new());
-    let judges = lives.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(Kept::tallies));
-    for path in judges {
+    let liveness_rows =
+        lives.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
+    for path in liveness_rows {
         if !object.rows.contains_key(&path)
             && let Some(row) = get_row(turn, &row_key(prefix, &path))?
         {
@@ -244,7 +246,7 @@ fn add_judges(turn: &Turn, prefix: &[u8], rows: &[Kept], object: &mut Object) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::objects::Objects;
+    use super::super::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_one_set_sum_up_alike_whatever_has_been_dropped() {
+    fn piece_digests_ignore_uncollected_garbage() {
         let (mine, theirs) = (store(|_| false), store(|number| number % 3 == 1));
         let (mine, theirs) = (Turn::new(&mine as &dyn Storage), Turn::new(&theirs as &dyn Storage));
         let mut replica = Replica::new(Incarnation(1), 4, Objects::new(0, 7));
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_have_more_than_the_asker_agree_with_each_other() {
+    fn owners_with_more_rows_than_the_requester_agree() {
         let (one, other) = (store(|_| false), store(|_| true));
         let [one, other] = [one, other].map(|store| {
             let turn = Turn::new(&store as &dyn Storage);

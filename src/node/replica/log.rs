@@ -7,6 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
+use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::op::Key;
@@ -16,9 +19,9 @@ use crate::node::planted::Planted;
 use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
-use super::keys::log_key;
+use super::keys::{log_key, parse_log_key};
 use super::sync::size;
-use super::{LogEntry, Replica, Turn, corrupt, decode, get_row};
+use super::{Replica, Turn, corrupt, decode, get_row};
 
 /// A log page stops once the row bytes read for it exceed this multiple of its size limit.
 const READ_FOR_SENT: usize = 8;
@@ -31,6 +34,25 @@ const SEARCHED_MAX: u64 = 20_000;
 const CHAIN_BYTES_MAX: usize = 1 << 20;
 /// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
+
+/// The replication log's record of one mutation: which rows it touched, but not their values.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LogEntry {
+    pub key: Key,
+    /// The rows of `key` that the mutation touched.
+    pub paths: Vec<Path>,
+    /// The dots that the mutation removed.
+    pub removes: Vec<Dot>,
+    /// True if the mutation wrote an entry; false if it only removed entries.
+    pub puts: bool,
+    pub op_id: Option<OpId>,
+    /// True if the operation ID is stored on disk for the whole deduplication window, not just kept in memory.
+    pub remember: bool,
+    /// True if the mutation added to a tally (one incarnation's running total of a counter).
+    pub tally: bool,
+    /// The timestamp that the coordinator gave the mutation.
+    pub made: Hlc,
+}
 
 /// One page of replication log entries for a peer.
 #[derive(Default)]
@@ -69,13 +91,13 @@ impl Replica {
         let lacking = have.lacks(&state.seen);
         let greatest = greatest_seen(&state.seen);
         let mut page = LogPage { trimmed, ..LogPage::default() };
-        let mut met = BTreeSet::new();
+        let mut included = BTreeSet::new();
         let mut removers = None;
         // Bytes sent and bytes read differ, because rows shared by several entries are sent once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
         let sent_max = bytes_max / PAGES_IN_LARGEST;
         let entries_max = (sent_max / ENTRY_BYTES_MIN).max(1);
-        let mut told = BTreeSet::new();
+        let mut sent_rows = BTreeSet::new();
         let mut unread: Vec<_> = greatest.iter().rev().map(|&(one, last)| (one, have.upto(one) + 1, last)).collect();
         while let Some((incarnation, first, last)) = unread.pop() {
             if first > last || page.more {
@@ -84,10 +106,10 @@ impl Replica {
             let from = log_key(partition, Dot { incarnation, counter: first });
             let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
             let mut wanted = Vec::new();
-            let mut damaged = None;
+            let mut failure = None;
             turn.scan(Space::Log, &from, &to, &mut |key, value| {
-                let Some(dot) = super::parse_log_key(key) else {
-                    damaged = Some(corrupt("a log key"));
+                let Some(dot) = parse_log_key(key) else {
+                    failure = Some(corrupt("a log key"));
                     return false;
                 };
                 if have.contains(dot) {
@@ -96,13 +118,13 @@ impl Replica {
                 match decode::<LogEntry>(value, "a log entry") {
                     Ok(entry) => wanted.push((dot, entry)),
                     Err(error) => {
-                        damaged = Some(error);
+                        failure = Some(error);
                         return false;
                     }
                 }
                 wanted.len() < entries_max
             })?;
-            if let Some(error) = damaged {
+            if let Some(error) = failure {
                 return Err(error);
             }
             let cut_at = wanted.get(entries_max - 1).map(|(dot, _)| dot.counter);
@@ -114,12 +136,12 @@ impl Replica {
                     break;
                 }
                 let before = page.entries.len();
-                let mut queue = if met.insert(dot) { vec![(dot, entry)] } else { Vec::new() };
+                let mut queue = if included.insert(dot) { vec![(dot, entry)] } else { Vec::new() };
                 while let Some((dot, entry)) = queue.pop() {
                     let mut one = log_row(turn, partition, dot, entry)?;
-                    if was_dropped(&one)
+                    if was_collected(&one)
                         && self.planted != Planted::DroppedRowsServed
-                        && !is_overtaken(turn, partition, &one, have)?
+                        && !has_later_tally(turn, partition, &one, have)?
                     {
                         return Ok(LogPage { trimmed: true, ..LogPage::default() });
                     }
@@ -133,30 +155,30 @@ impl Replica {
                     bytes_read += rows_bytes;
                     bytes += 64 * one.rows.len() + 16 * one.removes.len();
                     let paths: Vec<Path> = one.rows.iter().map(|(path, _)| path.clone()).collect();
-                    if told.insert((one.key.clone(), paths)) {
+                    if sent_rows.insert((one.key.clone(), paths)) {
                         bytes += rows_bytes;
                     }
                     for (_, row) in &one.rows {
                         for other in row.iter().flat_map(Row::dots) {
-                            if have.contains(other) || !met.insert(other) {
+                            if have.contains(other) || !included.insert(other) {
                                 continue;
                             }
                             queue.extend(log_entry(turn, partition, other)?.map(|entry| (other, entry)));
                         }
                     }
-                    if is_gone(&one) {
+                    if may_be_removed(&one) {
                         if lacking > SEARCHED_MAX {
                             return Ok(LogPage { trimmed: true, ..LogPage::default() });
                         }
                         let removers = match &removers {
                             Some(removers) => removers,
-                            None => removers.insert(named_removals(turn, partition, have, &greatest)?),
+                            None => removers.insert(removers_by_dot(turn, partition, have, &greatest)?),
                         };
                         let by = removers.get(&one.dot).map(Vec::as_slice).unwrap_or_default();
                         if let Some(first) = by.first()
-                            && !by.iter().any(|by| have.contains(*by) || met.contains(by))
+                            && !by.iter().any(|by| have.contains(*by) || included.contains(by))
                         {
-                            met.insert(*first);
+                            included.insert(*first);
                             queue.extend(log_entry(turn, partition, *first)?.map(|entry| (*first, entry)));
                         }
                     }
@@ -193,17 +215,17 @@ impl Replica {
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
         let Some(known) = self.known_op(turn, partition, op_id)? else { return Ok(None) };
         let mut rows = Vec::new();
-        let is_its = |entry: &LogEntry| entry.op_id == Some(op_id);
+        let belongs_to_op = |entry: &LogEntry| entry.op_id == Some(op_id);
         let Dot { incarnation, counter } = known.dot;
         let mut at = counter;
         // The dots of one operation are consecutive.
-        while let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(is_its) {
+        while let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op) {
             rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
             at += 1;
         }
         at = counter - 1;
         while at > 0
-            && let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(is_its)
+            && let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op)
         {
             rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
             at -= 1;
@@ -215,7 +237,7 @@ impl Replica {
             unsearched: greatest_seen(&state.seen),
             log_start: state.log_start.clone(),
         };
-        let mut met: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect();
+        let mut included: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect();
         let (own, mut named, mut bytes) = (rows.len(), 0, 0);
         let mut at = 0;
         while let Some(row) = rows.get(at) {
@@ -229,9 +251,9 @@ impl Replica {
                 rows.truncate(named);
                 break;
             }
-            if is_gone(row)
+            if may_be_removed(row)
                 && let Some(by) = search.remover(turn, partition, row)?
-                && met.insert(by)
+                && included.insert(by)
                 && let Some(entry) = log_entry(turn, partition, by)?
             {
                 rows.push(log_row(turn, partition, by, entry)?);
@@ -239,6 +261,12 @@ impl Replica {
         }
         Ok(Some(rows))
     }
+}
+
+/// Decodes a raw log record into its partition, dot and entry, for tools and tests that inspect a store.
+pub fn inspect_log(key: &[u8], value: &[u8]) -> Option<(Partition, Dot, LogEntry)> {
+    let partition = Partition(u16::from_be_bytes(key.get(..2)?.try_into().ok()?));
+    Some((partition, parse_log_key(key)?, decode(value, "a log entry").ok()?))
 }
 
 pub(super) fn log_entry(turn: &Turn, partition: Partition, dot: Dot) -> Result<Option<LogEntry>, StoreError> {
@@ -289,7 +317,7 @@ impl Search {
 /// Returns true if the mutation wrote an entry that a later mutation may have removed by dot. That applies to fields,
 /// members, flags and siblings. Registers are removed by dot only after every owner has seen them; counter and expiry
 /// rows never are.
-fn is_gone(one: &LogRow) -> bool {
+fn may_be_removed(one: &LogRow) -> bool {
     let is_missing = |(path, row): &(Path, Option<Row>)| {
         let by_name =
             matches!(path.component, Component::Field | Component::Member | Component::Flag | Component::Sibling);
@@ -299,7 +327,7 @@ fn is_gone(one: &LogRow) -> bool {
 }
 
 /// Maps each removed dot to the mutations that removed it, among the mutations missing from `have`.
-fn named_removals(
+fn removers_by_dot(
     turn: &Turn,
     partition: Partition,
     have: &Context,
@@ -327,19 +355,19 @@ fn removals(
     let from = log_key(partition, Dot { incarnation, counter: counters.start + 1 });
     let to = log_key(partition, Dot { incarnation, counter: counters.end.saturating_add(1) });
     let mut removals = Vec::new();
-    let mut damaged = None;
+    let mut failure = None;
     turn.scan(Space::Log, &from, &to, &mut |key, value| {
-        let Some(by) = super::parse_log_key(key).filter(|by| !have.contains(*by)) else { return true };
+        let Some(by) = parse_log_key(key).filter(|by| !have.contains(*by)) else { return true };
         match decode::<LogEntry>(value, "a log entry") {
             Ok(entry) if only.is_none_or(|key| *key == entry.key) => {
                 removals.extend(entry.removes.iter().map(|removed| (*removed, by)));
             }
             Ok(_) => {}
-            Err(error) => damaged = Some(error),
+            Err(error) => failure = Some(error),
         }
-        damaged.is_none()
+        failure.is_none()
     })?;
-    match damaged {
+    match failure {
         Some(error) => Err(error),
         None => Ok(removals),
     }
@@ -359,8 +387,8 @@ fn log_row(turn: &Turn, partition: Partition, dot: Dot, entry: LogEntry) -> Resu
 
 /// Returns true if a row that the entry wrote has been garbage-collected. That happens only after all owners had seen
 /// it, so the requesting peer has lost data. It needs a full sync, or it would keep the values that the row superseded.
-fn was_dropped(entry: &LogRow) -> bool {
-    let unnamed = |component| {
+fn was_collected(entry: &LogRow) -> bool {
+    let is_never_removed_by_dot = |component| {
         matches!(
             component,
             Component::Register
@@ -371,12 +399,12 @@ fn was_dropped(entry: &LogRow) -> bool {
                 | Component::FieldRetry
         )
     };
-    entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && unnamed(path.component))
+    entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && is_never_removed_by_dot(path.component))
 }
 
 /// Returns true if the entry's garbage-collected rows are all tallies of which the peer has a later version. A later
 /// tally includes the earlier one, so the peer only missed a message and needs no full sync.
-fn is_overtaken(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
+fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
     let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);
     let Dot { incarnation, counter } = entry.dot;
@@ -386,29 +414,29 @@ fn is_overtaken(turn: &Turn, partition: Partition, entry: &LogRow, have: &Contex
     }
     let from = log_key(partition, Dot { incarnation, counter: counter + 1 });
     let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
-    let (mut is_overtaken, mut looked, mut damaged) = (false, 0, None);
+    let (mut has_later_tally, mut examined, mut failure) = (false, 0, None);
     turn.scan(Space::Log, &from, &to, &mut |key, value| {
-        looked += 1;
-        match (super::parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
+        examined += 1;
+        match (parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
             (Some(dot), Ok(later)) => {
                 let is_later = later.puts && later.key == entry.key && have.contains(dot);
-                is_overtaken = is_later && dropped.iter().all(|path| later.paths.contains(path));
+                has_later_tally = is_later && dropped.iter().all(|path| later.paths.contains(path));
             }
             (None, _) => {}
-            (_, Err(error)) => damaged = Some(error),
+            (_, Err(error)) => failure = Some(error),
         }
-        !is_overtaken && looked < SEARCHED_AT_ONCE && damaged.is_none()
+        !has_later_tally && examined < SEARCHED_AT_ONCE && failure.is_none()
     })?;
-    damaged.map_or(Ok(is_overtaken), Err)
+    failure.map_or(Ok(has_later_tally), Err)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::clock::{Hlc, Now};
+    use crate::data::clock::Now;
     use crate::data::mutation::{Effect, Mutation};
     use crate::data::row::{Life, Put};
-    use crate::node::replica::objects::Objects;
+    use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const NOW: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };
@@ -420,7 +448,7 @@ mod tests {
         op_id: Option<OpId>,
         effects: Vec<Effect>,
     ) -> Vec<Dot> {
-        let delta = replica.mint(turn, NOW, key, op_id, false, Hlc(0), |mint| {
+        let delta = replica.build_and_apply(turn, NOW, key, op_id, false, Hlc(0), |mint| {
             effects.into_iter().map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
         });
         delta.unwrap().mutations.iter().map(|mutation| mutation.dot).collect()
@@ -446,7 +474,7 @@ mod tests {
     /// A member's remover can be far later in the log than its addition. Finding it must not scan an unbounded log for
     /// every page.
     #[test]
-    fn what_removed_a_dot_comes_along_and_is_not_searched_for_among_too_many() {
+    fn removers_are_included_and_their_search_is_bounded() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
@@ -461,7 +489,7 @@ mod tests {
         let remove = Effect { path: path(0), removes: vec![again], put: None };
         let removed = change(&mut replica, &mut turn, &key, None, vec![remove])[0];
 
-        let known = replica.op_rows(&turn, Partition(0), op_id).unwrap().expect("it is known");
+        let known = replica.op_rows(&turn, Partition(0), op_id).unwrap().expect("a known operation");
         assert_eq!(known.iter().map(|row| row.dot).collect::<Vec<_>>(), [added, again, removed]);
 
         let have: Context = others.into_iter().collect();
@@ -470,6 +498,6 @@ mod tests {
         assert!(!page.trimmed);
 
         let page = replica.log_page(&turn, Partition(0), &Context::default(), 0, usize::MAX).unwrap();
-        assert!(page.trimmed && page.entries.is_empty(), "it takes the rows");
+        assert!(page.trimmed && page.entries.is_empty(), "the peer needs a full sync");
     }
 }

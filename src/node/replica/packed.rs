@@ -144,13 +144,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_a_map_from_paths_to_rows(
+        fn packed_rows_behave_like_a_map(
             changes in proptest::collection::vec((1..=10_u8, "[ab]{0,2}", proptest::option::of("[xy]{0,3}")), 0..30),
         ) {
             let mut packed = Packed::default();
             let mut model = BTreeMap::new();
             for (component, member, row) in &changes {
-                let component = Component::from_byte(*component).expect("one of them");
+                let component = Component::from_byte(*component).expect("a valid component");
                 let row = row.as_ref();
                 let before = packed.clone();
                 let overwritten = row.is_some_and(|row| packed.overwrite(component, member.as_bytes(), row.as_bytes()));

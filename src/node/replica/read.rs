@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::keys::{after_components, component_start, upper_bound};
-use super::objects::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
+use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::{Packed, Piece};
 use super::{Replica, Turn, corrupt, decode, get_row};
 use crate::data::clock::AsOf;
@@ -43,14 +43,14 @@ impl Replica {
         if self.objects.get(&prefix).is_some_and(|known| matches!(known.held, Held::All(_))) {
             return Ok(false);
         }
-        let (mut met, mut bytes) = (0, 0);
+        let (mut rows, mut bytes) = (0, 0);
         let from = component_start(&prefix, Component::Field as u8);
         turn.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
-            met += 1;
+            rows += 1;
             bytes += at.len() + value.len();
-            met <= count && bytes <= bytes_max
+            rows <= count && bytes <= bytes_max
         })?;
-        Ok(met > count || bytes > bytes_max)
+        Ok(rows > count || bytes > bytes_max)
     }
 
     /// Returns a key's cached rows if the cache is current and the key has at most a register row.
@@ -226,7 +226,7 @@ impl Replica {
         let prefix = key_prefix(self.partition_of(key), key);
         let mut object = Object::new(self.read(turn, key, &Scope::Rest)?);
         let from = component_start(&prefix, Component::Field as u8);
-        let (mut visible, mut damaged) = (Vec::new(), None);
+        let (mut visible, mut failure) = (Vec::new(), None);
         turn.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
             match (parse_row_key(at), decode::<Row>(value, "a row")) {
                 (Some((.., path)), Ok(mut row)) if object.path_is_visible(&path, &row, wall_ms) => {
@@ -234,12 +234,12 @@ impl Replica {
                     visible.push((path, row))
                 }
                 (Some(_), Ok(_)) => {}
-                (None, _) => damaged = Some(corrupt("a row key")),
-                (_, Err(error)) => damaged = Some(error),
+                (None, _) => failure = Some(corrupt("a row key")),
+                (_, Err(error)) => failure = Some(error),
             }
-            damaged.is_none() && visible.len() < most
+            failure.is_none() && visible.len() < most
         })?;
-        if let Some(error) = damaged {
+        if let Some(error) = failure {
             return Err(error);
         }
         object.rows.extend(visible);
@@ -298,13 +298,13 @@ impl Replica {
         touched: bool,
     ) -> Result<Option<Vec<(Path, Row)>>, StoreError> {
         let from = component_start(prefix, Component::Register as u8);
-        let (mut mask, mut count, mut bytes, mut damaged) = (Mask::default(), 0, 0, None);
+        let (mut mask, mut count, mut bytes, mut failure) = (Mask::default(), 0, 0, None);
         let (mut rows, mut all) = (Vec::new(), Vec::new());
         turn.scan(Space::Rows, &from, &after_components(prefix), &mut |at, value| {
             count += 1;
             bytes += at.len() + value.len();
             let Some((_, _, _, path)) = parse_row_key(at) else {
-                damaged = Some(corrupt("a row key"));
+                failure = Some(corrupt("a row key"));
                 return false;
             };
             mask.add(path.component);
@@ -315,12 +315,12 @@ impl Replica {
             if scope.covers(&path) {
                 match decode::<Row>(value, "a row") {
                     Ok(row) => rows.push((path, row)),
-                    Err(error) => damaged = Some(error),
+                    Err(error) => failure = Some(error),
                 }
             }
-            damaged.is_none() && count <= SMALL_ROWS
+            failure.is_none() && count <= SMALL_ROWS
         })?;
-        if let Some(error) = damaged {
+        if let Some(error) = failure {
             return Err(error);
         }
         if count > SMALL_ROWS {
@@ -429,31 +429,31 @@ fn collect(turn: &Turn, from: &[u8], to: &[u8], limit: usize, rows: &mut Vec<(Pa
     })
 }
 
-/// Appends the rows in `from..to` in order, up to and including the first for which `goes_on` returns false.
+/// Appends the rows in `from..to` in order, up to and including the first for which `keep_going` returns false.
 fn collect_while(
     turn: &Turn,
     from: &[u8],
     to: &[u8],
     rows: &mut Vec<(Path, Row)>,
-    mut goes_on: impl FnMut(&Path, &Row) -> bool,
+    mut keep_going: impl FnMut(&Path, &Row) -> bool,
 ) -> Result<(), StoreError> {
-    let mut damaged = None;
+    let mut failure = None;
     turn.scan(Space::Rows, from, to, &mut |key, value| match (parse_row_key(key), decode::<Row>(value, "a row")) {
         (Some((_, _, _, path)), Ok(row)) => {
-            let more = goes_on(&path, &row);
+            let more = keep_going(&path, &row);
             rows.push((path, row));
             more
         }
         (None, _) => {
-            damaged = Some(corrupt("a row key"));
+            failure = Some(corrupt("a row key"));
             false
         }
         (_, Err(error)) => {
-            damaged = Some(error);
+            failure = Some(error);
             false
         }
     })?;
-    match damaged {
+    match failure {
         Some(error) => Err(error),
         None => Ok(()),
     }
@@ -465,7 +465,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::objects::Objects;
+    use super::super::object_cache::Objects;
     use super::super::packed::digest;
     use super::*;
     use crate::data::id::{Dot, Incarnation, OpId};
@@ -535,7 +535,7 @@ mod tests {
         Delete(usize, Path),
         /// Discards the first key's whole partition.
         Forget,
-        Look,
+        Read,
         /// Commits the current batch.
         Commit,
         /// Commits the current batch and starts a new replica on the same store.
@@ -547,7 +547,7 @@ mod tests {
             8 => (0..3_usize, path(), row()).prop_map(|(key, path, row)| Step::Put(key, path, row)),
             4 => (0..3_usize, path()).prop_map(|(key, path)| Step::Delete(key, path)),
             1 => Just(Step::Forget),
-            3 => Just(Step::Look),
+            3 => Just(Step::Read),
             3 => Just(Step::Commit),
             1 => Just(Step::Restart),
         ]
@@ -558,7 +558,7 @@ mod tests {
         /// change is committed or not. If replicas disagreed on which rows a scope covers, a merge would treat the
         /// missing row as removed.
         #[test]
-        fn a_scope_is_read_alike_in_every_way(
+        fn reads_do_not_depend_on_cache_or_commit_state(
             steps in proptest::collection::vec(step(), 1..60),
             scopes in Just(scopes()).prop_shuffle(),
             objects_bytes in proptest::sample::select(vec![0, 2 << 10, 1 << 20]),
@@ -570,12 +570,12 @@ mod tests {
             let forgotten = replica.partition_of(&keys[0]);
             let mut models = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
             let mut turn = Turn::new(&store as &dyn Storage);
-            for step in steps.into_iter().chain([Step::Look, Step::Commit, Step::Look, Step::Look]) {
+            for step in steps.into_iter().chain([Step::Read, Step::Commit, Step::Read, Step::Read]) {
                 match step {
                     Step::Put(key, path, row) => {
                         let partition = replica.partition_of(&keys[key]);
                         replica.state(&turn, partition).unwrap();
-                        replica.saw(partition, &prefixes[key], path.component);
+                        replica.record_component(partition, &prefixes[key], path.component);
                         turn.put(Space::Rows, row_key(&prefixes[key], &path), codec::encode(&row));
                         models[key].insert(path, row);
                     }
@@ -592,7 +592,7 @@ mod tests {
                             }
                         }
                     }
-                    Step::Look => {
+                    Step::Read => {
                         for (key, model) in keys.iter().zip(&models) {
                             for scope in &scopes {
                                 let wanted = model.iter().filter(|(path, _)| scope.covers(path));

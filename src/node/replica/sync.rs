@@ -24,7 +24,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
 
-use super::keys::{dead_key, log_key, log_range, upper_bound};
+use super::keys::{dead_key, log_key, log_range, parse_log_key, upper_bound};
 use super::{LogEntry, Replica, Turn, decode, get_row};
 
 /// The largest number of log entries trimmed with point deletes. Beyond it, one range delete is cheaper.
@@ -46,7 +46,7 @@ impl Replica {
     ///
     /// An entry with a dot of this incarnation that was never allocated here proves local data loss. It is skipped and
     /// sets [`Replica::amnesia`].
-    pub fn take_log_rows(
+    pub fn apply_log_page(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -69,7 +69,7 @@ impl Replica {
                     turn.delete(Space::Rows, row_key(&prefix, &path));
                 }
                 if !known {
-                    self.join_named(turn, partition, &prefix, &path, row.clone(), &entry.removes)?;
+                    self.join_received_row(turn, partition, &prefix, &path, row.clone(), &entry.removes)?;
                 }
                 brought.extend(row.map(|row| (entry.key.clone(), path.clone(), row)));
                 paths.push(path);
@@ -84,13 +84,13 @@ impl Replica {
                 tally: entry.tally,
                 made: entry.made,
             };
-            let again = self.comes_again(now, partition, &noted);
+            let again = self.may_be_retry(now, partition, &noted);
             if known {
-                self.name(turn, now, partition, entry.dot, &noted)?;
+                self.attach_op_id(turn, now, partition, entry.dot, &noted)?;
             } else {
-                self.note(turn, now, partition, entry.dot, &noted)?;
+                self.log_dot(turn, now, partition, entry.dot, &noted)?;
             }
-            self.settle_entry(turn, now, partition, entry.dot, &noted, again)?;
+            self.deduplicate_entry(turn, now, partition, entry.dot, &noted, again)?;
         }
         // The rows can contain dots that have no log entry in this page.
         for (key, path, row) in brought {
@@ -102,7 +102,7 @@ impl Replica {
     /// Joins a received row into the stored one. Drops the dots in `removes` from the stored row, and the dots known to
     /// be removed from the received row.
     #[allow(clippy::too_many_arguments)]
-    fn join_named(
+    fn join_received_row(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
@@ -135,22 +135,22 @@ impl Replica {
         after: Option<Row>,
     ) -> Result<(), StoreError> {
         if matches!(after, Some(Row::Retried(_))) {
-            self.has_retries(partition);
+            self.mark_retries(partition);
         }
         if let Some(stamp) = after.as_ref().and_then(Row::stamp) {
             let state = self.state(turn, partition)?;
             if stamp.hlc > state.newest {
                 state.newest = stamp.hlc;
-                self.checkpoint(partition);
+                self.schedule_checkpoint(partition);
             }
         }
         match after {
             after if after == before => {}
             Some(row) => {
-                self.watch(turn, partition, &at, path, &row)?;
+                self.index_for_gc(turn, partition, &at, path, &row)?;
                 if let Some(prefix) = row_prefix(&at) {
                     self.state(turn, partition)?;
-                    self.saw(partition, prefix, path.component);
+                    self.record_component(partition, prefix, path.component);
                 }
                 turn.put(Space::Rows, at, codec::encode(&row));
             }
@@ -162,7 +162,7 @@ impl Replica {
     /// Merges a peer's row with the local one using both causal contexts. Returns the locally applied dots that the
     /// merge removed.
     #[allow(clippy::too_many_arguments)]
-    fn join_row(
+    fn merge_row(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
@@ -186,7 +186,7 @@ impl Replica {
     }
 
     /// Applies rows sent by read repair. A row missing from `rows` is never removed.
-    pub fn take_repair(
+    pub fn apply_repair(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -241,14 +241,14 @@ impl Replica {
         let made = row.stamp().map_or(Hlc(0), |stamp| stamp.hlc);
         let news: Vec<(Dot, Vec<Dot>)> = news.into_iter().map(|dot| (dot, row.removed_by(dot).to_vec())).collect();
         let removes: Vec<Dot> = news.iter().flat_map(|(_, removes)| removes.iter().copied()).collect();
-        self.join_named(turn, partition, &key_prefix(partition, key), path, Some(row), &removes)?;
+        self.join_received_row(turn, partition, &key_prefix(partition, key), path, Some(row), &removes)?;
         let news = if self.planted == Planted::RepairsNotSeen { Vec::new() } else { news };
         for (dot, removes) in news {
             let (key, paths) = (key.clone(), vec![path.clone()]);
             let entry = LogEntry { key, paths, removes, puts: true, op_id: None, remember: false, tally: false, made };
-            self.note(turn, now, partition, dot, &entry)?;
+            self.log_dot(turn, now, partition, dot, &entry)?;
         }
-        self.settle_row(turn, now, partition, key, path)
+        self.deduplicate_row(turn, now, partition, key, path)
     }
 
     /// Deletes the log entries covered by `stable`, the dots that every owner has seen. Returns the number of dots
@@ -283,7 +283,7 @@ impl Replica {
                 state.log_start.insert_upto(incarnation, upto);
             }
             self.log_entries -= gone;
-            self.checkpoint(partition);
+            self.schedule_checkpoint(partition);
         }
         Ok(dropped)
     }
@@ -309,7 +309,7 @@ impl Replica {
         };
         let mut page = RowPage { seen, dead, rows: Vec::new(), next: None };
         let mut bytes = 0;
-        let mut damaged = None;
+        let mut failure = None;
         turn.scan(Space::Rows, &from, &upper_bound(&start), &mut |key, value| {
             if bytes > bytes_max {
                 page.next = page.rows.last().map(|(key, _): &(Bytes, Row)| key.clone());
@@ -322,12 +322,12 @@ impl Replica {
                     true
                 }
                 Err(error) => {
-                    damaged = Some(error);
+                    failure = Some(error);
                     false
                 }
             }
         })?;
-        match damaged {
+        match failure {
             Some(error) => Err(error),
             None => Ok(page),
         }
@@ -339,7 +339,7 @@ impl Replica {
     /// Returns the row key after which to continue. That key is before the end of the page if the range holds more than
     /// `bytes_max` bytes of local rows that the peer lacks.
     #[allow(clippy::too_many_arguments)]
-    pub fn take_row_page(
+    pub fn apply_row_page(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -375,12 +375,12 @@ impl Replica {
             if found != partition || at[..] < from[..] || at[..] >= to[..] {
                 continue;
             }
-            if row.is_none() && self.tells_an_end(turn, now, partition, &at, &path)? {
+            if row.is_none() && self.is_expired_generation(turn, now, partition, &at, &path)? {
                 continue;
             }
             let prefix = key_prefix(partition, &key);
-            let removes = self.join_row(turn, partition, &prefix, &path, row, &mine, theirs)?;
-            self.settle_row(turn, now, partition, &key, &path)?;
+            let removes = self.merge_row(turn, partition, &prefix, &path, row, &mine, theirs)?;
+            self.deduplicate_row(turn, now, partition, &key, &path)?;
             if !removes.is_empty() {
                 gone.entry(key).or_default().push(Effect { path, removes, put: None });
             }
@@ -388,7 +388,9 @@ impl Replica {
         // Log the removals as a local mutation. If this sync never finishes, no other log may record which dots were
         // removed.
         for (key, effects) in gone {
-            self.mint(turn, now, &key, None, false, Hlc(0), |mint| vec![Mutation { dot: mint.dot(), effects }])?;
+            self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
+                vec![Mutation { dot: mint.dot(), effects }]
+            })?;
         }
         Ok(next)
     }
@@ -398,7 +400,7 @@ impl Replica {
     ///
     /// The generation's other rows may be in later pages and would become visible again without it, so garbage
     /// collection drops them together. Generation 0 is exempt, because the peer may have reopened it.
-    fn tells_an_end(
+    fn is_expired_generation(
         &mut self,
         turn: &Turn,
         now: Now,
@@ -448,7 +450,7 @@ impl Replica {
             turn.put(Space::Meta, dead_key(partition, *dot), Bytes::new());
         }
         state.version += 1;
-        self.checkpoint(partition);
+        self.schedule_checkpoint(partition);
         self.drop_entries_below_start(turn, partition)
     }
 
@@ -456,15 +458,15 @@ impl Replica {
         let state = self.state(turn, partition)?;
         let start = state.log_start.clone();
         let (from, to) = log_range(partition);
-        let mut doomed = Vec::new();
+        let mut trimmed_keys = Vec::new();
         turn.scan(Space::Log, &from, &to, &mut |key, _| {
-            if super::parse_log_key(key).is_some_and(|dot| start.contains(dot)) {
-                doomed.push(key.to_vec());
+            if parse_log_key(key).is_some_and(|dot| start.contains(dot)) {
+                trimmed_keys.push(key.to_vec());
             }
             true
         })?;
-        let gone = doomed.len() as u64;
-        for key in doomed {
+        let gone = trimmed_keys.len() as u64;
+        for key in trimmed_keys {
             turn.delete(Space::Log, key);
         }
         let state = self.state(turn, partition)?;
@@ -479,7 +481,7 @@ impl Replica {
     pub fn begin_sync(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
         let state = self.state(turn, partition)?;
         let left = std::mem::replace(&mut state.unsure, true);
-        self.checkpoint(partition);
+        self.schedule_checkpoint(partition);
         Ok(left)
     }
 
@@ -504,7 +506,7 @@ impl Replica {
         }
         if next.is_none() {
             self.state(turn, partition)?.unsure = false;
-            self.checkpoint(partition);
+            self.schedule_checkpoint(partition);
         }
         Ok(next)
     }
@@ -528,8 +530,8 @@ mod tests {
     use crate::data::id::Incarnation;
     use crate::data::row::Put;
     use crate::node::floor::Cut;
-    use crate::node::replica::collect::Position;
-    use crate::node::replica::objects::Objects;
+    use crate::node::replica::gc::Position;
+    use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(0);
@@ -540,14 +542,14 @@ mod tests {
     /// Rows that a peer has garbage-collected are removed in bounded batches, and the expiry row outlives the rows that
     /// it hides.
     #[test]
-    fn what_a_peer_has_dropped_goes_some_at_a_time_and_its_deadline_last() {
+    fn full_sync_removes_in_bounded_batches_and_keeps_the_expiry_row() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let (key, life) = (Key::new("set"), Life(5));
         let ends = |stamp: Stamp| (Path::deadline(life), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
         let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life });
-        let minted = replica.mint(&mut turn, NOW, &key, None, false, Hlc(0), |mint| {
+        let minted = replica.build_and_apply(&mut turn, NOW, &key, None, false, Hlc(0), |mint| {
             let puts = std::iter::once(ends(mint.stamp)).chain((0..MEMBERS).map(add));
             let effects = puts.map(|(path, put)| Effect { path, removes: Vec::new(), put: Some(put) });
             effects.map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
@@ -566,10 +568,10 @@ mod tests {
         let (mut after, mut left, mut pages) = (None, MEMBERS + 1, 0);
         loop {
             let (from, rows) = (after.as_ref(), Vec::new());
-            after = replica.take_row_page(&mut turn, NOW, P, &theirs, from, rows, None, PAGE_BYTES).unwrap();
+            after = replica.apply_row_page(&mut turn, NOW, P, &theirs, from, rows, None, PAGE_BYTES).unwrap();
             let held = components(&turn);
             assert!(left - held.len() <= PAGE_BYTES / 20, "{} at once", left - held.len());
-            assert_eq!(held.first(), Some(&Component::Deadline), "what is left has ended");
+            assert_eq!(held.first(), Some(&Component::Deadline), "the remaining members must stay expired");
             (left, pages) = (held.len(), pages + 1);
             if after.is_none() {
                 break;
@@ -582,6 +584,6 @@ mod tests {
         let cut = Cut { floor, began: floor, target: replica.state(&turn, P).unwrap().seen.clone() };
         let mut position = Position::default();
         while !replica.collect(&mut turn, now, P, &cut, &mut position, false).unwrap().done {}
-        assert!(components(&turn).is_empty(), "the collector drops the deadline");
+        assert!(components(&turn).is_empty(), "garbage collection drops the expiry row");
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque}; // lookup only
 
 use serde::{Deserialize, Serialize};
 
-use super::objects::Seeded;
+use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId};
 
 /// The number of IDs per generation. The hash table grows at 7/8 of a power of two, so this fills it exactly.
@@ -90,7 +90,7 @@ impl RecentOps {
             self.generations.push_front(Generation { known, last_us: at_us, oldest_ms: u64::MAX, newest_ms: 0 });
             self.generations.truncate(self.generations_max);
         }
-        let newest = self.generations.front_mut().expect("one was put there just above");
+        let newest = self.generations.front_mut().expect("a generation was pushed above");
         newest.known.insert(op_id, known);
         newest.last_us = newest.last_us.max(at_us);
         newest.oldest_ms = newest.oldest_ms.min(op_id.wall_ms());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_lately_is_known_and_the_rest_is_bounded() {
+    fn keeps_recent_ids_within_its_limit() {
         let mut recent = RecentOps::new(Seeded::new(7));
         let total = (GENERATION_MAX * (GENERATIONS_MAX + 2)) as u64;
         for number in 0..total {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_among_many_knows_what_a_door_may_still_try_again() {
+    fn one_lane_of_many_still_covers_the_retry_period() {
         let mut recent = RecentOps::new(Seeded::new(7));
         recent.divide(64);
         // 25,000 operations per second.
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tally_takes_the_place_of_a_retry_in_whatever_generation() {
+    fn tally_record_replaces_retry_record_in_any_generation() {
         let mut recent = RecentOps::new(Seeded::new(7));
         let first = op_id(0, 5);
         recent.insert(first, known(1, false), 0);

@@ -49,14 +49,13 @@ const STEP_MAX: usize = 256;
 /// The maximum number of TTL generations that one step closes. Each costs a scan of its key, and thousands can expire
 /// per second.
 const CLOSED_MAX: usize = 64;
-/// The delay before retrying a row that something other than the GC watermark keeps from being collected, in
-/// milliseconds.
-const LOOK_AGAIN_MS: u64 = 60_000;
+/// The delay in milliseconds before retrying a row that the GC watermark has passed but that is still needed.
+const RETRY_AFTER_MS: u64 = 60_000;
 /// The maximum size of [`Position::removed_from`]. Once it is full, no generation 0 is reopened in this GC round.
-const NAMED_MAX: usize = 4096;
+const REMOVED_FROM_MAX: usize = 4096;
 
 /// The key of a GC index note and its optional mark.
-type Marked = (Vec<u8>, Option<u64>);
+type Note = (Vec<u8>, Option<u64>);
 
 /// The progress of one garbage-collection round through a partition.
 #[derive(Default)]
@@ -66,7 +65,7 @@ pub struct Position {
     closing: Option<Closing>,
     /// Keys from which this round removed entries by dot. Other owners have not seen those removals yet, so generation
     /// 0 of these keys must not be reopened, even if another note marked it empty earlier.
-    named: BTreeSet<Key>,
+    removed_from: BTreeSet<Key>,
     /// True once all due notes have been examined.
     notes_done: bool,
 }
@@ -77,35 +76,35 @@ struct Closing {
     mark: Option<Hlc>,
     key: Key,
     life: Life,
-    way: Way,
+    mode: CloseMode,
     after: Option<Vec<u8>>,
     /// True if some row cannot be dropped yet, because not all owners have seen it.
-    stays: bool,
+    has_unstable_rows: bool,
     /// True if the scan found an entry that would be live had the generation not expired.
-    content: bool,
+    has_entries: bool,
 }
 
 /// How the scan of a TTL generation treats the rows that it finds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum CloseMode {
     /// Delete them locally.
     Drop,
     /// Remove them by dot, with a mutation that is replicated to the other owners.
-    Name,
+    RemoveByDot,
     /// Only check whether any exist.
-    Look,
+    Inspect,
 }
 
 /// The next action for a GC index note after its row has been evaluated.
-enum Fate {
+enum NoteAction {
     /// Delete the note.
-    Forget,
+    Delete,
     /// Keep the note for the next round.
-    Stay,
+    Keep,
     /// Reschedule the note to this time, in Unix milliseconds.
     Later(u64),
     /// Scan the rows of this key's TTL generation.
-    Close(Key, Life, Way),
+    Close(Key, Life, CloseMode),
 }
 
 /// Counts of the items dropped by one garbage-collection step.
@@ -126,7 +125,7 @@ pub struct Collected {
 
 impl Replica {
     /// Adds a GC index note for a row that is being written, if the row may become collectable.
-    pub(super) fn watch(
+    pub(super) fn index_for_gc(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
@@ -137,10 +136,10 @@ impl Replica {
         let born_with = matches!(row, Row::Register(register) if register.deadline_ms.is_some());
         if (born_with || path.component == Component::Deadline) && !self.state(turn, partition)?.ends {
             self.state(turn, partition)?.ends = true;
-            self.checkpoint(partition);
+            self.schedule_checkpoint(partition);
         }
         let Some(due_ms) = self.due_ms(path, row) else { return Ok(()) };
-        self.note_due(turn, partition, due_ms, at, floor_mark(row))
+        self.note_due(turn, partition, due_ms, at, reset_mark(row))
     }
 
     /// Returns the earliest time at which a row can be collected, or `None` if it never can. 0 means as soon as the GC
@@ -151,7 +150,7 @@ impl Replica {
             Row::Register(register) if register.payload.is_none() => Some(0),
             Row::Register(register) => register.deadline_ms.filter(|_| register.life != Life(0)),
             Row::Deadline(deadline) => {
-                let lasting = if path.life() == Some(Life(0)) { 0 } else { clock_ms + LOOK_AGAIN_MS };
+                let lasting = if path.life() == Some(Life(0)) { 0 } else { clock_ms + RETRY_AFTER_MS };
                 Some(deadline.at_ms.unwrap_or(lasting))
             }
             Row::Counter { tally, floor: Some(floor) } => {
@@ -174,7 +173,7 @@ impl Replica {
         mark: Option<u64>,
     ) -> Result<(), StoreError> {
         let clock_ms = self.clock.last().wall_ms();
-        let due_ms = if due_ms <= clock_ms { 0 } else { coarse(due_ms, clock_ms) };
+        let due_ms = if due_ms <= clock_ms { 0 } else { round_due_time(due_ms, clock_ms) };
         let note = note_key(partition, due_ms, at);
         let new = due_ms > 0 || turn.get(Space::Meta, &note)?.is_none();
         let state = self.state(turn, partition)?;
@@ -186,7 +185,7 @@ impl Replica {
         Ok(())
     }
 
-    fn forget_note(&mut self, turn: &mut Turn, partition: Partition, note: Vec<u8>) -> Result<(), StoreError> {
+    fn delete_note(&mut self, turn: &mut Turn, partition: Partition, note: Vec<u8>) -> Result<(), StoreError> {
         let due_ms = note_parts(&note).map_or(0, |(due_ms, _)| due_ms);
         let state = self.state(turn, partition)?;
         if due_ms == 0 {
@@ -211,20 +210,20 @@ impl Replica {
         let floor = self.clock.tick(now, Hlc(0)).min(Hlc::from_wall_ms(now.wall_ms)).min(upto);
         let state = self.state(turn, partition)?;
         state.promised = state.promised.max(floor);
-        self.checkpoint(partition);
+        self.schedule_checkpoint(partition);
         Ok(floor)
     }
 
     /// Stores a GC watermark that all members have promised. Values that expired before it may be collected, so they
     /// stay expired even if the clock is set back.
     pub fn agree(&self, turn: &mut Turn, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
-        if floor > self.agreed(turn, partition)? {
+        if floor > self.agreed_watermark(turn, partition)? {
             turn.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
         }
         Ok(())
     }
 
-    fn agreed(&self, turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
+    fn agreed_watermark(&self, turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
         let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
         Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
     }
@@ -236,7 +235,7 @@ impl Replica {
         // The clock is normally past every promised watermark, and then no store read is needed.
         let is_behind = self.state(turn, partition)?.promised.wall_ms() > wall_ms;
         let floor = match is_behind && self.planted != Planted::PromiseForgotten {
-            true => self.agreed(turn, partition)?,
+            true => self.agreed_watermark(turn, partition)?,
             false => Hlc(0),
         };
         Ok(AsOf { wall_ms, floor })
@@ -255,7 +254,7 @@ impl Replica {
     ) -> Result<Collected, StoreError> {
         let mut collected = Collected::default();
         if position.closing.is_some() {
-            self.close_on(turn, now, partition, cut, position, &mut collected)?;
+            self.continue_closing(turn, now, partition, cut, position, &mut collected)?;
             return Ok(collected);
         }
         if position.notes_done {
@@ -263,26 +262,35 @@ impl Replica {
         }
         let notes = self.notes(turn, partition, cut, position)?;
         position.notes_done = notes.len() < STEP_MAX;
-        let (mut closed, mut looked) = (0, 0);
+        let (mut closed, mut examined) = (0, 0);
         for (note, mut mark) in notes {
             if closed > 0 {
                 // Closing a generation for another note of the same key may have changed this note.
                 let Some(held) = turn.get(Space::Meta, &note)? else { continue };
                 mark = parse_mark(&held);
             }
-            let fate = self.judge(turn, now, partition, cut, (&note, mark), names, &mut collected)?;
+            let action = self.evaluate_note(turn, now, partition, cut, (&note, mark), names, &mut collected)?;
             position.after = Some(note.clone());
-            match fate {
-                Fate::Stay => {}
-                Fate::Forget => self.forget_note(turn, partition, note)?,
-                Fate::Later(due_ms) => self.put_off(turn, partition, note, due_ms)?,
-                Fate::Close(key, life, way) => {
+            match action {
+                NoteAction::Keep => {}
+                NoteAction::Delete => self.delete_note(turn, partition, note)?,
+                NoteAction::Later(due_ms) => self.reschedule_note(turn, partition, note, due_ms)?,
+                NoteAction::Close(key, life, mode) => {
                     let mark = mark.map(Hlc);
-                    let closing = Closing { note, mark, key, life, way, after: None, stays: false, content: false };
+                    let closing = Closing {
+                        note,
+                        mark,
+                        key,
+                        life,
+                        mode,
+                        after: None,
+                        has_unstable_rows: false,
+                        has_entries: false,
+                    };
                     position.closing = Some(closing);
-                    looked += self.close_on(turn, now, partition, cut, position, &mut collected)?;
+                    examined += self.continue_closing(turn, now, partition, cut, position, &mut collected)?;
                     closed += 1;
-                    if position.closing.is_some() || closed >= CLOSED_MAX || looked >= STEP_MAX {
+                    if position.closing.is_some() || closed >= CLOSED_MAX || examined >= STEP_MAX {
                         // The next step reads the remaining notes again.
                         position.notes_done = false;
                         break;
@@ -293,9 +301,15 @@ impl Replica {
         Ok(collected)
     }
 
-    fn put_off(&mut self, turn: &mut Turn, partition: Partition, note: Vec<u8>, due_ms: u64) -> Result<(), StoreError> {
+    fn reschedule_note(
+        &mut self,
+        turn: &mut Turn,
+        partition: Partition,
+        note: Vec<u8>,
+        due_ms: u64,
+    ) -> Result<(), StoreError> {
         let at = note_parts(&note).map(|(_, at)| at.to_vec()).unwrap_or_default();
-        self.forget_note(turn, partition, note)?;
+        self.delete_note(turn, partition, note)?;
         let due_ms = due_ms.max(self.clock.last().wall_ms() + 1);
         self.note_due(turn, partition, due_ms, &at, None)
     }
@@ -306,7 +320,7 @@ impl Replica {
         partition: Partition,
         cut: &Cut,
         position: &Position,
-    ) -> Result<Vec<Marked>, StoreError> {
+    ) -> Result<Vec<Note>, StoreError> {
         let mut from = position.after.clone().unwrap_or_else(|| tagged(b'g', partition));
         if position.after.is_some() {
             from.push(0);
@@ -322,7 +336,7 @@ impl Replica {
 
     /// Evaluates the row that a due note points to. Drops the row directly if no scan of its key is needed.
     #[allow(clippy::too_many_arguments)]
-    fn judge(
+    fn evaluate_note(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -331,18 +345,20 @@ impl Replica {
         (note, mark): (&[u8], Option<u64>),
         names: bool,
         collected: &mut Collected,
-    ) -> Result<Fate, StoreError> {
-        let Some((_, at)) = note_parts(note) else { return Ok(Fate::Forget) };
+    ) -> Result<NoteAction, StoreError> {
+        let Some((_, at)) = note_parts(note) else { return Ok(NoteAction::Delete) };
         let (Some((_, _, key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) else {
-            return Ok(Fate::Forget);
+            return Ok(NoteAction::Delete);
         };
-        let settled = |row: &Row| row.dots().iter().all(|dot| cut.target.contains(*dot));
+        let is_stable = |row: &Row| row.dots().iter().all(|dot| cut.target.contains(*dot));
         let below = |stamp: Option<crate::data::clock::Stamp>| stamp.is_none_or(|stamp| stamp.hlc < cut.floor);
-        if !settled(&row) || !below(row.stamp()) {
+        if !is_stable(&row) || !below(row.stamp()) {
             return Ok(match &row {
                 // A newer value without an expiry has replaced the row and needs no note.
-                Row::Register(register) if register.payload.is_some() && register.deadline_ms.is_none() => Fate::Forget,
-                _ => Fate::Stay,
+                Row::Register(register) if register.payload.is_some() && register.deadline_ms.is_none() => {
+                    NoteAction::Delete
+                }
+                _ => NoteAction::Keep,
             });
         }
         let floor_ms = cut.floor.wall_ms();
@@ -352,10 +368,10 @@ impl Replica {
             Row::Register(register) if register.payload.is_none() => {
                 let state = self.state(turn, partition)?;
                 state.dropped = state.dropped.max(register.stamp.hlc);
-                self.checkpoint(partition);
+                self.schedule_checkpoint(partition);
                 turn.delete(Space::Rows, at.to_vec());
                 collected.delete_rows += 1;
-                Fate::Forget
+                NoteAction::Delete
             }
             Row::Register(register) => {
                 let ends_ms = match deadline_of(register.life)? {
@@ -365,49 +381,49 @@ impl Replica {
                 };
                 match ends_ms {
                     Some(ends_ms) if ends_ms < floor_ms && register.stamp.hlc < cut.floor => {
-                        let counted = register.life != Life(0) && self.is_counted(turn, &key, register.life)?;
+                        let counted = register.life != Life(0) && self.has_live_counter(turn, &key, register.life)?;
                         match (counted, names) {
-                            (false, _) => Fate::Close(key, register.life, Way::Drop),
-                            (true, true) => Fate::Close(key, register.life, Way::Name),
-                            (true, false) => Fate::Later(now.wall_ms.max(floor_ms) + LOOK_AGAIN_MS),
+                            (false, _) => NoteAction::Close(key, register.life, CloseMode::Drop),
+                            (true, true) => NoteAction::Close(key, register.life, CloseMode::RemoveByDot),
+                            (true, false) => NoteAction::Later(now.wall_ms.max(floor_ms) + RETRY_AFTER_MS),
                         }
                     }
-                    Some(ends_ms) => Fate::Later(ends_ms),
-                    None => Fate::Forget,
+                    Some(ends_ms) => NoteAction::Later(ends_ms),
+                    None => NoteAction::Delete,
                 }
             }
             Row::Deadline(deadline) => {
-                let Some(life) = path.life() else { return Ok(Fate::Forget) };
+                let Some(life) = path.life() else { return Ok(NoteAction::Delete) };
                 match deadline.at_ms {
                     // The watermark may have been promised while all clocks were ahead.
-                    Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => Fate::Later(at_ms),
-                    Some(_) if life != Life(0) => Fate::Close(key, life, Way::Drop),
+                    Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
+                    Some(_) if life != Life(0) => NoteAction::Close(key, life, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if life == Life(0) => {
                         turn.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
-                        Fate::Forget
+                        NoteAction::Delete
                     }
-                    None => Fate::Close(key, life, Way::Look),
-                    Some(_) if names => Fate::Close(key, life, Way::Name),
-                    Some(_) => Fate::Later(now.wall_ms.max(floor_ms) + LOOK_AGAIN_MS),
+                    None => NoteAction::Close(key, life, CloseMode::Inspect),
+                    Some(_) if names => NoteAction::Close(key, life, CloseMode::RemoveByDot),
+                    Some(_) => NoteAction::Later(now.wall_ms.max(floor_ms) + RETRY_AFTER_MS),
                 }
             }
             Row::Counter { tally, floor: Some(floor) } => {
                 let live = tally_is_live(tally, &Some(*floor));
                 let strips = tally.is_some_and(|tally| floor.upto <= tally.run);
                 if live && !strips {
-                    return Ok(Fate::Forget);
+                    return Ok(NoteAction::Delete);
                 }
                 // A later reset has raised the baseline, and the increments that it removed may still be retried.
                 if mark != Some(floor.upto) {
-                    self.watch(turn, partition, at, &path, &row)?;
-                    return Ok(Fate::Forget);
+                    self.index_for_gc(turn, partition, at, &path, &row)?;
+                    return Ok(NoteAction::Delete);
                 }
-                if self.is_claimed(turn, partition, &key, &path)? {
-                    let again_ms = self.clock.last().wall_ms().max(now.wall_ms) + LOOK_AGAIN_MS;
+                if self.is_linked_to_retry(turn, partition, &key, &path)? {
+                    let again_ms = self.clock.last().wall_ms().max(now.wall_ms) + RETRY_AFTER_MS;
                     self.note_due(turn, partition, again_ms, at, mark)?;
-                    return Ok(Fate::Forget);
+                    return Ok(NoteAction::Delete);
                 }
                 collected.counter_rows += 1;
                 match tally.filter(|_| live) {
@@ -417,27 +433,27 @@ impl Replica {
                     }
                     None => turn.delete(Space::Rows, at.to_vec()),
                 }
-                Fate::Forget
+                NoteAction::Delete
             }
             Row::Retried(retried) if retried.removed => {
-                let (Some(life), Some(op_id)) = (path.life(), path.op_id()) else { return Ok(Fate::Forget) };
+                let (Some(life), Some(op_id)) = (path.life(), path.op_id()) else { return Ok(NoteAction::Delete) };
                 let retry_ms = op_id.wall_ms().saturating_add(self.op_id_window_ms);
                 if retry_ms >= floor_ms {
-                    return Ok(Fate::Later(retry_ms));
+                    return Ok(NoteAction::Later(retry_ms));
                 }
                 for dot in &retried.tallies {
                     let at = row_key(&prefix, &Path::tally(path.field().as_deref(), life, dot.incarnation));
                     if let Some(Row::Counter { tally, floor }) = get_row(turn, &at)?
                         && tally_holds(&tally, &floor, dot.counter) == crate::data::row::Holds::Live
                     {
-                        return Ok(Fate::Later(now.wall_ms.max(floor_ms) + LOOK_AGAIN_MS));
+                        return Ok(NoteAction::Later(now.wall_ms.max(floor_ms) + RETRY_AFTER_MS));
                     }
                 }
                 turn.delete(Space::Rows, at.to_vec());
                 collected.counter_rows += 1;
-                Fate::Forget
+                NoteAction::Delete
             }
-            _ => Fate::Forget,
+            _ => NoteAction::Delete,
         })
     }
 
@@ -446,32 +462,38 @@ impl Replica {
     /// Only the register stores their expiry. A node that has already collected the register can overwrite the value
     /// without resetting the counter, and the contributions would then stay forever. So one owner removes them with a
     /// replicated mutation before any owner drops the register.
-    fn is_counted(&mut self, turn: &Turn, key: &Key, life: Life) -> Result<bool, StoreError> {
+    fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Life) -> Result<bool, StoreError> {
         let rows = self.read(turn, key, &Scope::Text)?;
-        let mut parts = rows.iter().filter_map(|(path, row)| of_life(path, row, life));
-        Ok(parts.any(|part| part.counts && part.content))
+        let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
+        Ok(parts.any(|part| part.counts && part.has_entries))
     }
 
     /// Returns true if a retried-increment row refers to the tally at `path`. The tally's row is then needed to decide
     /// whether that increment counts.
-    fn is_claimed(&self, turn: &Turn, partition: Partition, key: &Key, path: &Path) -> Result<bool, StoreError> {
+    fn is_linked_to_retry(
+        &self,
+        turn: &Turn,
+        partition: Partition,
+        key: &Key,
+        path: &Path,
+    ) -> Result<bool, StoreError> {
         let component = if path.component == Component::Counter { Component::Retry } else { Component::FieldRetry };
         let Some((shared, incarnation)) = path.member.split_last_chunk::<8>() else { return Ok(false) };
         let incarnation = u64::from_be_bytes(*incarnation);
         let from = row_key(&key_prefix(partition, key), &Path::new(component, Bytes::copy_from_slice(shared)));
         let mut claimed = false;
-        let mut damaged = None;
+        let mut failure = None;
         turn.scan(Space::Rows, &from, &upper_bound(&from), &mut |_, value| {
             match decode::<Row>(value, "a row") {
                 Ok(Row::Retried(retried)) => {
                     claimed = retried.tallies.iter().any(|dot| dot.incarnation.0 == incarnation);
                 }
                 Ok(_) => {}
-                Err(error) => damaged = Some(error),
+                Err(error) => failure = Some(error),
             }
-            !claimed && damaged.is_none()
+            !claimed && failure.is_none()
         })?;
-        match damaged {
+        match failure {
             Some(error) => Err(error),
             None => Ok(claimed),
         }
@@ -479,7 +501,7 @@ impl Replica {
 
     /// Processes the next rows of the generation being closed, and its expiry after the last row. Returns the number of
     /// rows examined.
-    fn close_on(
+    fn continue_closing(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -495,48 +517,48 @@ impl Replica {
             from.push(0);
         }
         let mut rows: Vec<(Vec<u8>, Path, Row)> = Vec::new();
-        let mut damaged = None;
+        let mut failure = None;
         turn.scan(Space::Rows, &from, &upper_bound(&prefix), &mut |at, value| {
             match (parse_row_key(at), decode::<Row>(value, "a row")) {
                 (Some((_, _, _, path)), Ok(row)) => rows.push((at.to_vec(), path, row)),
-                (None, _) => damaged = Some(super::corrupt("a row key")),
-                (_, Err(error)) => damaged = Some(error),
+                (None, _) => failure = Some(super::corrupt("a row key")),
+                (_, Err(error)) => failure = Some(error),
             }
-            rows.len() < STEP_MAX && damaged.is_none()
+            rows.len() < STEP_MAX && failure.is_none()
         })?;
-        if let Some(error) = damaged {
+        if let Some(error) = failure {
             return Err(error);
         }
-        let (ended, looked) = (rows.len() < STEP_MAX, rows.len());
+        let (ended, examined) = (rows.len() < STEP_MAX, rows.len());
         closing.after = rows.last().map(|(at, ..)| at.clone()).or(closing.after);
         let mut effects = Vec::new();
         let mut floors = Vec::new();
         for (at, path, row) in rows {
-            let Some(part) = of_life(&path, &row, closing.life) else { continue };
-            closing.content |= part.content;
-            if closing.way == Way::Look || part.carries {
+            let Some(part) = generation_part(&path, &row, closing.life) else { continue };
+            closing.has_entries |= part.has_entries;
+            if closing.mode == CloseMode::Inspect || part.stores_expiry {
                 continue;
             }
             if !part.dots.iter().all(|dot| cut.target.contains(*dot)) {
-                closing.stays = true;
+                closing.has_unstable_rows = true;
                 continue;
             }
-            match closing.way {
-                Way::Drop => {
+            match closing.mode {
+                CloseMode::Drop => {
                     collected.expired_rows += 1;
                     match row.without(&part.dots).filter(|_| !part.counts) {
                         Some(rest) => turn.put(Space::Rows, at, codec::encode(&rest)),
                         None => turn.delete(Space::Rows, at),
                     }
                 }
-                Way::Name if !part.content => {}
-                Way::Name if part.counts => floors.extend(plan::floor(&path, &row)),
+                CloseMode::RemoveByDot if !part.has_entries => {}
+                CloseMode::RemoveByDot if part.counts => floors.extend(plan::floor(&path, &row)),
                 _ => effects.push(Effect { path, removes: part.dots, put: None }),
             }
         }
         collected.expired_rows += effects.len() as u64;
         if !effects.is_empty() || !floors.is_empty() {
-            self.mint(turn, now, &closing.key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(turn, now, &closing.key, None, false, Hlc(0), |mint| {
                 // Each write needs its own dot: a mutation may write at most one entry.
                 let floors = floors.into_iter().map(|floor| vec![floor]);
                 let all = floors.chain((!effects.is_empty()).then_some(effects));
@@ -545,20 +567,21 @@ impl Replica {
         }
         if !ended {
             position.closing = Some(closing);
-            return Ok(looked);
+            return Ok(examined);
         }
-        if closing.way == Way::Name {
-            if closing.content && position.named.len() < NAMED_MAX {
-                position.named.insert(closing.key.clone());
+        if closing.mode == CloseMode::RemoveByDot {
+            if closing.has_entries && position.removed_from.len() < REMOVED_FROM_MAX {
+                position.removed_from.insert(closing.key.clone());
             }
-            closing.content |= position.named.len() >= NAMED_MAX || position.named.contains(&closing.key);
+            closing.has_entries |=
+                position.removed_from.len() >= REMOVED_FROM_MAX || position.removed_from.contains(&closing.key);
         }
-        self.close(turn, now, partition, cut, closing, collected)?;
-        Ok(looked)
+        self.finish_closing(turn, now, partition, cut, closing, collected)?;
+        Ok(examined)
     }
 
     /// Finishes closing a TTL generation after all its rows have been examined.
-    fn close(
+    fn finish_closing(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -567,13 +590,13 @@ impl Replica {
         closing: Closing,
         collected: &mut Collected,
     ) -> Result<(), StoreError> {
-        let Closing { note, mark, key, life, way, stays, content, .. } = closing;
+        let Closing { note, mark, key, life, mode, has_unstable_rows, has_entries, .. } = closing;
         let prefix = key_prefix(partition, &key);
         let deadline_at = row_key(&prefix, &Path::deadline(life));
         let clock_ms = self.clock.last().wall_ms().max(now.wall_ms);
-        match way {
-            Way::Drop if stays => Ok(()),
-            Way::Drop => {
+        match mode {
+            CloseMode::Drop if has_unstable_rows => Ok(()),
+            CloseMode::Drop => {
                 let register_at = row_key(&prefix, &Path::new(Component::Register, Bytes::new()));
                 if let Some(Row::Register(register)) = get_row(turn, &register_at)?
                     && register.life == life
@@ -584,7 +607,7 @@ impl Replica {
                     }
                     let state = self.state(turn, partition)?;
                     state.dropped = state.dropped.max(register.stamp.hlc);
-                    self.checkpoint(partition);
+                    self.schedule_checkpoint(partition);
                     turn.delete(Space::Rows, register_at);
                     collected.expired_rows += 1;
                 }
@@ -592,39 +615,39 @@ impl Replica {
                     turn.delete(Space::Rows, deadline_at);
                     collected.deadlines += 1;
                 }
-                self.forget_note(turn, partition, note)
+                self.delete_note(turn, partition, note)
             }
-            Way::Look if content => self.put_off(turn, partition, note, clock_ms + LOOK_AGAIN_MS),
+            CloseMode::Inspect if has_entries => self.reschedule_note(turn, partition, note, clock_ms + RETRY_AFTER_MS),
             // The generation is empty, so its "never expires" row can go, unless an expiry was set during the scan.
-            Way::Look => match get_row(turn, &deadline_at)? {
+            CloseMode::Inspect => match get_row(turn, &deadline_at)? {
                 Some(Row::Deadline(Deadline { dot, stamp, at_ms: None }))
                     if cut.target.contains(dot) && stamp.hlc < cut.floor =>
                 {
                     turn.delete(Space::Rows, deadline_at);
                     collected.deadlines += 1;
-                    self.forget_note(turn, partition, note)
+                    self.delete_note(turn, partition, note)
                 }
                 _ => Ok(()),
             },
             // The entries were just removed by dot, or will be once all owners have seen them. The generation is not
             // yet empty everywhere.
-            Way::Name if content => {
+            CloseMode::RemoveByDot if has_entries => {
                 if mark.is_some() {
                     turn.put(Space::Meta, note, Bytes::new());
                 }
                 Ok(())
             }
             // Ignore a mark that was set while the clock was ahead.
-            Way::Name => match mark.filter(|mark| *mark <= self.clock.last()) {
+            CloseMode::RemoveByDot => match mark.filter(|mark| *mark <= self.clock.last()) {
                 // The generation was already empty before this round began, so all owners have seen the last removal.
                 mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == Planted::LifeReopenedEarly => {
-                    self.mint(turn, now, &key, None, false, Hlc(0), |mint| {
+                    self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
                         let effect = Effect { path: Path::deadline(life), removes: Vec::new(), put };
                         vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
                     })?;
                     collected.reopened += 1;
-                    self.forget_note(turn, partition, note)
+                    self.delete_note(turn, partition, note)
                 }
                 Some(_) => Ok(()),
                 None => {
@@ -659,7 +682,7 @@ impl Replica {
         }
         if collected.done {
             let state = self.state(turn, partition)?;
-            (state.due_first_ms, state.op_first_ms) = firsts(turn, partition)?;
+            (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
         }
         Ok(collected)
     }
@@ -670,7 +693,7 @@ fn parse_mark(note: &[u8]) -> Option<u64> {
 }
 
 /// Returns the mark for a counter row's note: the last dot counter that its reset covers.
-fn floor_mark(row: &Row) -> Option<u64> {
+fn reset_mark(row: &Row) -> Option<u64> {
     match row {
         Row::Counter { floor, .. } => floor.map(|floor| floor.upto),
         _ => None,
@@ -679,22 +702,22 @@ fn floor_mark(row: &Row) -> Option<u64> {
 
 /// Returns the dots of a row's entries that would be live if the TTL generation `life` had not expired.
 pub fn content_of(path: &Path, row: &Row, life: Life) -> Vec<crate::data::id::Dot> {
-    of_life(path, row, life).filter(|part| part.content).map(|part| part.dots).unwrap_or_default()
+    generation_part(path, row, life).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
 }
 
 /// The part of a row that belongs to one TTL generation.
-struct Part {
+struct GenerationPart {
     dots: Vec<crate::data::id::Dot>,
     /// True if the row stores the generation's expiry, and so must be dropped last.
-    carries: bool,
+    stores_expiry: bool,
     /// True for a counter row, which belongs to the generation as a whole.
     counts: bool,
     /// True if some entry would be live had the generation not expired.
-    content: bool,
+    has_entries: bool,
 }
 
-fn of_life(path: &Path, row: &Row, life: Life) -> Option<Part> {
-    let (dots, carries, counts, content) = match row {
+fn generation_part(path: &Path, row: &Row, life: Life) -> Option<GenerationPart> {
+    let (dots, stores_expiry, counts, has_entries) = match row {
         Row::Register(register) => {
             let mine = register.life == life && register.payload.is_some();
             // Generation 0 never stores its expiry in the register.
@@ -722,12 +745,12 @@ fn of_life(path: &Path, row: &Row, life: Life) -> Option<Part> {
             ((sibling.life == life).then_some(sibling.dot).into_iter().collect::<Vec<_>>(), false, false, true)
         }
     };
-    (!dots.is_empty()).then_some(Part { dots, carries, counts, content })
+    (!dots.is_empty()).then_some(GenerationPart { dots, stores_expiry, counts, has_entries })
 }
 
 /// Rounds a due time up, more coarsely the further away it is, so that a key whose expiry moves with every write leaves
 /// few notes.
-fn coarse(due_ms: u64, clock_ms: u64) -> u64 {
+fn round_due_time(due_ms: u64, clock_ms: u64) -> u64 {
     let step = (due_ms.saturating_sub(clock_ms) / 8).max(1_000).next_power_of_two();
     due_ms.saturating_add(step) / step * step
 }
@@ -753,12 +776,12 @@ pub(super) fn load(turn: &Turn, partition: Partition, state: &mut PartitionState
         true
     })?;
     state.garbage = count;
-    (state.due_first_ms, state.op_first_ms) = firsts(turn, partition)?;
+    (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
     Ok(())
 }
 
 /// Returns the earliest nonzero due time in the GC index and the creation time of the oldest stored operation ID.
-fn firsts(turn: &Turn, partition: Partition) -> Result<(u64, u64), StoreError> {
+fn earliest_times(turn: &Turn, partition: Partition) -> Result<(u64, u64), StoreError> {
     let (mut due_ms, mut op_ms) = (u64::MAX, u64::MAX);
     let end = upper_bound(&tagged(b'g', partition));
     turn.scan(Space::Meta, &note_key(partition, 1, &[]), &end, &mut |key, _| {
@@ -783,7 +806,7 @@ mod tests {
     use crate::data::clock::Stamp;
     use crate::data::decimal::Decimal;
     use crate::data::id::{Dot, Incarnation};
-    use crate::node::replica::objects::Objects;
+    use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(0);
@@ -793,7 +816,7 @@ mod tests {
     }
 
     fn put(replica: &mut Replica, turn: &mut Turn, now: Now, path: &Path, put: impl Fn(Stamp) -> Put) -> Dot {
-        let delta = replica.mint(turn, now, &Key::new("k"), None, false, Hlc(0), |mint| {
+        let delta = replica.build_and_apply(turn, now, &Key::new("k"), None, false, Hlc(0), |mint| {
             let effect = Effect { path: path.clone(), removes: Vec::new(), put: Some(put(mint.stamp)) };
             vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
         });
@@ -812,7 +835,7 @@ mod tests {
 
     /// The scan starts because the expiry row says "never". An expiry set during the scan must not be deleted with it.
     #[test]
-    fn a_life_that_is_given_an_end_while_its_rows_are_looked_at_keeps_it() {
+    fn expiry_set_during_a_gc_scan_survives() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
@@ -822,10 +845,10 @@ mod tests {
             let member = Path::new(Component::Member, number.to_string());
             put(&mut replica, &mut turn, after(0), &member, |_| Put::Birth { life: Life(0) });
         }
-        let now = after(2 * LOOK_AGAIN_MS);
+        let now = after(2 * RETRY_AFTER_MS);
         let (cut, mut position) = (cut(&replica, now), Position::default());
         replica.collect(&mut turn, now, P, &cut, &mut position, true).unwrap();
-        assert!(position.closing.is_some(), "there are more rows to look at");
+        assert!(position.closing.is_some(), "the scan needs another step");
         let at_ms = Some(now.wall_ms + 5_000);
         put(&mut replica, &mut turn, now, &path, |stamp| Put::Deadline { stamp, at_ms });
         collect_all(&mut replica, &mut turn, now, &cut, position);
@@ -835,7 +858,7 @@ mod tests {
 
     /// The note of an earlier reset must not cause a later reset of the same counter to be dropped early.
     #[test]
-    fn the_floor_of_a_count_stands_for_as_long_as_an_operation_is_remembered() {
+    fn counter_reset_is_kept_for_the_retry_window() {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
@@ -856,10 +879,10 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_moved_with_every_write_leaves_few_notes() {
+    fn sliding_expiry_leaves_few_index_notes() {
         for ttl_ms in [2_000, 60_000, 3_600_000] {
             let mut notes: Vec<u64> =
-                (0..ttl_ms).step_by(100).map(|clock_ms| coarse(clock_ms + ttl_ms, clock_ms)).collect();
+                (0..ttl_ms).step_by(100).map(|clock_ms| round_due_time(clock_ms + ttl_ms, clock_ms)).collect();
             assert!(notes.iter().enumerate().all(|(at, due_ms)| *due_ms > at as u64 * 100 + ttl_ms));
             notes.dedup();
             assert!(notes.len() <= 17, "{} notes for {ttl_ms} ms", notes.len());

@@ -12,9 +12,9 @@ const WORDS: usize = 8;
 
 /// One bit per key-hash bucket, set once any row other than a register has been written there. Bits are never cleared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Mixed([u64; WORDS]);
+pub struct TypeFilter([u64; WORDS]);
 
-impl Mixed {
+impl TypeFilter {
     /// Returns true if the key with this row-key prefix may have a row other than a register.
     pub fn has(&self, prefix: &[u8]) -> bool {
         let (word, bit) = place(prefix);

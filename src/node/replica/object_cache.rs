@@ -240,20 +240,20 @@ mod tests {
     }
 
     #[test]
-    fn a_mask_never_forgets_a_component_and_rows_go_with_what_changes() {
+    fn masks_only_grow_and_cached_rows_follow_writes() {
         let mut objects = Objects::new(1 << 20, 7);
-        let held = |objects: &Objects, prefix: &[u8]| match &objects.get(prefix).expect("remembered").held {
+        let held = |objects: &Objects, prefix: &[u8]| match &objects.get(prefix).expect("a cached object").held {
             Held::All(rows) => Some(rows.clone()),
             _ => None,
         };
         assert!(objects.get(b"a").is_none());
         objects.saw(b"a", Component::Member);
-        assert!(objects.get(b"a").is_none(), "one sighting does not make a mask");
+        assert!(objects.get(b"a").is_none(), "a single write must not create a mask");
         objects.remember(b"a", Mask::default(), Held::All(Packed::default()));
         objects.saw(b"a", Component::Member);
-        assert!(objects.get(b"a").expect("remembered").mask.has_any(&[Component::Member]));
+        assert!(objects.get(b"a").expect("a cached object").mask.has_any(&[Component::Member]));
         objects.changed(b"a", Component::Member, b"m", Some(b"row"), false);
-        assert!(held(&objects, b"a").is_some(), "there was nothing before");
+        assert!(held(&objects, b"a").is_some(), "the object was cached as empty");
         let read = Packed::default().with(Component::Member, b"m", Some(b"row"));
         objects.remember(b"a", Mask::of(Component::Member), Held::All(read.clone()));
         objects.changed(b"a", Component::Member, b"n", Some(b"row"), false);
@@ -274,7 +274,7 @@ mod tests {
             assert_eq!(held(&objects, b"b"), None, "too large");
         }
         objects.changed(b"c", Component::Register, b"", None, true);
-        assert!(objects.get(b"c").is_none(), "nothing is known by a deletion");
+        assert!(objects.get(b"c").is_none(), "a deletion must not create an entry");
         objects.changed(b"c", Component::Register, b"", Some(b"row"), true);
         assert_eq!(held(&objects, b"c"), Some(Packed::default().with(Component::Register, b"", Some(b"row"))));
         objects.clear();
@@ -289,12 +289,12 @@ mod tests {
             objects.changed(&number.to_be_bytes(), Component::Register, b"", Some(&[0; 300]), false);
         }
         assert!(objects.cache.weight() <= 64 << 10);
-        assert!(objects.cache.len() > 100, "and used");
+        assert!(objects.cache.len() > 100, "the capacity is used");
         let read = objects.cache.len();
         for number in 10_000..20_000_u32 {
             objects.changed(&number.to_be_bytes(), Component::Register, b"", Some(&[0; 100]), true);
         }
-        assert!(objects.cache.len() <= read + 1, "what is only written takes no room from what is read");
+        assert!(objects.cache.len() <= read + 1, "writes must not evict entries");
         let mut none = Objects::new(0, 7);
         none.remember(b"a", Mask::default(), Held::All(Packed::default()));
         assert!(none.get(b"a").is_none());

@@ -23,10 +23,10 @@ use crate::storage::{Space, StoreError};
 
 /// The age in milliseconds beyond which an operation may have had an earlier attempt that is no longer in the in-memory
 /// cache.
-const YOUNG_MS: u64 = 5_000;
+const RECENT_ATTEMPT_MS: u64 = 5_000;
 
 /// A retried increment that may also be contained in a tally.
-struct Claim {
+struct Duplicate {
     /// The path of the row that stores the increment under its operation ID.
     path: Path,
     /// The dot that added the increment to the tally.
@@ -38,47 +38,53 @@ struct Claim {
 impl Replica {
     /// Returns true if this increment, which was added to a tally, may have another attempt stored here. Call it before
     /// the entry is logged.
-    pub(super) fn comes_again(&self, now: Now, partition: Partition, noted: &LogEntry) -> bool {
+    pub(super) fn may_be_retry(&self, now: Now, partition: Partition, entry: &LogEntry) -> bool {
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
-        let is_old = |op_id: OpId| op_id.wall_ms().saturating_add(YOUNG_MS) < now.wall_ms;
-        noted.tally && retries && noted.op_id.is_some_and(|op_id| is_old(op_id) || self.knows_recent(op_id))
+        let is_old = |op_id: OpId| op_id.wall_ms().saturating_add(RECENT_ATTEMPT_MS) < now.wall_ms;
+        entry.tally && retries && entry.op_id.is_some_and(|op_id| is_old(op_id) || self.knows_recent(op_id))
     }
 
     /// Returns the possible duplicates created by writing the row at `path`. An increment is a duplicate if it is both
     /// in a tally and in a retry row.
-    fn claims(
+    fn duplicates_of_write(
         &self,
         turn: &Turn,
         partition: Partition,
-        noted: &LogEntry,
+        entry: &LogEntry,
         path: &Path,
         dot: Dot,
         again: bool,
-    ) -> Result<Vec<Claim>, StoreError> {
+    ) -> Result<Vec<Duplicate>, StoreError> {
         if path.op_id().is_some() {
-            return Ok(self.claim(turn, partition, &noted.key, path)?.into_iter().collect());
+            return Ok(self.duplicate_of_retry(turn, partition, &entry.key, path)?.into_iter().collect());
         }
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
-        let counts = noted.tally && matches!(path.component, Component::Counter | Component::FieldCounter);
-        let (Some(op_id), Some(life)) = (noted.op_id.filter(|_| counts && retries), path.life()) else {
+        let counts = entry.tally && matches!(path.component, Component::Counter | Component::FieldCounter);
+        let (Some(op_id), Some(life)) = (entry.op_id.filter(|_| counts && retries), path.life()) else {
             return Ok(Vec::new());
         };
         let field = path.field();
         let lives = match again {
-            true => retried_lives(turn, &key_prefix(partition, &noted.key), field.as_deref())?,
+            true => retry_generations(turn, &key_prefix(partition, &entry.key), field.as_deref())?,
             false => vec![life],
         };
         let at = |other| Path::retry(field.as_deref(), other, op_id);
-        Ok(lives.into_iter().map(|other| Claim { path: at(other), tally: dot, life }).collect())
+        Ok(lives.into_iter().map(|other| Duplicate { path: at(other), tally: dot, life }).collect())
     }
 
     /// If `path` is a retry row whose increment is known to be in a tally too, returns that duplicate.
-    fn claim(&self, turn: &Turn, partition: Partition, key: &Key, path: &Path) -> Result<Option<Claim>, StoreError> {
+    fn duplicate_of_retry(
+        &self,
+        turn: &Turn,
+        partition: Partition,
+        key: &Key,
+        path: &Path,
+    ) -> Result<Option<Duplicate>, StoreError> {
         let (Some(op_id), Some(own)) = (path.op_id(), path.life()) else { return Ok(None) };
         let Some(known) = self.known_op(turn, partition, op_id)?.filter(|known| known.tally) else { return Ok(None) };
         let tally = known.dot;
-        let noted = log_entry(turn, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
-        let mut counted = noted.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
+        let paths = log_entry(turn, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
+        let mut counted = paths.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
         let life = match counted.next().and_then(|path| path.life()) {
             Some(life) => life,
             // The entry was trimmed from the log, so find the generation from the tally rows.
@@ -88,7 +94,7 @@ impl Replica {
                 known.life_of(field.as_deref(), tally).unwrap_or(own)
             }
         };
-        Ok(Some(Claim { path: path.clone(), tally, life }))
+        Ok(Some(Duplicate { path: path.clone(), tally, life }))
     }
 
     /// Links each duplicate's retry row to its tally. The link is an ordinary replicated mutation, so replicas that
@@ -96,8 +102,14 @@ impl Replica {
     ///
     /// If the retry was removed, the tally's copy is removed too. Otherwise a deleted counter would reappear with the
     /// value 0.
-    fn settle(&mut self, turn: &mut Turn, now: Now, key: &Key, claims: Vec<Claim>) -> Result<(), StoreError> {
-        for Claim { path, tally, life } in claims {
+    fn link_duplicates(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        key: &Key,
+        duplicates: Vec<Duplicate>,
+    ) -> Result<(), StoreError> {
+        for Duplicate { path, tally, life } in duplicates {
             let prefix = key_prefix(self.partition_of(key), key);
             let Some(Row::Retried(retried)) = get_row(turn, &row_key(&prefix, &path))? else { continue };
             let Some(op_id) = path.op_id() else { continue };
@@ -110,18 +122,18 @@ impl Replica {
                 _ => None,
             };
             let at = Path::retry(field.as_deref(), life, op_id);
-            let (mut is_told, mut is_removed) = (retried.tallies.contains(&tally), retried.removed);
+            let (mut is_linked, mut is_removed) = (retried.tallies.contains(&tally), retried.removed);
             if at != path {
                 // The tally is in another generation, where a link is needed only while the increment is live in it.
                 if held.is_none() {
                     continue;
                 }
-                let told = match get_row(turn, &row_key(&prefix, &at))? {
-                    Some(Row::Retried(told)) => Some(told),
+                let link = match get_row(turn, &row_key(&prefix, &at))? {
+                    Some(Row::Retried(link)) => Some(link),
                     _ => None,
                 };
-                is_told = told.as_ref().is_some_and(|told| told.tallies.contains(&tally));
-                is_removed = told.is_some_and(|told| told.removed);
+                is_linked = link.as_ref().is_some_and(|link| link.tallies.contains(&tally));
+                is_removed = link.is_some_and(|link| link.removed);
             }
             let mut effects = Vec::new();
             let mut put = |path: &Path, put: Put| {
@@ -131,18 +143,18 @@ impl Replica {
                 Some(held) if held.holds_only(tally.counter) => {
                     put(&counted, Put::Floor { upto: held.dot.counter, total: held.total });
                     // The reset removes the whole tally, so its generation needs no link.
-                    is_told |= at != path;
+                    is_linked |= at != path;
                 }
                 Some(_) if !is_removed => put(&at, Put::RetriedRemoved { amount: retried.amount }),
                 _ => {}
             }
-            if !is_told {
+            if !is_linked {
                 put(&at, Put::RetriedTallied { amount: retried.amount, tally });
             }
             if effects.is_empty() {
                 continue;
             }
-            self.mint(turn, now, key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(turn, now, key, None, false, Hlc(0), |mint| {
                 effects.into_iter().map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
             })?;
         }
@@ -151,24 +163,24 @@ impl Replica {
 
     /// Deduplicates the increments touched by a log entry that was just applied. `again` is the result of
     /// [`Replica::may_be_retry`].
-    pub(super) fn settle_entry(
+    pub(super) fn deduplicate_entry(
         &mut self,
         turn: &mut Turn,
         now: Now,
         partition: Partition,
         dot: Dot,
-        noted: &LogEntry,
+        entry: &LogEntry,
         again: bool,
     ) -> Result<(), StoreError> {
-        let mut claims = Vec::new();
-        for path in &noted.paths {
-            claims.extend(self.claims(turn, partition, noted, path, dot, again)?);
+        let mut duplicates = Vec::new();
+        for path in &entry.paths {
+            duplicates.extend(self.duplicates_of_write(turn, partition, entry, path, dot, again)?);
         }
-        self.settle(turn, now, &noted.key, claims)
+        self.link_duplicates(turn, now, &entry.key, duplicates)
     }
 
     /// Deduplicates the increment at `path` after its row arrived without a log entry.
-    pub(super) fn settle_row(
+    pub(super) fn deduplicate_row(
         &mut self,
         turn: &mut Turn,
         now: Now,
@@ -176,8 +188,8 @@ impl Replica {
         key: &Key,
         path: &Path,
     ) -> Result<(), StoreError> {
-        match self.claim(turn, partition, key, path)? {
-            Some(claim) => self.settle(turn, now, key, vec![claim]),
+        match self.duplicate_of_retry(turn, partition, key, path)? {
+            Some(claim) => self.link_duplicates(turn, now, key, vec![claim]),
             None => Ok(()),
         }
     }
@@ -185,7 +197,7 @@ impl Replica {
 
 /// Returns the TTL generations in which a counter has retry rows. Costs one seek per generation, however many rows each
 /// has.
-fn retried_lives(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Life>, StoreError> {
+fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Life>, StoreError> {
     let (mut lives, mut next) = (Vec::new(), Some(Life(0)));
     while let Some(from) = next {
         let from = row_key(prefix, &Path::retry(field, from, OpId([0; 16])));
@@ -209,17 +221,17 @@ fn retried_lives(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec
 fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
     let from = row_key(prefix, &Path::tally(field, Life(0), Incarnation(0)));
     let mut rows = BTreeMap::new();
-    let mut damaged = None;
+    let mut failure = None;
     let end = end_of(prefix, [Component::Counter, Component::FieldCounter], field);
     turn.scan(Space::Rows, &from, &end, &mut |at, value| {
         match (parse_row_key(at), decode::<Row>(value, "a row")) {
             (Some((.., path)), Ok(row)) => drop(rows.insert(path, row)),
-            (None, _) => damaged = Some(corrupt("a row key")),
-            (_, Err(error)) => damaged = Some(error),
+            (None, _) => failure = Some(corrupt("a row key")),
+            (_, Err(error)) => failure = Some(error),
         }
-        damaged.is_none()
+        failure.is_none()
     })?;
-    damaged.map_or(Ok(Object { rows }), Err)
+    failure.map_or(Ok(Object { rows }), Err)
 }
 
 /// Returns the exclusive end key of one kind of counter row: component `plain` for a string's counter, or `in_field`

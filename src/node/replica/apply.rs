@@ -1,0 +1,240 @@
+//! Applying a delta to the rows, the causal context and the log, all in the current batch.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::keys::{dead_key, log_key};
+use super::{LogEntry, Replica, Turn, get_row};
+use crate::data::clock::{Hlc, Now, Stamp};
+use crate::data::id::{Dot, Incarnation, Partition};
+use crate::data::mutation::{Delta, Effect, Mutation, apply};
+use crate::data::path::{Component, key_prefix, row_key};
+use crate::data::row::{Put, Row};
+use crate::node::planted::Planted;
+use crate::storage::{Space, StoreError};
+use crate::wire::codec;
+
+/// The result of applying a delta to a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ApplyOutcome {
+    /// Set if the delta lost a last-writer-wins comparison: the timestamp of the newer row.
+    pub newer: Option<Stamp>,
+}
+
+impl Replica {
+    /// Advances the clock to a delta's timestamp `made`. Returns false if the timestamp is more than `bound_ms` in the
+    /// future and the delta must be refused.
+    ///
+    /// A future timestamp is accepted if the partition already holds a row that far ahead, because a write that
+    /// overwrites that row needs a later timestamp.
+    pub fn accepts_timestamp(
+        &mut self,
+        turn: &Turn,
+        now: Now,
+        partition: Partition,
+        made: Hlc,
+        bound_ms: u64,
+    ) -> Result<bool, StoreError> {
+        if self.clock.observe(now, made, bound_ms) {
+            return Ok(true);
+        }
+        // Accepting cannot push this node's timestamps further ahead if its clock, its newest row or its promised GC
+        // watermark is already there.
+        let state = self.state(turn, partition)?;
+        let existing = state.newest.max(state.promised);
+        let reached = self.clock.last().max(existing);
+        Ok(made.wall_ms() <= reached.wall_ms().saturating_add(bound_ms))
+    }
+
+    /// Applies a delta: updates the rows, the causal context and the log in the current batch. `minted` is true if this
+    /// replica has just built the delta.
+    pub fn apply_delta(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        delta: &Delta,
+        minted: bool,
+    ) -> Result<ApplyOutcome, StoreError> {
+        let partition = self.partition_of(&delta.key);
+        let prefix = key_prefix(partition, &delta.key);
+        let me = self.incarnation;
+        let mut outcome = ApplyOutcome::default();
+        // A newer expiry on the same TTL generation does not mean that the value lost to a newer write.
+        let except = delta.puts_a_value().then_some(Component::Deadline);
+        let reserves = minted && self.planted != Planted::DotsUsedTwice;
+        let state = self.state(turn, partition)?;
+        if reserves {
+            // Applying one mutation can create another for counter deduplication, which must not reuse a dot of this
+            // delta.
+            let last = delta.mutations.iter().map(|mutation| mutation.dot.counter).max();
+            state.spent = state.spent.max(last.unwrap_or(0));
+        }
+        for mutation in &delta.mutations {
+            let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
+            let entry = || LogEntry {
+                key: delta.key.clone(),
+                paths: mutation.effects.iter().map(|effect| effect.path.clone()).collect(),
+                removes: mutation.effects.iter().flat_map(|effect| effect.removes.iter().copied()).collect(),
+                puts: mutation.effects.iter().any(|effect| effect.put.is_some()),
+                op_id: delta.op_id,
+                remember: delta.remember,
+                tally: mutation.adds_to_a_tally(),
+                made: delta.made,
+            };
+            if state.seen.contains(mutation.dot) && self.planted != Planted::SeenNotAsked {
+                outcome.newer = outcome.newer.max(self.newer_timestamp(turn, &prefix, mutation, except)?);
+                if delta.op_id.is_some() {
+                    let entry = entry();
+                    let again = self.may_be_retry(now, partition, &entry);
+                    self.attach_op_id(turn, now, partition, mutation.dot, &entry)?;
+                    self.deduplicate_entry(turn, now, partition, mutation.dot, &entry, again)?;
+                }
+                continue;
+            }
+            if mutation.dot.incarnation == me && !minted && mutation.dot.counter > state.spent {
+                self.amnesia = true;
+                continue;
+            }
+            let dead = state.dead.contains(&mutation.dot) && self.planted != Planted::DeadForgotten;
+            for effect in &mutation.effects {
+                let newer = self.apply_effect(turn, partition, &prefix, mutation.dot, effect, dead)?;
+                outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
+            }
+            let entry = entry();
+            let again = self.may_be_retry(now, partition, &entry);
+            self.log_dot(turn, now, partition, mutation.dot, &entry)?;
+            self.deduplicate_entry(turn, now, partition, mutation.dot, &entry, again)?;
+        }
+        let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
+        state.newest = state.newest.max(delta.made);
+        Ok(outcome)
+    }
+
+    /// Adds a dot to the causal context and the log. Dots that it removes and that have not arrived yet become
+    /// pre-removed.
+    pub(super) fn log_dot(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        partition: Partition,
+        dot: Dot,
+        entry: &LogEntry,
+    ) -> Result<(), StoreError> {
+        let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
+        if state.dead.remove(&dot) {
+            turn.delete(Space::Meta, dead_key(partition, dot));
+        }
+        if !state.seen.insert(dot) {
+            return Ok(());
+        }
+        state.version += 1;
+        state.log_entries += 1;
+        self.log_entries += 1;
+        for removed in &entry.removes {
+            if !state.knows(*removed) {
+                state.dead.insert(*removed);
+                turn.put(Space::Meta, dead_key(partition, *removed), Bytes::new());
+            }
+        }
+        turn.put(Space::Log, log_key(partition, dot), codec::encode(entry));
+        self.record_op_id(turn, now, partition, dot, entry)
+    }
+
+    /// Returns the newest row timestamp that beats an already applied mutation. Anti-entropy may deliver a write's row
+    /// before the write itself arrives, and the coordinator still needs to know whether the write lost.
+    fn newer_timestamp(
+        &self,
+        turn: &Turn,
+        prefix: &[u8],
+        mutation: &Mutation,
+        except: Option<Component>,
+    ) -> Result<Option<Stamp>, StoreError> {
+        if self.planted == Planted::SeenNotJudged {
+            return Ok(None);
+        }
+        let mut newest = None;
+        for effect in mutation.effects.iter().filter(|effect| Some(effect.path.component) != except) {
+            let Some(stamp) = effect.put.as_ref().and_then(Put::stamp) else { continue };
+            let row = get_row(turn, &row_key(prefix, &effect.path))?;
+            newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
+        }
+        Ok(newest)
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    fn apply_effect(
+        &mut self,
+        turn: &mut Turn,
+        partition: Partition,
+        prefix: &[u8],
+        dot: Dot,
+        effect: &Effect,
+        dead: bool,
+    ) -> Result<Option<Stamp>, StoreError> {
+        let at = row_key(prefix, &effect.path);
+        let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by the caller");
+        // A register write later than every row in the partition cannot lose, so the old row is not read (invariant 3).
+        let blind = !dead
+            && (self.planted == Planted::BlindBelowNewest
+                || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
+            && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
+        let before = if blind { None } else { get_row(turn, &at)? };
+        if matches!(effect.put, Some(Put::Retried { .. })) {
+            self.mark_retries(partition);
+        }
+        let mut wanted = Cow::Borrowed(effect);
+        match self.planted {
+            Planted::RemovesUnseen if !effect.removes.is_empty() => {
+                wanted.to_mut().removes = before.as_ref().map(Row::removable).unwrap_or_default();
+            }
+            Planted::FloorsRemoveAll => {
+                if let (Some(Put::Floor { upto, total }), Some(Row::Counter { tally: Some(tally), .. })) =
+                    (&mut wanted.to_mut().put, &before)
+                {
+                    (*upto, *total) = (tally.dot.counter, tally.total);
+                }
+            }
+            _ => {}
+        }
+        let had = before.is_some();
+        let applied = apply(&wanted, dot, before, dead);
+        let dropped = self.partitions[partition.0 as usize].as_ref().map_or(Hlc(0), |state| state.dropped);
+        // A write older than a garbage-collected tombstone would lose on any replica that still has the tombstone.
+        let put = effect.put.as_ref().filter(|_| effect.path.component == Component::Register);
+        let stale = put.and_then(Put::stamp).filter(|stamp| stamp.hlc <= dropped);
+        let newer = applied.newer.or(stale.map(|_| Stamp { hlc: dropped, incarnation: Incarnation(0) }));
+        match applied.row {
+            Some(row) => {
+                self.index_for_gc(turn, partition, &at, &effect.path, &row)?;
+                turn.put(Space::Rows, at, codec::encode(&row));
+                self.record_component(partition, prefix, effect.path.component);
+            }
+            None if had => turn.delete(Space::Rows, at),
+            None => {}
+        }
+        Ok(newer)
+    }
+
+    /// Records that the partition holds a retried increment, which turns on increment deduplication for it.
+    pub(super) fn mark_retries(&mut self, partition: Partition) {
+        let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
+        if !std::mem::replace(&mut state.retries, true) {
+            state.checkpoint_due = true;
+            self.due.insert(partition);
+        }
+    }
+
+    /// Records that a row of `component` is being written under the key `prefix`. Every row write must call this.
+    pub(super) fn record_component(&mut self, partition: Partition, prefix: &[u8], component: Component) {
+        self.objects.saw(prefix, component);
+        if component != Component::Register && self.planted != Planted::MixedForgotten {
+            let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
+            let counts_first = component.counts() && !std::mem::replace(&mut state.counted, true);
+            if state.mixed.add(prefix) | counts_first {
+                state.checkpoint_due = true;
+                self.due.insert(partition);
+            }
+        }
+    }
+}

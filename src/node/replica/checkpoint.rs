@@ -1,0 +1,103 @@
+//! The partition checkpoint: the stored part of a partition's state that replaying its log cannot rebuild.
+
+use serde::{Deserialize, Serialize};
+
+use super::keys::checkpoint_key;
+use super::type_filter::TypeFilter;
+use super::{PartitionState, Replica, Turn, decode};
+use crate::data::clock::Hlc;
+use crate::data::context::Context;
+use crate::data::id::{Incarnation, Partition};
+use crate::storage::{Space, StoreError};
+use crate::wire::codec;
+
+/// The stored form of the parts of [`PartitionState`] that cannot be rebuilt from the log.
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    seen: Context,
+    log_start: Context,
+    newest: Hlc,
+    /// A bit set of [`RETRIES`], [`NOTHING_COUNTED`] and [`BOOTSTRAPPING`].
+    marks: u8,
+    ends: bool,
+    mixed: TypeFilter,
+    /// The incarnation that `spent` belongs to. Any other incarnation starts again from zero.
+    spent_incarnation: Incarnation,
+    spent: u64,
+    promised: Hlc,
+    dropped: Hlc,
+    unsure: bool,
+}
+
+const RETRIES: u8 = 1;
+/// Inverted, so that a checkpoint written before this flag existed reads as "may have counters".
+const NOTHING_COUNTED: u8 = 2;
+const BOOTSTRAPPING: u8 = 4;
+
+impl Replica {
+    /// Schedules the partition's checkpoint to be written in the current batch.
+    pub(super) fn schedule_checkpoint(&mut self, partition: Partition) {
+        if let Some(state) = self.partitions[partition.0 as usize].as_deref_mut() {
+            state.checkpoint_due = true;
+            self.due.insert(partition);
+        }
+    }
+
+    /// Adds the scheduled checkpoints to the current batch.
+    pub(super) fn write_checkpoints(&mut self, turn: &mut Turn) {
+        for partition in std::mem::take(&mut self.due) {
+            let state = self.partitions[partition.0 as usize].as_deref_mut().expect("due only when loaded");
+            state.checkpoint_due = false;
+            let marks = [(state.retries, RETRIES), (!state.counted, NOTHING_COUNTED), (state.novice, BOOTSTRAPPING)];
+            let checkpoint = Checkpoint {
+                seen: state.seen.clone(),
+                log_start: state.log_start.clone(),
+                newest: state.newest,
+                marks: marks.into_iter().filter_map(|(is_so, mark)| is_so.then_some(mark)).sum(),
+                ends: state.ends,
+                mixed: state.mixed.clone(),
+                spent_incarnation: self.incarnation,
+                spent: state.spent,
+                promised: state.promised,
+                dropped: state.dropped,
+                unsure: state.unsure,
+            };
+            turn.put(Space::Meta, checkpoint_key(partition), codec::encode(&checkpoint));
+        }
+    }
+}
+
+/// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.
+pub(super) fn restore(
+    turn: &Turn,
+    partition: Partition,
+    incarnation: Incarnation,
+    state: &mut PartitionState,
+) -> Result<(), StoreError> {
+    if let Some(bytes) = turn.get(Space::Meta, &checkpoint_key(partition))? {
+        let checkpoint: Checkpoint = decode(&bytes, "a checkpoint")?;
+        state.seen = checkpoint.seen;
+        state.log_start = checkpoint.log_start;
+        state.newest = checkpoint.newest;
+        state.retries = checkpoint.marks & RETRIES != 0;
+        state.counted = checkpoint.marks & NOTHING_COUNTED == 0;
+        state.novice = checkpoint.marks & BOOTSTRAPPING != 0;
+        state.ends = checkpoint.ends;
+        state.mixed = checkpoint.mixed;
+        state.promised = checkpoint.promised;
+        state.dropped = checkpoint.dropped;
+        state.unsure = checkpoint.unsure;
+        if checkpoint.spent_incarnation == incarnation {
+            state.spent = checkpoint.spent;
+        }
+    }
+    Ok(())
+}
+
+/// Decodes a raw checkpoint record, for tools and tests that inspect a store. Returns the partition, its promised GC
+/// watermark, and whether it holds rows from an unfinished full sync.
+pub fn inspect_checkpoint(key: &[u8], value: &[u8]) -> Option<(Partition, Hlc, bool)> {
+    let partition = Partition(u16::from_be_bytes(key.strip_prefix(b"s")?.try_into().ok()?));
+    let Checkpoint { promised, unsure, .. } = decode(value, "a checkpoint").ok()?;
+    Some((partition, promised, unsure))
+}

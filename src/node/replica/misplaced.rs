@@ -1,0 +1,187 @@
+//! Detects misplaced writes: writes that land in the wrong TTL generation (the part of a key's history that shares one
+//! expiry).
+//!
+//! A coordinator does not read other replicas before it adds to a key, so it may have missed an expiry, or the deletion and
+//! re-creation of the key. Each owner checks the delta against its own rows and reports a mismatch in its acknowledgement.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+
+use super::{Replica, Turn, get_row};
+use crate::data::clock::{AsOf, Now};
+use crate::data::id::Dot;
+use crate::data::mutation::{Delta, Entry, Mutation};
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, row_key};
+use crate::data::row::{Deadline, Row};
+use crate::node::planted::Planted;
+use crate::storage::StoreError;
+use crate::wire::message::{BESIDE_MAX, LogRow, Scope, Strays};
+
+/// The state of an entry on this replica, when another node asks about it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EntryHeld {
+    /// The entry is live.
+    Stands,
+    /// The entry is a counter contribution covered by a reset. The reset also applies if the contribution arrives
+    /// later.
+    Floored,
+    /// The entry is absent: it never arrived, was removed or has expired.
+    Nothing,
+}
+
+impl Replica {
+    /// Checks whether a delta writes into the wrong TTL generation, as far as this replica knows. Call it before
+    /// applying the delta. Returns `None` if this replica agrees with the coordinator's assumptions.
+    ///
+    /// The coordinator may have missed the generation's expiry, or missed that the key was deleted and re-created. This
+    /// owner may equally be the stale one; the coordinator decides from the report. Preventing the case would need a
+    /// quorum read before every addition. This check reads one row, two if the generation expires, and none if the
+    /// partition never had an expiry.
+    pub fn check_placement(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        delta: &Delta,
+    ) -> Result<Option<Box<Strays>>, StoreError> {
+        let (Some(basis), Some(life)) = (&delta.basis, delta.life()) else { return Ok(None) };
+        if self.planted == Planted::StraysNotTold {
+            return Ok(None);
+        }
+        let partition = self.partition_of(&delta.key);
+        let state = self.state(turn, partition)?;
+        if basis.deadline.is_none() && !state.ends {
+            return Ok(None);
+        }
+        let as_of = self.as_of(turn, now, partition)?;
+        let prefix = key_prefix(partition, &delta.key);
+        let remembered = self.known_mask(turn, &prefix);
+        // A string's counter expires with its register, which may carry an expiry of its own.
+        let counts = delta.counts_a_string();
+        let matters: &[Component] =
+            if counts { &[Component::Deadline, Component::Register] } else { &[Component::Deadline] };
+        if basis.beside.is_none() && remembered.is_some_and(|mask| !mask.has_any(matters)) {
+            return Ok(None);
+        }
+        let (mut news, mut ends_ms, mut has_ended) = (None, None, false);
+        let deadline = Path::deadline(life);
+        let mut effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
+        let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
+        // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
+        let begins = own.is_some() && basis.deadline.is_none();
+        if let Some(Row::Deadline(held)) = get_row(turn, &row_key(&prefix, &deadline))?
+            && !begins
+        {
+            news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
+            ends_ms = held.at_ms;
+            has_ended = held.at_ms.is_some_and(|at_ms| as_of.has_ended(held.stamp, at_ms));
+        }
+        let (mut gone, mut floored) = (false, None);
+        if let Some(entry) = &basis.beside {
+            let held = self.held(turn, &delta.key, entry, as_of)?;
+            // A counter reset also removes contributions that have not arrived yet.
+            floored = (held == EntryHeld::Floored).then_some(entry.dot);
+            let state = self.state(turn, partition)?;
+            let is_known = floored.is_some() || state.seen.contains(entry.dot) || state.dead.contains(&entry.dot);
+            // Anti-entropy may have delivered this delta already. The anchor is then gone because the delta itself
+            // replaced it.
+            let replaces = |mutation: &Mutation| {
+                mutation.effects.iter().any(|effect| effect.removes.contains(&entry.dot))
+                    && state.seen.contains(mutation.dot)
+            };
+            let is_known = is_known && !delta.mutations.iter().any(replaces);
+            gone = is_known && held != EntryHeld::Stands;
+        }
+        let valued = counts && {
+            let path = Path::new(Component::Register, Bytes::new());
+            let register = get_row(turn, &row_key(&prefix, &path))?;
+            matches!(register, Some(Row::Register(register)) if register.payload.is_some()
+                && register.life != life && register.deadline_ms.is_some())
+        };
+        if news.is_none() && !gone && !valued {
+            return Ok(None);
+        }
+        // Only the first rows of each component are read. If all of those have expired, the write may outlive the key's
+        // other entries, but it never expires too early.
+        let rows = if delta.puts_a_value() { Vec::new() } else { self.read(turn, &delta.key, &Scope::Glance)? };
+        let mut object = Object::new(delta.left_out(rows));
+        object.end_by(as_of);
+        let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
+        let ends = |entry: &Entry| object.deadline_of(entry.life, None).unwrap_or(u64::MAX);
+        // List the coordinator's own entries last, oldest first: its recent writes may be misplaced for the same
+        // reason.
+        let made_by = delta.mutations.first().map(|mutation| mutation.dot.incarnation);
+        let newness = |dot: Dot| (Some(dot.incarnation) == made_by).then_some(dot.counter);
+        beside.sort_by_key(|entry| (Reverse((ends(entry), entry.life)), newness(entry.dot), entry.dot));
+        beside.truncate(BESIDE_MAX);
+        let apart = beside.first().is_some_and(|entry| object.deadline_of(entry.life, None) != ends_ms);
+        // Pre-removed dots count as known too.
+        let state = self.state(turn, partition)?;
+        let mut seen = state.seen.clone();
+        for dot in state.dead.iter().copied().chain(floored) {
+            seen.insert(dot);
+        }
+        let ended = news.is_some() && has_ended;
+        Ok(Some(Box::new(Strays { news, ended, beside, apart, gone, seen })))
+    }
+
+    /// Returns the state of `entry` on this replica. A counter contribution that a reset covers is reported as reset
+    /// even if its tally has grown since.
+    pub fn held(&self, turn: &Turn, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
+        let prefix = key_prefix(self.partition_of(key), key);
+        let row = get_row(turn, &row_key(&prefix, &entry.path))?;
+        if let Some(Row::Counter { floor: Some(floor), .. }) = &row
+            && floor.upto >= entry.dot.counter
+        {
+            return Ok(EntryHeld::Floored);
+        }
+        let mut object = Object::new(row.map(|row| (entry.path.clone(), row)));
+        object.end_by(as_of);
+        let stands = object.visible_entries(as_of.wall_ms).any(|held| entry.is_in(&held));
+        Ok(if stands { EntryHeld::Stands } else { EntryHeld::Nothing })
+    }
+
+    /// Returns true if `entries`, the mutations of one operation, wrote only into TTL generations that had already
+    /// expired at the time of the write, as far as this replica knows. Call it before applying them.
+    pub fn came_too_late(&mut self, turn: &mut Turn, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
+        let mut late = false;
+        for entry in entries {
+            let partition = self.partition_of(&entry.key);
+            let state = self.state(turn, partition)?;
+            if !entry.puts || !state.ends {
+                continue;
+            }
+            if state.seen.contains(entry.dot) {
+                return Ok(false);
+            }
+            let prefix = key_prefix(partition, &entry.key);
+            for (path, row) in &entry.rows {
+                let object = Object::new(row.clone().map(|row| (path.clone(), row)));
+                // The tally may have grown since, and then carries a later dot.
+                let counted = path.component.counts() && row.as_ref().is_some_and(|row| row.holds(entry.dot));
+                for held in object.visible_entries(0).filter(|held| held.dot == entry.dot || counted) {
+                    let path = Path::deadline(held.life);
+                    // The operation may have set a new expiry itself.
+                    let own = entries.iter().flat_map(|entry| &entry.rows).find(|(at, _)| *at == path);
+                    let own = own.and_then(|(_, row)| row.clone());
+                    let deadline = match (get_row(turn, &row_key(&prefix, &path))?, own) {
+                        (Some(held), Some(own)) => Some(held.joined(own)),
+                        (held, own) => held.or(own),
+                    };
+                    let Some(Row::Deadline(Deadline { at_ms: Some(at_ms), stamp, .. })) = deadline else {
+                        return Ok(false);
+                    };
+                    // The hybrid clock may run ahead of the wall clock. A generation that has not expired by now had
+                    // not expired at the write either.
+                    if at_ms > entry.made.wall_ms() || !self.as_of(turn, now, partition)?.has_ended(stamp, at_ms) {
+                        return Ok(false);
+                    }
+                    late = true;
+                }
+            }
+        }
+        Ok(late)
+    }
+}

@@ -1,0 +1,213 @@
+//! The in-memory state of a partition: loading it from the store, and tracking whether it is up to date.
+
+use std::collections::BTreeSet;
+
+use super::keys::{dead_range, log_range, parse_dot, parse_log_key};
+use super::object_cache::Objects;
+use super::recent_ops::Known;
+use super::type_filter::TypeFilter;
+use super::{LogEntry, Replica, Turn, checkpoint, corrupt, decode, gc};
+use crate::data::clock::Hlc;
+use crate::data::context::Context;
+use crate::data::id::{Dot, Incarnation, Partition};
+use crate::storage::{Space, Storage, StoreError};
+
+/// The in-memory replication state of one partition.
+#[derive(Clone, Debug)]
+pub struct PartitionState {
+    /// The causal context: the dots whose effects have all been applied here.
+    pub seen: Context,
+    /// Pre-removed dots: a removal named them before they arrived. When such a mutation arrives its value is not
+    /// written, but its own removals are still applied.
+    pub dead: BTreeSet<Dot>,
+    /// The dots whose log entries have been trimmed. A peer that lacks any of them needs a full sync.
+    pub log_start: Context,
+    /// An upper bound on the timestamps of all rows in the partition.
+    pub newest: Hlc,
+    /// True if a retried increment was ever stored in this partition. If false, increments need no deduplication.
+    pub retries: bool,
+    /// True if any key in this partition ever had an expiry. If false, writes need no expiry check.
+    pub ends: bool,
+    /// The key-hash buckets in which a row other than a register was ever written.
+    pub mixed: TypeFilter,
+    /// True if a counter row was ever written in this partition.
+    pub counted: bool,
+    /// The highest dot counter of this incarnation that is allocated but may be missing from `seen`. Such dots belong
+    /// to writes coordinated as a fallback node, which are stored only as hints, or to the delta being applied.
+    pub spent: u64,
+    /// True if an unfinished full sync has written rows whose dots are not in `seen` yet.
+    pub unsure: bool,
+    /// True while the replica is bootstrapping: it started empty and has not caught up with all other owners, so a
+    /// missing row does not prove that the key is absent.
+    pub novice: bool,
+    /// True if the replica has not caught up with the reachable owners since it started, or since an owner came back.
+    /// Not persisted.
+    pub behind: bool,
+    /// True if an unclean shutdown may have lost the last acknowledged writes. Cleared once the replica has caught up
+    /// with all other owners. Not persisted.
+    pub tail_lost: bool,
+    /// The GC watermark this node has promised: it creates no more writes in this partition with an earlier timestamp.
+    pub promised: Hlc,
+    /// The newest timestamp of a garbage-collected register. An unseen write with an earlier timestamp comes from a
+    /// clock that was set back.
+    pub dropped: Hlc,
+    /// The number of rows, mostly tombstones, that can be garbage-collected as soon as the GC watermark passes them.
+    pub garbage: u64,
+    /// The earliest future due time in the GC index, in Unix milliseconds.
+    pub due_first_ms: u64,
+    /// The creation time of the oldest stored operation ID, in Unix milliseconds.
+    pub op_first_ms: u64,
+    /// The number of entries in this partition's replication log.
+    pub log_entries: u64,
+    /// Incremented whenever `seen` changes.
+    pub version: u64,
+    /// Incremented by every batch that changes rows. Not persisted.
+    pub rows_version: u64,
+    /// How many times this partition was discarded for a resync since the process started.
+    pub forgotten: u64,
+    /// True if the current batch must write a checkpoint, because state changed that cannot be rebuilt from the log.
+    pub checkpoint_due: bool,
+}
+
+impl Default for PartitionState {
+    fn default() -> Self {
+        Self {
+            seen: Context::default(),
+            dead: BTreeSet::new(),
+            log_start: Context::default(),
+            newest: Hlc(0),
+            retries: false,
+            ends: false,
+            mixed: TypeFilter::default(),
+            counted: false,
+            spent: 0,
+            unsure: false,
+            novice: true,
+            behind: true,
+            tail_lost: false,
+            promised: Hlc(0),
+            dropped: Hlc(0),
+            garbage: 0,
+            due_first_ms: u64::MAX,
+            op_first_ms: u64::MAX,
+            log_entries: 0,
+            version: 0,
+            rows_version: 0,
+            forgotten: 0,
+            checkpoint_due: false,
+        }
+    }
+}
+
+impl PartitionState {
+    /// Returns the applied and the pre-removed dots. A dot in this set that appears in no row has been removed.
+    pub fn knowledge(&self) -> Context {
+        let mut knowledge = self.seen.clone();
+        for dot in &self.dead {
+            knowledge.insert(*dot);
+        }
+        knowledge
+    }
+
+    /// Returns true if `dot` has been applied or pre-removed here.
+    pub fn knows(&self, dot: Dot) -> bool {
+        self.seen.contains(dot) || self.dead.contains(&dot)
+    }
+}
+
+impl Replica {
+    /// Returns a partition's state, loading it from the store on first use.
+    pub fn state(&mut self, turn: &Turn, partition: Partition) -> Result<&mut PartitionState, StoreError> {
+        let at = partition.0 as usize;
+        if self.partitions[at].is_none() {
+            let state = self.load(turn, partition)?;
+            self.log_entries += state.log_entries;
+            self.partitions[at] = Some(Box::new(state));
+        }
+        Ok(self.partitions[at].as_mut().expect("loaded just above"))
+    }
+
+    /// Returns a partition's state if it is already loaded.
+    pub fn loaded(&self, partition: Partition) -> Option<&PartitionState> {
+        self.partitions[partition.0 as usize].as_deref()
+    }
+
+    pub fn partitions_loaded(&self) -> impl Iterator<Item = (Partition, &PartitionState)> {
+        self.partitions.iter().enumerate().filter_map(|(at, state)| Some((Partition(at as u16), state.as_deref()?)))
+    }
+
+    fn load(&mut self, turn: &Turn, partition: Partition) -> Result<PartitionState, StoreError> {
+        let mut state = PartitionState::default();
+        checkpoint::restore(turn, partition, self.incarnation, &mut state)?;
+        let mut failure = None;
+        let (recent, now_us) = (&mut self.recent, self.now_us);
+        let (from, to) = log_range(partition);
+        turn.scan(Space::Log, &from, &to, &mut |key, value| match (
+            parse_log_key(key),
+            decode::<LogEntry>(value, "a log entry"),
+        ) {
+            (Some(dot), Ok(entry)) => {
+                state.seen.insert(dot);
+                state.newest = state.newest.max(entry.made);
+                state.log_entries += 1;
+                if let Some(op_id) = entry.op_id {
+                    recent.insert(op_id, Known { dot, tally: entry.tally }, now_us);
+                }
+                true
+            }
+            (None, _) => {
+                failure = Some(corrupt("a log key"));
+                false
+            }
+            (_, Err(error)) => {
+                failure = Some(error);
+                false
+            }
+        })?;
+        let (from, to) = dead_range(partition);
+        turn.scan(Space::Meta, &from, &to, &mut |key, _| {
+            if let Some(dot) = parse_dot(&key[3..]) {
+                state.dead.insert(dot);
+            }
+            true
+        })?;
+        match failure {
+            Some(error) => return Err(error),
+            None => gc::load(turn, partition, &mut state)?,
+        }
+        Ok(state)
+    }
+
+    /// Records that this replica has caught up with the reachable owners of a partition. `all` is true if it also has
+    /// everything that the unreachable owners last reported, which ends bootstrapping.
+    pub fn mark_in_sync(&mut self, partition: Partition, all: bool) {
+        if let Some(state) = self.partitions[partition.0 as usize].as_deref_mut() {
+            state.behind = false;
+            state.tail_lost &= !all;
+            if all && std::mem::take(&mut state.novice) {
+                self.schedule_checkpoint(partition);
+            }
+        }
+    }
+
+    /// Returns true if this replica may be missing acknowledged writes, because it started empty or lost the end of its
+    /// log. Its replies then do not count toward a read quorum while other owners can be asked.
+    pub fn is_bootstrapping(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
+        let state = self.state(turn, partition)?;
+        Ok(state.novice || state.tail_lost && state.behind)
+    }
+
+    /// Marks the partitions selected by `is_shared` as possibly stale, because another of their owners has come back
+    /// and may hold writes that this replica missed.
+    pub fn may_lack(&mut self, is_shared: impl Fn(Partition) -> bool) {
+        let loaded = self.partitions.iter_mut().enumerate().filter_map(|(at, state)| Some((at, state.as_mut()?)));
+        for (at, state) in loaded {
+            state.behind |= is_shared(Partition(at as u16));
+        }
+    }
+}
+
+/// Loads a partition's state as a starting node would, for tools and tests that inspect a store.
+pub fn inspect(store: &dyn Storage, partition: Partition) -> Result<PartitionState, StoreError> {
+    Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Turn::new(store), partition)
+}
