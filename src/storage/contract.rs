@@ -1,15 +1,15 @@
-//! The contract between `node` and whatever keeps its bytes.
+//! The interface between `node` and a storage engine.
 //!
-//! What every engine promises, and the suite checks:
+//! Every engine gives these guarantees, which `tests/suites` checks:
 //!
-//! 1. **Order.** Keys of a space are ordered as byte strings; a scan visits them in that order, each once.
-//! 2. **Atomicity.** A batch is there wholly or not at all, across all spaces, also after a crash or a power cut.
-//! 3. **Prefix.** After a power cut the store holds the effect of a prefix of the batches committed, and at least of all that
-//!    were committed before the last `sync` (or `commit(.., true)`) that returned without an error.
-//! 4. **Read what was committed.** When `commit` has returned, every later read on any thread sees the batch.
-//! 5. **A scan sees one moment**: either all of a batch or nothing of it.
-//! 6. **An error is an error.** What cannot be read is never reported as absent. After an error of `commit` or `sync` it is unknown
-//!    what will be there at the next start; wrap the engine in [`Fenced`](super::Fenced) so that nobody goes on.
+//! 1. **Order.** The keys of a space are ordered as byte strings. A scan visits them in that order, each once.
+//! 2. **Atomicity.** A batch is applied completely or not at all, across all spaces, even after a crash or a power cut.
+//! 3. **Prefix durability.** After a power cut the store holds a prefix of the committed batches. The prefix includes
+//!    every batch committed before the last successful `sync` or `commit(.., true)`.
+//! 4. **Read your writes.** Once `commit` has returned, every read on any thread sees the batch.
+//! 5. **Snapshot scans.** A scan sees all of a batch or none of it.
+//! 6. **No silent errors.** Unreadable data is never reported as absent. After a failed `commit` or `sync` the state at
+//!    the next start is unknown, so wrap the engine in [`FailStop`](super::FailStop) to stop using it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,37 +17,39 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 
-/// The largest batch that is taken, keys and values added up: 1 GiB. (RocksDB cannot take 4 GiB; every bound on a key or a value
-/// that a client meets is far below this.)
+/// The maximum total size of the keys and values in one batch: 1 GiB. RocksDB's own limit is 4 GiB, and the key and
+/// value limits that clients see are far lower.
 pub const MAX_BATCH_BYTES: usize = 1 << 30;
 
-/// A storage as lanes share it.
+/// A storage engine shared by all lanes of a node.
 pub type SharedStorage = Arc<dyn Storage + Send + Sync>;
 
-/// Four separate orders of keys under one atomic batch. They are separate because they live differently: rows stay and are read by
-/// point and by prefix, log entries and hints are written once, read once in order and dropped, meta is small.
+/// One of the store's four key spaces. One batch can write to all of them atomically.
+///
+/// They are separate because their access patterns differ: rows are long-lived and read by key or prefix, log entries
+/// and hints are written once, read in order and dropped, and metadata is small.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Space {
-    /// The rows of objects. The first ten bytes of a key are `partition u16 | key hash u64`, both big-endian; engines may speed up
-    /// scans that stay within such a prefix, but no engine depends on it.
+    /// The rows of objects. A key starts with ten bytes, `partition u16 | key hash u64`, both big-endian. An engine may
+    /// use that prefix to speed up scans, but must accept any key.
     Rows,
-    /// What some owner may still miss.
+    /// The replication log: mutations that some owner may still lack.
     Log,
-    /// What is kept for an owner that is away.
+    /// Hints: writes stored for an unreachable owner.
     Hints,
-    /// What each partition has seen, and the node's own small facts.
+    /// Partition checkpoints, indexes and other small node metadata.
     Meta,
 }
 
 impl Space {
     pub const ALL: [Space; 4] = [Space::Rows, Space::Log, Space::Hints, Space::Meta];
 
-    /// Its place in [`Space::ALL`].
+    /// Returns this space's position in [`Space::ALL`].
     pub fn index(self) -> usize {
         self as usize
     }
 
-    /// As logs and RocksDB call it.
+    /// Returns the name used in log messages and for the RocksDB column family.
     pub fn name(self) -> &'static str {
         match self {
             Space::Rows => "rows",
@@ -64,7 +66,7 @@ impl fmt::Display for Space {
     }
 }
 
-/// One step of a batch.
+/// One write operation in a [`Batch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
     Put {
@@ -76,7 +78,7 @@ pub enum Op {
         space: Space,
         key: Bytes,
     },
-    /// Every key with `from <= key < to`.
+    /// Deletes every key with `from <= key < to`.
     DeleteRange {
         space: Space,
         from: Bytes,
@@ -94,7 +96,8 @@ impl Op {
     }
 }
 
-/// Steps that become visible and durable together, applied in the order in which they were added: a later step wins.
+/// Write operations that become visible and durable together. They apply in order, so a later one overrides an earlier
+/// one.
 #[derive(Clone, Default, Debug)]
 pub struct Batch {
     ops: Vec<Op>,
@@ -106,7 +109,7 @@ impl Batch {
         Self::default()
     }
 
-    /// Room for `ops` steps without growing.
+    /// Creates an empty batch with capacity for `ops` operations.
     pub fn with_capacity(ops: usize) -> Self {
         Self { ops: Vec::with_capacity(ops), bytes: 0 }
     }
@@ -115,13 +118,13 @@ impl Batch {
         self.push(Op::Put { space, key: key.into(), value: value.into() });
     }
 
-    /// Deleting what is not there is no error.
+    /// Deletes a key. Deleting a missing key is not an error.
     pub fn delete(&mut self, space: Space, key: impl Into<Bytes>) {
         self.push(Op::Delete { space, key: key.into() });
     }
 
-    /// Deletes every key with `from <= key < to`; an empty range is no step at all. Made for dropping much at once: engines keep a
-    /// mark per range until they compact, so below a handful of keys [`Batch::delete`] is cheaper.
+    /// Deletes every key with `from <= key < to`; an empty range adds no operation. Engines keep a range tombstone
+    /// until they compact, so [`Batch::delete`] is cheaper for a few keys.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) {
         let (from, to) = (from.into(), to.into());
         if from < to {
@@ -129,14 +132,14 @@ impl Batch {
         }
     }
 
-    /// Adds another batch's steps behind this one's and leaves that one empty.
+    /// Moves all operations of `other` to the end of this batch.
     pub fn append(&mut self, other: &mut Batch) {
         self.bytes += other.bytes;
         self.ops.append(&mut other.ops);
         other.bytes = 0;
     }
 
-    /// Number of steps.
+    /// Returns the number of operations.
     pub fn len(&self) -> usize {
         self.ops.len()
     }
@@ -145,27 +148,27 @@ impl Batch {
         self.ops.is_empty()
     }
 
-    /// Keys and values, added up.
+    /// Returns the total size of the keys and values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Forgets the steps and keeps the room.
+    /// Removes all operations and keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.ops.clear();
         self.bytes = 0;
     }
 
-    /// The steps in order.
+    /// Iterates over the operations in order.
     pub fn ops(&self) -> std::slice::Iter<'_, Op> {
         self.ops.iter()
     }
 
-    /// What every engine asks before it takes a batch.
+    /// Rejects a batch larger than [`MAX_BATCH_BYTES`]. Every engine calls this before it writes.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         if self.bytes > MAX_BATCH_BYTES {
             return Err(StoreError::Invalid {
-                what: format!("a batch of {} bytes; the largest is {MAX_BATCH_BYTES}", self.bytes),
+                what: format!("a batch of {} bytes exceeds the limit of {MAX_BATCH_BYTES}", self.bytes),
             });
         }
         Ok(())
@@ -186,16 +189,17 @@ impl<'a> IntoIterator for &'a Batch {
     }
 }
 
-/// An ordered store of bytes. The module's first lines say what every implementation promises.
+/// An ordered key-value store of byte strings, with atomic batches and snapshot scans.
 ///
-/// Methods take `&self` and may be called from many threads at once; callers write to disjoint ranges of keys.
+/// Methods may be called from many threads at once, provided that the threads write disjoint key ranges.
 pub trait Storage {
-    /// The value under `key`, `None` only if the store can be sure that there is none.
+    /// Returns the value of `key`. `None` means that the key is certainly absent; unreadable data is an error.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Calls `visit(key, value)` for the entries with `from <= key < to`, ascending, until it answers `false` (stop). Nothing is
-    /// collected: a page's bound is the visitor's. An empty range visits nothing. The visitor must not call the store: an engine
-    /// may hold a lock meanwhile. If this returns an error, what was visited before is sound, but it was not all.
+    /// Calls `visit(key, value)` for each entry with `from <= key < to` in ascending order, until it returns false.
+    ///
+    /// The scan buffers no results, so the visitor sets any limit. The visitor must not call the store, because the
+    /// engine may hold a lock. After an error, the entries already visited are valid but incomplete.
     fn scan(
         &self,
         space: Space,
@@ -204,54 +208,56 @@ pub trait Storage {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError>;
 
-    /// Takes the whole batch or nothing. With `sync` it and everything before it is durable on return; without, it survives the end
-    /// of the process but perhaps not a power cut, until the next [`Storage::sync`].
+    /// Applies a batch atomically. With `sync`, it and all earlier batches are durable on return. Without, it survives
+    /// a process crash but may be lost in a power cut until the next [`Storage::sync`].
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError>;
 
-    /// As [`Storage::commit`] without `sync`, if the engine takes the batch without making the caller wait until it has caught up with
-    /// what it owes its files. False: it does not, and nothing was done.
+    /// Commits a batch without `sync`, unless the engine is throttling writes to catch up with flushes or compactions.
+    /// In that case it writes nothing and returns false instead of blocking.
     fn commit_at_once(&self, batch: &Batch) -> Result<bool, StoreError> {
         self.commit(batch, false).map(|()| true)
     }
 
-    /// Everything whose commit had returned before this call is durable on return.
+    /// Makes all batches committed before this call durable.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// For an orderly shutdown: everything is durable on return and opening again has nothing to replay. Background work is over;
-    /// the store may still be read and written, but is best dropped next.
+    /// Prepares a clean shutdown: makes all data durable and leaves no log to replay. The store remains usable, but
+    /// should be dropped next.
     fn flush(&self) -> Result<(), StoreError> {
         self.sync()
     }
 
-    /// Asks the engine whether something broke behind its back (a background write, say). Cheap; call it once a second or so,
-    /// since an idle node would not notice otherwise.
+    /// Reports an error from the engine's background work, such as a failed flush. It is cheap; call it about once a
+    /// second, because an idle node would not otherwise notice.
     fn check(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// A number that changes as long as the engine, behind with its files, still gets something done for those whom it lets wait in
-    /// [`Storage::commit`]: so whoever waits can tell a slow disk from one that hangs. Never waits for the disk itself.
+    /// Returns a counter that keeps changing while an engine that is throttling [`Storage::commit`] makes progress. A
+    /// waiting caller uses it to distinguish a slow disk from a hung one. It never touches the disk.
     fn progress(&self) -> u64 {
         0
     }
 
-    /// About how many bytes are on disk. May list a directory: for `status` and metrics, not for every request.
+    /// Returns the approximate size on disk. It may list a directory, so use it for status and metrics, not per
+    /// request.
     fn size_bytes(&self) -> u64;
 
-    /// Bytes that can still be written to the file system below, if there is one. For refusing new writes at the door *before* the
-    /// disk is full, since a full disk fences the store. A system call: ask it once a second or so.
+    /// Returns the free space of the underlying file system, if there is one. The node uses it to refuse writes
+    /// *before* the disk is full, because a full disk stops the store. It makes a system call; call it about once a
+    /// second.
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// How many of these the engine may take for a while to put in order what it holds, also when that is only to be deleted: if it does
-    /// not get them, it fails. Ask it once a second or so.
+    /// Returns how much free disk space the engine may need temporarily for compaction, even if all new writes are
+    /// deletes. The engine fails without that space. Call it about once a second.
     fn spare_bytes(&self) -> u64 {
         0
     }
 }
 
-macro_rules! storage_through_a_pointer {
+macro_rules! forward_storage {
     ($($pointer:ty),+) => {$(
         impl<S: Storage + ?Sized> Storage for $pointer {
             fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -297,44 +303,46 @@ macro_rules! storage_through_a_pointer {
     )+};
 }
 
-storage_through_a_pointer!(&S, Arc<S>, Box<S>);
+forward_storage!(&S, Arc<S>, Box<S>);
 
-/// What a store can answer instead of doing what was asked. Of these only [`StoreError::Invalid`] leaves the store as it was and fit
-/// for use; after any other the outcome of the call is unknown and [`Fenced`](super::Fenced) closes the store until a restart.
+/// An error from a storage engine.
+///
+/// Only [`StoreError::Invalid`] leaves the store unchanged and usable. After any other error the outcome of the call is
+/// unknown, and [`FailStop`](super::FailStop) stops the store.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum StoreError {
-    /// The operating system refused or failed.
-    #[error("{doing}: {message}; look at the disk and the system log, then restart the node")]
+    /// The operating system reported an I/O error.
+    #[error("{doing}: {message}; check the disk and the system log, then restart the node")]
     Io { doing: &'static str, message: String },
 
-    /// What is on disk is not what was written there.
+    /// Stored data failed a checksum or could not be decoded.
     #[error(
-        "{doing}: damaged data: {message}; replace the disk if it is failing, empty the data folder and let the node sync again"
+        "{doing}: damaged data: {message}; replace the disk if it is failing, then empty the data directory and restart the node to resync it"
     )]
     Corrupt { doing: &'static str, message: String },
 
-    /// No space, or over quota.
+    /// The disk is full or the quota is exceeded.
     #[error("{doing}: the disk is full ({message}); free some space, then restart the node")]
     Full { doing: &'static str, message: String },
 
-    /// An earlier error closed the store. Nothing was read, nothing was written.
-    #[error("the store is closed since an earlier error: {cause}")]
+    /// An earlier error has stopped the store. This call read and wrote nothing.
+    #[error("the store has stopped after an earlier error: {cause}")]
     Fenced { cause: String },
 
-    /// The call itself is at fault. Nothing was done and the store is as it was.
-    #[error("not a call the store can take: {what}")]
+    /// The call was invalid, for example an oversized batch. The store is unchanged.
+    #[error("invalid storage call: {what}")]
     Invalid { what: String },
 }
 
 impl StoreError {
-    /// Whether the caller is at fault and the store is as good as before.
+    /// Returns true if the call was invalid and the store is still usable.
     pub fn is_callers_mistake(&self) -> bool {
         matches!(self, StoreError::Invalid { .. })
     }
 }
 
-/// The smallest key above every key that begins with `prefix`: the `to` of a scan over that prefix. `None` if there is no such key
-/// (the prefix is empty or all 0xff).
+/// Returns the exclusive upper bound of a scan over all keys that start with `prefix`. Returns `None` if there is no
+/// such bound, because the prefix is empty or all 0xff.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -347,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_is_just_above_all_its_keys() {
+    fn prefix_end_is_just_above_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"ab"), Some(b"ac".to_vec()));
         assert_eq!(prefix_end(b"a\xff\xff"), Some(b"b".to_vec()));
         assert_eq!(prefix_end(b"\x00"), Some(b"\x01".to_vec()));
@@ -356,14 +364,14 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_counts_what_it_carries() {
+    fn batch_tracks_its_length_and_size() {
         let mut batch = Batch::new();
         batch.put(Space::Rows, "key", "value");
         batch.delete(Space::Log, "key");
         batch.delete_range(Space::Hints, "a", "c");
         batch.delete_range(Space::Hints, "c", "c");
         batch.delete_range(Space::Hints, "d", "c");
-        assert_eq!((batch.len(), batch.bytes()), (3, 8 + 3 + 2), "empty ranges are no steps");
+        assert_eq!((batch.len(), batch.bytes()), (3, 8 + 3 + 2), "empty ranges add no operation");
         let mut all = Batch::new();
         all.append(&mut batch);
         assert_eq!((all.len(), all.bytes(), batch.len(), batch.bytes()), (3, 13, 0, 0));

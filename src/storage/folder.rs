@@ -1,26 +1,26 @@
-//! The data folder: whose it is, who holds it, and whether the last shutdown was clean.
+//! The data directory: which node owns it, which process holds it, and whether the last shutdown was clean.
 //!
 //! ```text
-//!   tidewater.toml   the marker: format, cluster, node, count of starts, layout       written at first start, replaced at each
-//!   lock             held (flock) while a process uses the folder; says which         kept
-//!   clean            incarnation and circumstances of an orderly shutdown             written last, removed first
-//!   store/           the engine's files
-//!   wipe             only where faults are allowed: the next start loses the store (`wipe.rs`)
+//! tidewater.toml   the marker: format, cluster, node, start count, layout; rewritten at every start
+//! lock             locked with flock while a process uses the directory; contains its process ID
+//! clean            the clean-shutdown marker; written last at shutdown, removed first at startup
+//! store/           the engine's files
+//! wipe             fault injection only: the next start discards the store (see `wipe`)
 //! ```
 //!
 //! # When an incarnation may be resumed
-//! A node that forgot what it wrote must not mint the same dots again, so its incarnation is resumed only if the folder is
-//! exactly as that incarnation left it. The file `clean` claims that, and is believed only if
-//! 1. it is whole (a checksum) and was written by the start before this one (the marker's count of starts);
-//! 2. the folder and the file itself are the ones in which it was written: device, inode, and the file's time of birth, which no
-//!    program can set. A copied folder, one moved to another disk or unpacked from a backup fails here, and so does a backup
-//!    that is played back over the folder in place;
-//! 3. the store's files are those that were there: names, lengths and inodes. A store that was replaced below an old mark, or has
-//!    lost files, fails here.
 //!
-//! A disk that goes back as a whole looks untouched: a virtual machine's or volume's snapshot that was taken while the node was stopped.
-//! That it was stopped long ago is all that tells, so [`Start::stopped_ms`] says when that was, and only what was stopped a moment
-//! ago is to be resumed. Refusing a good mark costs nothing but a new incarnation.
+//! A node that has lost writes must not allocate the same dots again. So it resumes its previous incarnation only if
+//! the directory is exactly as that incarnation left it. The file `clean` is trusted only if:
+//! 1. Its checksum is valid and the previous start wrote it, according to the marker's start count.
+//! 2. The directory and the file are the ones it was written to: same device, inodes and file birth time, which
+//!    programs cannot set. A copied or moved directory fails this check, as does a restored backup, even if restored in
+//!    place.
+//! 3. The store's files have the same names, lengths and inodes. A replaced or incomplete store fails this check.
+//!
+//! These checks cannot detect a whole disk rolled back to a snapshot taken while the node was stopped. Only the age of
+//! the shutdown reveals that, so [`Start::stopped_ms`] reports it and the caller resumes only after a very recent one.
+//! Rejecting a valid marker only costs a new incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -36,10 +36,7 @@ use thiserror::Error;
 use super::wipe::WIPE;
 use crate::data::id::{Incarnation, hash64};
 
-/// The layout of folder and store that this program writes, and the only one that it reads. In the first, members and fields were not in
-/// the order of their hashes; in the second, hints did not tell what a write goes by, nor a partition whether it has deadlines; in the
-/// third, counts did not tell what had been taken back of them; in the fourth, partitions did not tell where they hold nothing but
-/// strings; in the fifth, operation ids were written byte by byte.
+/// The version of the on-disk format. This program reads and writes only this version.
 pub const FORMAT: u64 = 6;
 
 pub(super) const MARKER: &str = "tidewater.toml";
@@ -49,92 +46,106 @@ pub(super) const CLEAN: &str = "clean";
 pub(super) const CLEAN_NEW: &str = "clean.new";
 pub(super) const STORE: &str = "store";
 
-/// Of so many settings an error tells what they were and are.
-const DIFFERENCES_TOLD: usize = 8;
+/// The maximum number of changed layout settings listed in an error.
+const DIFFERENCES_LISTED_MAX: usize = 8;
 
-/// What may lie in a folder that becomes ours: what a first start leaves that was cut short, what is left of a node that was killed
-/// and whose store was wiped, what a file system puts at its root, and what people keep beside the data.
+/// Entries allowed in a directory that has no marker yet: leftovers of an interrupted first start or of a wiped node,
+/// `lost+found`, and the configuration and log files that operators keep there.
 const HARMLESS: [&str; 8] = [LOCK, MARKER_NEW, WIPE, "node.pid", "node.pid.new", "lost+found", "node.toml", "node.log"];
 
-/// A data folder, held by this process until it is dropped.
+/// A node's data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
     starts: u64,
-    /// Its descriptor carries the lock.
+    /// Holds the lock for as long as it is open.
     _lock: File,
 }
 
-/// What a folder knows about the past.
+/// Facts about the node's previous runs, read when its data directory is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Start {
-    /// The incarnation that may be resumed; `None` calls for a new one.
+    /// The incarnation that shut down cleanly and may be resumed. `None` means that the node needs a new one.
     pub clean: Option<Incarnation>,
-    /// When it ended, in milliseconds since 1970 by the machine's clock of then; 0 without one.
+    /// The time of that clean shutdown in Unix milliseconds, or 0 if there was none.
     pub stopped_ms: u64,
-    /// This node has never been started on this folder before.
+    /// True if this is the node's first start in this directory.
     pub first: bool,
-    /// How often it was started, this time included.
+    /// The number of starts, including this one.
     pub starts: u64,
 }
 
-/// Why a data folder is not used. In every case what was in it is as it was.
+/// The reason why a data directory cannot be used. Its contents are left unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum FolderError {
     #[error("{doing} {}: {message}", path.display())]
     Io { doing: &'static str, path: PathBuf, message: String },
 
-    #[error("{} is not a folder; name another place for the data", path.display())]
+    #[error("{} is not a directory; check the `data` setting", path.display())]
     NotAFolder { path: PathBuf },
 
-    #[error("the data folder {} is in use by {holder}; stop that one first, or give this node a folder of its own", path.display())]
+    #[error(
+        "data directory {} is in use by {holder}; stop that process, or give this node its own directory",
+        path.display()
+    )]
     InUse { path: PathBuf, holder: String },
 
     #[error(
-        "{} has no {MARKER} but holds \"{found}\", so it is not Tidewater's; name an empty folder, or one of this node", path.display()
+        "{} contains \"{found}\" but no {MARKER}, so it is not Tidewater's; set `data` to an empty directory or to \
+         this node's own",
+        path.display()
     )]
     Foreign { path: PathBuf, found: String },
 
     #[error(
-        "the data folder {} belongs to node \"{found}\", but this node is called \"{expected}\"; name this node's own folder, or start \
-         the node under its name", path.display()
+        "data directory {} belongs to node \"{found}\", but this node is configured as \"{expected}\"; check the \
+         `data` and `name` settings",
+        path.display()
     )]
     WrongNode { path: PathBuf, found: String, expected: String },
 
     #[error(
-        "the data folder {} belongs to the cluster \"{found}\", but this node is of \"{expected}\"; name a folder of this cluster: its \
-         data cannot change sides", path.display()
+        "data directory {} belongs to cluster \"{found}\", but this node is configured for \"{expected}\"; check the \
+         `data` and `cluster` settings",
+        path.display()
     )]
     WrongCluster { path: PathBuf, found: String, expected: String },
 
     #[error(
-        "the data folder {} has format {found}, and this program reads only format {FORMAT}; start it with the version that wrote it", path.display()
+        "data directory {} has format {found}, but this program reads only format {FORMAT}; start it with the version \
+         that wrote it",
+        path.display()
     )]
     UnknownFormat { path: PathBuf, found: u64 },
 
     #[error(
-        "the data folder {} was filled under another layout, by which its keys lie elsewhere: {differences}; set [layout] back to what it \
-         was; if this node alone had it wrong, empty its folder, and the others bring it all that they have, but what this node alone had \
-         acknowledged is lost with the folder (deploy/README.md tells under \"A wrong layout\" how to save it); if all are to have another, \
-         start all with empty folders (`tidewater export` before and `tidewater import` after keep the data)", path.display()
+        "data directory {} was filled under another layout, which places keys differently: {differences}; set [layout] \
+         back to its previous values. If only this node's layout was wrong, empty its data directory and it resyncs \
+         from the others, but writes that only this node acknowledged are lost (\"A wrong layout\" in \
+         docs/operations.md explains how to save them). To change the layout of the whole cluster, run `tidewater \
+         export`, start all nodes with empty data directories, then run `tidewater import`",
+        path.display()
     )]
     OtherLayout { path: PathBuf, differences: String },
 
-    #[error("{} is damaged ({what}); restore that file, or empty the folder and let the node sync again", path.display())]
+    #[error(
+        "{} is damaged ({what}); restore that file, or empty the data directory and restart the node to resync it",
+        path.display()
+    )]
     BadMarker { path: PathBuf, what: String },
 
     #[error(
-        "\"{name}\" cannot name a {what}: it takes 1 to 255 bytes without quotes, backslashes and control characters"
+        "\"{name}\" is not a valid {what} name: use 1 to 255 bytes without quotes, backslashes or control characters"
     )]
     BadName { what: &'static str, name: String },
 }
 
 impl DataFolder {
-    /// Opens the folder for one node, creating it (for its owner's eyes only) if there is none, and holds it until dropped. The
-    /// mark of a clean shutdown is read and removed: from here on the shutdown is unclean until [`DataFolder::mark_clean`].
+    /// Opens and locks a node's data directory, creating it with owner-only permissions if needed. This consumes the
+    /// clean-shutdown marker, so the run counts as unclean until [`DataFolder::mark_clean`] is called.
     ///
-    /// `placement` is what decides where keys lie, a line `name = value` for each setting (`Layout::placement`). It is kept in the folder,
-    /// which cannot be opened with another any more.
+    /// `placement` lists the settings that determine key placement, one `name = value` per line (`Layout::placement`).
+    /// It is stored in the directory, and later opens fail if it differs.
     pub fn open(
         path: &Path,
         node_name: &str,
@@ -144,7 +155,7 @@ impl DataFolder {
         check_name("node", node_name)?;
         check_name("cluster", cluster_name)?;
         create(path)?;
-        // Asked before the lock is taken, so that nothing is written to a folder that is not ours.
+        // Check before taking the lock, so that no lock file is created in an unrelated directory.
         refuse_foreign(path)?;
         let lock = take_lock(path)?;
         let former = read_marker(path, node_name, cluster_name)?;
@@ -153,7 +164,7 @@ impl DataFolder {
             return Err(FolderError::OtherLayout { path: path.to_owned(), differences });
         }
         if first {
-            // Once more under the lock: another process may have come in between.
+            // Check again under the lock, because another process may have written in between.
             refuse_foreign(path)?;
         }
         let clean = if first { None } else { read_clean_mark(path, starts_before) };
@@ -174,7 +185,8 @@ impl DataFolder {
         &self.path
     }
 
-    /// Makes the next [`DataFolder::open`] take whatever layout it is given. Only for a store that holds no keys.
+    /// Erases the stored layout, so that the next [`DataFolder::open`] accepts any. Use it only if the store holds no
+    /// keys.
     pub fn forget_layout(path: &Path, node_name: &str, cluster_name: &str) -> Result<(), FolderError> {
         let _lock = take_lock(path)?;
         match read_marker(path, node_name, cluster_name)? {
@@ -183,65 +195,68 @@ impl DataFolder {
         }
     }
 
-    /// Where the engine's files are in a data folder.
+    /// Returns the path of the engine's files within the data directory `path`.
     pub fn store_in(path: &Path) -> PathBuf {
         path.join(STORE)
     }
 
-    /// The folder for the engine's files. It exists.
+    /// Returns the existing directory for the engine's files.
     pub fn store_path(&self) -> PathBuf {
         Self::store_in(&self.path)
     }
 
-    /// Says that `incarnation` may be resumed. The very last step of an orderly shutdown: the store has been flushed without an error
-    /// *and dropped*, and nothing is written to the folder afterwards. Not to be called when the store was fenced.
+    /// Records a clean shutdown, so that the next start may resume `incarnation`.
+    ///
+    /// This must be the last write to the directory, after the store has been flushed successfully *and dropped*. Do
+    /// not call it if an error has stopped the store.
     pub fn mark_clean(&self, incarnation: Incarnation) -> Result<(), FolderError> {
         let (new, path) = (self.path.join(CLEAN_NEW), self.path.join(CLEAN));
         let failed = |error: io::Error| failed("writing", &new, &error);
         remove_if_there(&new)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new).map_err(failed)?;
-        let circumstances = Circumstances::of(&self.path, &file).map_err(failed)?;
-        file.write_all(clean_text(incarnation, self.starts, &circumstances).as_bytes()).map_err(failed)?;
+        let fingerprint = Fingerprint::of(&self.path, &file).map_err(failed)?;
+        file.write_all(clean_text(incarnation, self.starts, &fingerprint).as_bytes()).map_err(failed)?;
         file.sync_all().map_err(failed)?;
-        // Renaming keeps the inode and the time of birth.
+        // Renaming preserves the inode and the birth time.
         fs::rename(&new, &path).map_err(failed)?;
         sync_folder(&self.path)
     }
 }
 
-/// What is true of a folder that nobody has touched, copied or put back, and false of others.
+/// File system facts that change if a data directory is copied, restored or modified.
 #[derive(PartialEq, Eq)]
-struct Circumstances {
+struct Fingerprint {
     device: u64,
     folder_inode: u64,
     mark_inode: u64,
-    /// Nanoseconds; 0 where the file system does not tell.
+    /// The birth time of the clean-shutdown marker in nanoseconds, or 0 if the file system does not record it.
     mark_born_ns: u128,
     store_files: u64,
 }
 
-impl Circumstances {
+impl Fingerprint {
     fn of(folder: &Path, mark: &File) -> io::Result<Self> {
-        let (folder_is, mark_is) = (fs::metadata(folder)?, mark.metadata()?);
-        let born = mark_is.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+        let (folder_meta, mark_meta) = (fs::metadata(folder)?, mark.metadata()?);
+        let born = mark_meta.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
         Ok(Self {
-            device: folder_is.dev(),
-            folder_inode: folder_is.ino(),
-            mark_inode: mark_is.ino(),
+            device: folder_meta.dev(),
+            folder_inode: folder_meta.ino(),
+            mark_inode: mark_meta.ino(),
             mark_born_ns: born.map_or(0, |since| since.as_nanos()),
             store_files: store_files(&folder.join(STORE))?,
         })
     }
 }
 
-/// A hash over names, lengths and inodes of the store's files, save those that change without a change of the data.
+/// Hashes the names, lengths and inodes of the store's files, except RocksDB's text logs and lock file, which change
+/// independently of the data.
 fn store_files(store: &Path) -> io::Result<u64> {
     let mut files = BTreeMap::new();
     for file in fs::read_dir(store)? {
         let file = file?;
         let (name, found) = (file.file_name(), file.metadata()?);
-        let is_aside = name.as_encoded_bytes().starts_with(b"LOG") || name == "LOCK";
-        if !is_aside {
+        let is_ignored = name.as_encoded_bytes().starts_with(b"LOG") || name == "LOCK";
+        if !is_ignored {
             files.insert(name, (found.len(), found.ino()));
         }
     }
@@ -252,8 +267,9 @@ fn store_files(store: &Path) -> io::Result<u64> {
     Ok(hash64(text.as_bytes()))
 }
 
-fn clean_text(incarnation: Incarnation, starts: u64, circumstances: &Circumstances) -> String {
-    let Circumstances { device, folder_inode, mark_inode, mark_born_ns, store_files } = circumstances;
+fn clean_text(incarnation: Incarnation, starts: u64, fingerprint: &Fingerprint) -> String {
+    let Fingerprint { device, folder_inode, mark_inode, mark_born_ns, store_files } = fingerprint;
+    // The checksum covers the comment line too, so rewording it would invalidate the markers of earlier releases.
     let text = format!(
         "# Left by an orderly shutdown, removed at the next start. Remove it before starting on a disk that was rolled back.\n\
          incarnation = \"{incarnation}\"\nstarts = {starts}\ndevice = {device}\nfolder_inode = {folder_inode}\n\
@@ -263,18 +279,18 @@ fn clean_text(incarnation: Incarnation, starts: u64, circumstances: &Circumstanc
     format!("{text}checksum = \"{checksum:016x}\"\n")
 }
 
-/// The incarnation that a mark allows to resume, and when it was written, in milliseconds since 1970. Whatever is wrong with the mark, the
-/// answer is a new incarnation, not an error.
+/// Returns the incarnation in a valid clean-shutdown marker and the time of the shutdown in Unix milliseconds. Returns
+/// `None`, not an error, for a missing or invalid marker.
 fn read_clean_mark(folder: &Path, starts: u64) -> Option<(Incarnation, u64)> {
     let file = File::open(folder.join(CLEAN)).ok()?;
     let found = read_bounded(&file).ok()?;
     let incarnation = fields(&found).get("incarnation").and_then(|hex| u64::from_str_radix(hex, 16).ok())?;
     let incarnation = Incarnation(incarnation);
-    let circumstances = Circumstances::of(folder, &file).ok()?;
-    // Writing the text again from what is true now and comparing checks every field, and the checksum with them.
+    let fingerprint = Fingerprint::of(folder, &file).ok()?;
+    // Regenerating the text from the current state and comparing it checks every field and the checksum.
     let written = file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-    let is_whole = found == clean_text(incarnation, starts, &circumstances);
-    is_whole.then_some((incarnation, written.as_millis() as u64))
+    let is_valid = found == clean_text(incarnation, starts, &fingerprint);
+    is_valid.then_some((incarnation, written.as_millis() as u64))
 }
 
 fn create(path: &Path) -> Result<(), FolderError> {
@@ -299,7 +315,7 @@ fn refuse_foreign(path: &Path) -> Result<(), FolderError> {
     for entry in fs::read_dir(path).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();
-        // An empty store is what a first start leaves that was cut short before the marker.
+        // An interrupted first start can leave an empty store directory without a marker.
         let is_empty_store = || {
             name.to_str() == Some(STORE) && fs::read_dir(entry.path()).is_ok_and(|mut inside| inside.next().is_none())
         };
@@ -329,26 +345,27 @@ pub(super) fn take_lock(folder: &Path) -> Result<File, FolderError> {
         }
         let holder = read_bounded(&file).unwrap_or_default();
         let holder = match holder.trim().parse::<u32>() {
-            Ok(pid) if pid == std::process::id() => "this very process".to_owned(),
+            Ok(pid) if pid == std::process::id() => "this process".to_owned(),
             Ok(pid) => format!("process {pid}"),
             Err(_) => "another process".to_owned(),
         };
         return Err(FolderError::InUse { path: folder.to_owned(), holder });
     }
-    // The lock is the kernel's and goes with the process; the number inside is for people.
+    // The kernel releases the lock when the process exits. The process ID in the file is only for error messages.
     file.set_len(0).map_err(failed)?;
     file.write_all(format!("{}\n", std::process::id()).as_bytes()).map_err(failed)?;
     Ok(file)
 }
 
-/// What the marker of a folder tells beside whose it is.
+/// The contents of `tidewater.toml`, other than the node and cluster names.
 pub(super) struct Marker {
     starts: u64,
-    /// Empty: it was last started by a version that did not keep it.
+    /// The stored layout settings. Empty if none are recorded, in which case any layout is accepted.
     placement: String,
 }
 
-/// `None` if the folder is new; an error if it is not this node's.
+/// Reads `tidewater.toml`. Returns `None` for a new directory, and an error if the directory belongs to another node or
+/// cluster.
 pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) -> Result<Option<Marker>, FolderError> {
     let path = folder.join(MARKER);
     let found = match File::open(&path).and_then(|file| read_bounded(&file)) {
@@ -373,7 +390,7 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
             what: format!("\"{name}\" is \"{text}\", not a number"),
         })
     };
-    // First the format: of one that we do not know we do not know the other fields either.
+    // Check the format first, because an unknown format may have different fields.
     let format = number("format")?;
     if format != FORMAT {
         return Err(FolderError::UnknownFormat { path: folder.to_owned(), found: format });
@@ -392,26 +409,27 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
     if starts == u64::MAX {
         return Err(FolderError::BadMarker {
             path: folder.join(MARKER),
-            what: format!("{starts} starts are not to be believed"),
+            what: format!("\"starts\" is {starts}, which is too large"),
         });
     }
     Ok(Some(Marker { starts, placement }))
 }
 
-/// Setting by setting what is not as it was. `None`: all is, or nobody knows how it was.
+/// Describes the settings that differ between two placements. Returns `None` if none differ or no earlier placement was
+/// recorded.
 fn differences(was: &str, is: &str) -> Option<String> {
     let (was, is) = (fields(was), fields(is));
     if was.is_empty() {
         return None;
     }
     let names: BTreeSet<&str> = was.keys().chain(is.keys()).copied().collect();
-    let told = |name: &str| {
-        let (was, is) = (was.get(name).unwrap_or(&"not there"), is.get(name).unwrap_or(&"not there"));
+    let describe = |name: &str| {
+        let (was, is) = (was.get(name).unwrap_or(&"unset"), is.get(name).unwrap_or(&"unset"));
         (was != is).then(|| format!("{name} was {was}, is {is}"))
     };
-    let mut differences: Vec<String> = names.into_iter().filter_map(told).collect();
-    let more = differences.len().saturating_sub(DIFFERENCES_TOLD);
-    differences.truncate(DIFFERENCES_TOLD);
+    let mut differences: Vec<String> = names.into_iter().filter_map(describe).collect();
+    let more = differences.len().saturating_sub(DIFFERENCES_LISTED_MAX);
+    differences.truncate(DIFFERENCES_LISTED_MAX);
     if more > 0 {
         differences.push(format!("and {more} more"));
     }
@@ -438,7 +456,8 @@ fn write_marker(
     sync_folder(folder)
 }
 
-/// `name = value` and `name = "value"`, a line each. What is neither is passed over; a field that is missed is missed by its name.
+/// Parses lines of the form `name = value` or `name = "value"` and ignores all others. Callers report missing fields by
+/// name.
 fn fields(text: &str) -> BTreeMap<&str, &str> {
     text.lines()
         .filter(|line| !line.starts_with('#'))
@@ -447,22 +466,22 @@ fn fields(text: &str) -> BTreeMap<&str, &str> {
         .collect()
 }
 
-/// A small text file as it is. Ours have some hundred bytes, and up to 170 more for each of 1,000 members; what is longer is not ours.
+/// Reads at most 256 KiB of a text file. That is enough for a marker with 1,000 members at up to 170 bytes each.
 fn read_bounded(file: &File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.take(256 << 10).read_to_end(&mut bytes)?;
-    String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not text"))
+    String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 text"))
 }
 
 pub(super) fn remove_if_there(path: &Path) -> Result<(), FolderError> {
     match fs::remove_file(path) {
-        Ok(()) => sync_folder(path.parent().expect("a file of the folder has the folder as its parent")),
+        Ok(()) => sync_folder(path.parent().expect("a file in the data directory has a parent")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(failed("removing", path, &error)),
     }
 }
 
-/// Makes names that were added, changed or removed in a folder durable.
+/// Syncs a directory, which makes file creations, renames and removals in it durable.
 pub(super) fn sync_folder(path: &Path) -> Result<(), FolderError> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(|error| failed("syncing", path, &error))
 }

@@ -1,6 +1,6 @@
-//! The engine in memory: four ordered maps behind one lock. For tests, the simulator's disk and throw-away nodes.
+//! The in-memory engine: four ordered maps behind one lock, for tests, the simulator's disk and throwaway nodes.
 //!
-//! It forgets everything when it is dropped, so `sync` has nothing to do; it is the model that the other engines are compared with.
+//! It is also the reference model against which the other engines are tested.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,14 +10,14 @@ use bytes::Bytes;
 
 use super::contract::{Batch, Op, Space, Storage, StoreError};
 
-/// An empty one is `MemoryStore::default()`.
+/// A [`Storage`] engine that keeps everything in memory and loses it when dropped.
 #[derive(Default)]
 pub struct MemoryStore {
-    kept: RwLock<Kept>,
+    contents: RwLock<Contents>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct Contents {
     spaces: [BTreeMap<Bytes, Bytes>; Space::ALL.len()],
     bytes: u64,
 }
@@ -27,14 +27,14 @@ impl MemoryStore {
         Self::default()
     }
 
-    // A writer can only have panicked for want of memory, halfway through a batch; a visitor that panics holds a read lock,
-    // which does not poison. Half a batch must not be served, so poison is an error.
-    fn read(&self) -> Result<RwLockReadGuard<'_, Kept>, StoreError> {
-        self.kept.read().map_err(|_| half_a_batch())
+    // The lock is poisoned only if a commit panicked midway, for example when out of memory; a panicking visitor holds
+    // only a read lock. Half a batch must not be served, so poisoning is an error.
+    fn read(&self) -> Result<RwLockReadGuard<'_, Contents>, StoreError> {
+        self.contents.read().map_err(|_| poisoned())
     }
 
-    fn write(&self) -> Result<RwLockWriteGuard<'_, Kept>, StoreError> {
-        self.kept.write().map_err(|_| half_a_batch())
+    fn write(&self) -> Result<RwLockWriteGuard<'_, Contents>, StoreError> {
+        self.contents.write().map_err(|_| poisoned())
     }
 }
 
@@ -53,8 +53,8 @@ impl Storage for MemoryStore {
         if from >= to {
             return Ok(());
         }
-        let kept = self.read()?;
-        for (key, value) in kept.spaces[space.index()].range::<[u8], _>(within(from, to)) {
+        let contents = self.read()?;
+        for (key, value) in contents.spaces[space.index()].range::<[u8], _>(within(from, to)) {
             if !visit(key, value) {
                 break;
             }
@@ -64,9 +64,9 @@ impl Storage for MemoryStore {
 
     fn commit(&self, batch: &Batch, _sync: bool) -> Result<(), StoreError> {
         batch.check()?;
-        let mut kept = self.write()?;
+        let mut contents = self.write()?;
         for op in batch {
-            kept.apply(op);
+            contents.apply(op);
         }
         Ok(())
     }
@@ -75,13 +75,13 @@ impl Storage for MemoryStore {
         self.read().map(|_| ())
     }
 
-    /// Keys and values, added up: what is in memory, there being no disk.
+    /// Returns the total size of the keys and values in memory.
     fn size_bytes(&self) -> u64 {
-        self.kept.read().unwrap_or_else(PoisonError::into_inner).bytes
+        self.contents.read().unwrap_or_else(PoisonError::into_inner).bytes
     }
 }
 
-impl Kept {
+impl Contents {
     fn apply(&mut self, op: &Op) {
         match op {
             Op::Put { space, key, value } => {
@@ -92,9 +92,9 @@ impl Kept {
             }
             Op::Delete { space, key } => self.remove(*space, key),
             Op::DeleteRange { space, from, to } => {
-                let doomed = self.spaces[space.index()].range::<[u8], _>(within(from, to));
-                let doomed: Vec<Bytes> = doomed.map(|(key, _)| key.clone()).collect();
-                for key in doomed {
+                let keys = self.spaces[space.index()].range::<[u8], _>(within(from, to));
+                let keys: Vec<Bytes> = keys.map(|(key, _)| key.clone()).collect();
+                for key in keys {
                     self.remove(*space, &key);
                 }
             }
@@ -108,13 +108,13 @@ impl Kept {
     }
 }
 
-/// `from <= key < to`. A map panics at a range that is upside down; callers have seen to it that it is not.
+/// Returns the bounds `from <= key < to`. Callers must ensure `from <= to`, or `BTreeMap::range` panics.
 pub(super) fn within<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     (Bound::Included(from), Bound::Excluded(to))
 }
 
-fn half_a_batch() -> StoreError {
-    StoreError::Corrupt { doing: "using the store in memory", message: "a commit panicked halfway".into() }
+fn poisoned() -> StoreError {
+    StoreError::Corrupt { doing: "using the in-memory store", message: "a commit panicked halfway".into() }
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_follows_what_is_kept() {
+    fn size_tracks_the_contents() {
         let store = MemoryStore::new();
         let mut batch = Batch::new();
         batch.put(Space::Rows, "a", "1234");
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(store.size_bytes(), 5 + 2 + 1);
         batch.clear();
         batch.put(Space::Rows, "a", "1");
-        batch.delete(Space::Rows, "gone before it came");
+        batch.delete(Space::Rows, "missing");
         batch.delete_range(Space::Log, "a", "b");
         store.commit(&batch, false).unwrap();
         assert_eq!(store.size_bytes(), 4);

@@ -1,28 +1,27 @@
-//! HOW it is kept: an ordered store of bytes, one atomic batch at a time.
+//! Local storage: an ordered byte store that commits one atomic batch at a time.
 //!
 //! ```text
-//!   a lane's turn                                    the machine's disk
-//!   ┌───────────────────────────────┐
-//!   │ Overlay: this turn's writes   │  get, scan: overlay first, then the store
-//!   │   └─ Fenced: broken stays so  │  commit: one Batch over all spaces, all or nothing
-//!   │        └─ Storage             │  sync: what was committed survives a power cut
-//!   │            ├─ memory (tests, simulator)
-//!   │            └─ rocks  (RocksDB) ──────────────────▶ DataFolder/store
-//!   └───────────────────────────────┘                    DataFolder/{tidewater.toml, lock, clean}
+//! Overlay                 a lane's uncommitted writes; reads check it first
+//!   └─ FailStop           refuses every call after the first error
+//!        └─ Storage       get, scan, atomic commit, sync
+//!             ├─ MemoryStore   tests and the simulator
+//!             └─ RocksStore    RocksDB, in <data directory>/store
 //! ```
 //!
-//! - `contract`: the words [`Storage`], [`Batch`], [`Space`], [`StoreError`], and what an engine promises.
-//! - `overlay`: a turn reads its own writes before they are committed.
-//! - `fence`: after the first error a store answers nothing but that error.
-//! - `memory`, `rocks`: the engines. One suite (`tests/suites`) proves them the same. `torn_log` stands before RocksDB's replay.
-//! - `folder`: whose data folder this is, who holds it, and whether the last shutdown was clean. `wipe`: losing the store on purpose.
+//! - `contract`: the [`Storage`] trait, its types and the guarantees that every engine gives.
+//! - `overlay`: lets a batch read its own writes before they are committed.
+//! - `fail_stop`: stops the store at its first error.
+//! - `memory`, `rocks`: the engines. `tests/suites` runs the same cases against both.
+//! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
+//! - `folder`: the data directory's owner, its lock and the clean-shutdown marker.
+//! - `wipe`: simulates disk loss for fault injection.
 //!
-//! It knows bytes and their order only: what a row means, how a key is built and when something may be dropped is decided in
-//! `node`. It trusts that one process holds the folder (the lock sees to it) and that lanes write to disjoint ranges of keys:
-//! engines do not detect two lanes that overwrite each other. It does not replicate, does not merge, and does not encrypt.
+//! This layer knows only bytes and their order. `node` decides how keys are built, how rows merge and when they can be
+//! dropped. The layer assumes that one process holds the data directory, which the lock enforces, and that lanes write
+//! disjoint key ranges, which it does not check. It does not replicate, merge or encrypt.
 
 mod contract;
-mod fence;
+mod fail_stop;
 pub mod folder;
 mod memory;
 mod overlay;
@@ -33,7 +32,9 @@ mod torn_log;
 pub mod wipe;
 
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
-pub use fence::Fenced;
+pub use fail_stop::FailStop;
+#[doc(hidden)]
+pub use fail_stop::FailStop as Fenced;
 pub use folder::{DataFolder, FolderError, Start};
 pub use memory::MemoryStore;
 pub use overlay::Overlay;

@@ -1,15 +1,13 @@
-//! A turn's writes in front of the store: read as if they were committed, committed as one batch when the turn ends.
+//! A write buffer in front of the store. Reads see the buffered writes, which are then committed as one batch.
 //!
 //! ```text
-//!   get(key)          the turn's map ── has it ──▶ the new value, or "deleted"
-//!                          │ has not
-//!                     the turn's ranges ── within one ──▶ "deleted"
-//!                          │ not
-//!                     the store
+//! get(key):  1. buffered puts and deletes   ->  the new value, or absent
+//!            2. buffered range deletes      ->  absent
+//!            3. the store
 //! ```
-//! What a range deletes is kept apart from what is put: a range removes the puts it covers from the map as it comes, so what is in
-//! the map is always newer than any range over it, and a batch of ranges first, then the map, says the same as the order in
-//! which things were written.
+//!
+//! A range delete removes the buffered writes that it covers, so every remaining write is newer than any range over it.
+//! A batch that lists the range deletes first therefore has the same effect as the original order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,7 +17,8 @@ use bytes::Bytes;
 use super::contract::{Batch, Space, Storage, StoreError};
 use super::memory::within;
 
-/// Uncommitted writes over a store. Bounded by whoever drives it: ask [`Overlay::bytes`] and end the turn.
+/// Uncommitted writes layered over a store. It has no size limit of its own: the caller checks [`Overlay::bytes`] and
+/// commits in time.
 pub struct Overlay<'a, S: ?Sized> {
     store: &'a S,
     spaces: [Pending; Space::ALL.len()],
@@ -30,7 +29,7 @@ pub struct Overlay<'a, S: ?Sized> {
 struct Pending {
     /// `None` is a deletion.
     written: BTreeMap<Bytes, Option<Bytes>>,
-    /// Ranges deleted from the store, `from <= key < to`, in the order in which they came. Nearly always empty.
+    /// Deleted ranges, `from <= key < to`, in the order of their deletion. Almost always empty.
     ranges: Vec<(Bytes, Bytes)>,
 }
 
@@ -39,7 +38,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         Self { store, spaces: Default::default(), bytes: 0 }
     }
 
-    /// The store below, as it is without this turn's writes.
+    /// Returns the underlying store, which does not include the buffered writes.
     pub fn store(&self) -> &'a S {
         self.store
     }
@@ -55,7 +54,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.store.get(space, key)
     }
 
-    /// As [`Storage::scan`], over both. Nothing is collected, the store's scan runs underneath.
+    /// Works like [`Storage::scan`], but merges the buffered writes into the store's entries as it goes.
     pub fn scan(
         &self,
         space: Space,
@@ -71,24 +70,24 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         if written.peek().is_none() && pending.ranges.is_empty() {
             return self.store.scan(space, from, to, visit);
         }
-        let mut go_on = true;
+        let mut keep_going = true;
         self.store.scan(space, from, to, &mut |key, value| {
             while let Some((new_key, new_value)) = written.next_if(|(new_key, _)| new_key.as_ref() < key) {
                 if let Some(new_value) = new_value
                     && !visit(new_key, new_value)
                 {
-                    go_on = false;
+                    keep_going = false;
                     return false;
                 }
             }
-            go_on = match written.next_if(|(new_key, _)| new_key.as_ref() == key) {
+            keep_going = match written.next_if(|(new_key, _)| new_key.as_ref() == key) {
                 Some((_, Some(new_value))) => visit(key, new_value),
                 Some((_, None)) => true,
                 None => pending.is_range_deleted(key) || visit(key, value),
             };
-            go_on
+            keep_going
         })?;
-        if go_on {
+        if keep_going {
             for (key, value) in written {
                 if let Some(value) = value
                     && !visit(key, value)
@@ -108,7 +107,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.write(space, key.into(), None);
     }
 
-    /// Deletes every key with `from <= key < to`, in the store and in what this turn has written so far.
+    /// Deletes every key with `from <= key < to`, both in the store and among the buffered writes.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) {
         let (from, to) = (from.into(), to.into());
         if from >= to {
@@ -125,17 +124,18 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         pending.ranges.push((from, to));
     }
 
-    /// What this turn has put in a space, or deleted, which is `None`, in order; not what it has deleted as a range.
+    /// Iterates over the buffered puts and deletes (`None`) of a space in key order. Range deletes are not included.
     pub fn written(&self, space: Space) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.spaces[space.index()].written.iter().map(|(key, value)| (&key[..], value.as_deref()))
     }
 
-    /// Where the ranges begin that this turn has deleted from a space.
+    /// Iterates over the start keys of the buffered range deletes of a space.
     pub fn deleted_ranges(&self, space: Space) -> impl Iterator<Item = &[u8]> {
         self.spaces[space.index()].ranges.iter().map(|(from, _)| &from[..])
     }
 
-    /// Has this turn put or deleted anything that begins so?
+    /// Returns true if a buffered write may affect a key that starts with `prefix`. Any range delete in the space
+    /// counts.
     pub fn touches(&self, space: Space, prefix: &[u8]) -> bool {
         let pending = &self.spaces[space.index()];
         if pending.written.is_empty() {
@@ -145,7 +145,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         from.next().is_some_and(|(key, _)| key.starts_with(prefix)) || !pending.ranges.is_empty()
     }
 
-    /// Number of steps that a batch taken now would have.
+    /// Returns the number of buffered operations.
     pub fn len(&self) -> usize {
         self.spaces.iter().map(|pending| pending.written.len() + pending.ranges.len()).sum()
     }
@@ -154,13 +154,13 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.spaces.iter().all(|pending| pending.written.is_empty() && pending.ranges.is_empty())
     }
 
-    /// Keys and values that a batch taken now would carry, added up.
+    /// Returns the total size of the buffered keys and values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes what was written as a batch, sorted by space and key, and leaves the overlay empty over the same store. Commit it
-    /// before reading again: until then the overlay no longer sees it and the store does not yet.
+    /// Moves the buffered writes into a batch, sorted by space and key. Commit the batch before reading again; until
+    /// then, reads see neither the overlay's writes nor the batch's.
     pub fn take_batch(&mut self) -> Batch {
         let mut batch = Batch::with_capacity(self.len());
         for space in Space::ALL {
@@ -210,11 +210,11 @@ mod tests {
         Put(Space, Vec<u8>, Vec<u8>),
         Delete(Space, Vec<u8>),
         DeleteRange(Space, Vec<u8>, Vec<u8>),
-        /// Ends the turn: the overlay's batch is committed.
+        /// Commits the overlay's batch.
         Commit,
     }
 
-    /// Few short keys, so that steps meet.
+    /// Generates few, short keys, so that steps collide.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(0u8..4, 0..4)
     }
@@ -246,11 +246,11 @@ mod tests {
     }
 
     proptest! {
-        /// The law: whatever is written through an overlay reads as if it had been committed at once, before the turn ends and after.
+        /// Reads through an overlay equal reads of a store to which every write was committed immediately.
         #[test]
         fn an_overlay_reads_as_if_committed(
             steps in proptest::collection::vec(step(), 1..60),
-            asked in proptest::collection::vec((key(), key(), 1usize..6), 8),
+            queries in proptest::collection::vec((key(), key(), 1usize..6), 8),
         ) {
             let (store, direct) = (MemoryStore::new(), MemoryStore::new());
             let mut overlay = Overlay::new(&store);
@@ -279,7 +279,7 @@ mod tests {
                 }
                 direct.commit(&batch, false).unwrap();
                 for space in Space::ALL {
-                    for (from, to, limit) in &asked {
+                    for (from, to, limit) in &queries {
                         prop_assert_eq!(overlay.get(space, from).unwrap(), direct.get(space, from).unwrap());
                         let seen = page(*limit, |visit| overlay.scan(space, from, to, visit));
                         let expected = page(*limit, |visit| direct.scan(space, from, to, visit));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_visitor_that_stops_in_the_overlay_stops_the_store() {
+    fn stopping_on_a_buffered_entry_ends_the_scan() {
         let store = MemoryStore::new();
         let mut batch = Batch::new();
         batch.put(Space::Rows, "b", "old");

@@ -1,22 +1,25 @@
-//! Lets RocksDB come up with a prefix of what was written, and at all, whatever a power cut has left of its logs.
+//! Repairs RocksDB's write-ahead logs after a power cut, so that replay terminates and yields a prefix of the committed
+//! batches.
 //!
-//! RocksDB 9.3 to at least 11.8 replays its write-ahead logs up to the first record that is not whole, and goes on in a newer log only if
-//! that continues with the next sequence number. So it should; but it misses three kinds of damage:
+//! RocksDB (9.3 to at least 11.8) replays its logs up to the first incomplete record. After such damage it continues in
+//! a newer log only if that has the next sequence number. This is correct, but RocksDB misses three kinds of damage:
 //!
-//! 1. Garbage that carries one of six record types in the right place. Its reader (`log::Reader::ReadPhysicalRecord`) refuses the record
-//!    without stepping over it and reads it again, for ever. These types belong to recycled logs, which cannot be had together with recovery
-//!    to a point in time.
-//! 2. Zeros from the end of a record on. It takes them for room that was never used, and goes on behind them.
-//! 3. A log that ends between two records, as each sync leaves it, while a newer one has data. It goes on there, and does not ask for
-//!    sequence numbers where it has seen no damage.
+//! 1. Garbage whose type byte is one of six values used only by recycled logs. The reader
+//!    (`log::Reader::ReadPhysicalRecord`) rejects the record without skipping it and loops forever. Log recycling
+//!    cannot be combined with point-in-time recovery, so this store never writes those types.
+//! 2. Zeros after the end of a record. The reader takes them for preallocated space and continues behind them.
+//! 3. A log truncated exactly between two records, where a sync left it, while a newer log has data. The reader sees no
+//!    damage, so it continues in the newer log without checking sequence numbers.
 //!
-//! The first two are never written, so whatever follows is beyond the first damage. Each of the three is turned into damage that RocksDB
-//! sees: a header of which only one byte is there. Where nothing is missing such a byte does no harm: replay goes on in the next log, whose
-//! numbers follow, and logs whose rows have all been written out are not replayed.
+//! The first two never occur in an intact log, so everything after them is already lost. This module turns each case
+//! into damage that RocksDB does detect: a record header truncated to one byte. That byte is harmless if nothing is
+//! missing, because replay continues in the next log, whose sequence numbers follow on, and fully flushed logs are not
+//! replayed.
 //!
-//! The form of a log, fixed since LevelDB: blocks of 32 KiB; in a block records of `checksum u32 | length u16 | type u8 | payload`, little-endian,
-//! none of which crosses into the next block. A batch lies in one record or in several: a first one, middle ones and a last one. It begins with
-//! `sequence number u64 | steps u32`, and each step takes one number. Checksums are RocksDB's business.
+//! The log format is unchanged since LevelDB. A log consists of 32 KiB blocks. A block holds little-endian records,
+//! `checksum u32 | length u16 | type u8 | payload`, which never cross a block boundary. A batch is one record, or is
+//! split into first, middle and last records. It starts with `sequence number u64 | operation count u32`, and each
+//! operation uses one sequence number. Verifying checksums is left to RocksDB.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -29,15 +32,16 @@ const BATCH_HEADER_BYTES: usize = 12;
 /// Record types that only recycled logs have.
 const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
-/// Looks through the logs in a RocksDB folder and ends those where replay has to stop and would not. Costs one sequential read of
-/// what replay is about to read anyway. Answers how many bytes were cut.
+/// Truncates the logs in a RocksDB directory wherever replay must stop but would not. Costs one sequential read of the
+/// logs. Returns the number of bytes removed.
 ///
 /// # Errors
-/// `InvalidData` if it is the manifest that would not be read to its end: that one is not cut, since what it lists is needed.
+/// Returns `InvalidData` if the manifest has such damage. The manifest is never truncated, because all its records are
+/// needed.
 pub(super) fn cut_torn_logs(folder: &Path) -> io::Result<u64> {
     check_manifest(folder)?;
     let mut cut_bytes = 0;
-    // The last log with a batch, and the sequence number that comes next.
+    // The latest log that has a batch, with the sequence number expected after it.
     let mut before: Option<(PathBuf, Log, u64)> = None;
     for path in logs(folder)? {
         let log = Log::read(File::open(&path)?)?;
@@ -56,7 +60,8 @@ pub(super) fn cut_torn_logs(folder: &Path) -> io::Result<u64> {
     Ok(cut_bytes)
 }
 
-/// RocksDB reads only the manifest that is named in CURRENT. What else is wrong with them it says itself.
+/// Checks the manifest named in `CURRENT`, the only one that RocksDB reads, for recycled-log record types. RocksDB
+/// reports other damage itself.
 fn check_manifest(folder: &Path) -> io::Result<()> {
     let current = match fs::read(folder.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -87,7 +92,7 @@ fn check_manifest(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The write-ahead logs in a folder, in the order in which they were written.
+/// Returns the write-ahead logs in a directory, oldest first.
 fn logs(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let files = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -105,7 +110,8 @@ fn logs(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(logs.into_iter().map(|(_, path)| path).collect())
 }
 
-/// Cuts a log, or lengthens it, so that one byte is left behind `at`, where a record would begin. Answers how many bytes were cut.
+/// Truncates or extends a log so that it ends one byte after the record boundary `at`. Returns the number of bytes
+/// removed.
 fn end_log(path: &Path, at: u64) -> io::Result<u64> {
     let log = OpenOptions::new().write(true).open(path)?;
     let cut_bytes = log.metadata()?.len().saturating_sub(at + 1);
@@ -114,19 +120,19 @@ fn end_log(path: &Path, at: u64) -> io::Result<u64> {
     Ok(cut_bytes)
 }
 
-/// What a log holds, as its headers tell it.
+/// A summary of one write-ahead log, built from its record and batch headers.
 #[derive(Default)]
 struct Log {
-    /// The first record that was never written.
+    /// The offset of the first record that RocksDB cannot have written.
     damaged_at: Option<u64>,
     /// The sequence number of the first batch.
     first: Option<u64>,
-    /// The one that follows the last batch. None if that is not whole, where replay stops by itself, and if it has no steps: RocksDB begins
-    /// a log so after damage, and may leave out numbers then.
+    /// The sequence number after the last batch. `None` if that batch is incomplete, where replay stops anyway, or
+    /// empty: RocksDB starts a log with an empty batch after damage and may then skip sequence numbers.
     next: Option<u64>,
-    /// Where the next record would begin.
+    /// The offset at which the next record would start.
     end: u64,
-    /// The beginning of the batch that is being read.
+    /// The header bytes of the batch being read.
     batch: Vec<u8>,
 }
 
@@ -134,7 +140,7 @@ impl Log {
     fn read(log: impl Read) -> io::Result<Self> {
         let mut found = Self::default();
         visit_records(log, |record| {
-            if record.is_recycled() || record.is_nothing() {
+            if record.is_recycled() || record.is_zeroed() {
                 found.damaged_at = Some(record.at);
             } else {
                 found.add(&record);
@@ -164,11 +170,11 @@ impl Log {
         }
         let missing = BATCH_HEADER_BYTES - self.batch.len();
         self.batch.extend(payload.iter().take(missing));
-        if let (true, Some((sequence, steps))) = (ends, self.batch.split_first_chunk::<8>()) {
+        if let (true, Some((sequence, count))) = (ends, self.batch.split_first_chunk::<8>()) {
             let sequence = u64::from_le_bytes(*sequence);
             self.first.get_or_insert(sequence);
-            let steps = steps.first_chunk::<4>().map_or(0, |steps| u32::from_le_bytes(*steps));
-            self.next = (steps > 0).then(|| sequence.saturating_add(steps.into()));
+            let count = count.first_chunk::<4>().map_or(0, |count| u32::from_le_bytes(*count));
+            self.next = (count > 0).then(|| sequence.saturating_add(count.into()));
         }
     }
 }
@@ -176,7 +182,7 @@ impl Log {
 struct Record<'a> {
     at: u64,
     kind: u8,
-    /// None if it leaves the block.
+    /// `None` if the record's length runs past the end of its block.
     payload: Option<&'a [u8]>,
 }
 
@@ -185,13 +191,13 @@ impl Record<'_> {
         RECYCLED_TYPES.contains(&self.kind)
     }
 
-    /// Zeros where a header would be.
-    fn is_nothing(&self) -> bool {
+    /// Returns true if the header's type and length are zero.
+    fn is_zeroed(&self) -> bool {
         self.kind == 0 && self.payload.is_some_and(<[u8]>::is_empty)
     }
 }
 
-/// Shows the records of a log in turn, as RocksDB's reader comes by them, until `visit` answers false.
+/// Calls `visit` for each record that RocksDB's reader would encounter, until it returns false.
 fn visit_records(mut log: impl Read, mut visit: impl FnMut(Record) -> bool) -> io::Result<()> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
     let mut block_at = 0;
@@ -206,7 +212,7 @@ fn visit_records(mut log: impl Read, mut visit: impl FnMut(Record) -> bool) -> i
             if !visit(Record { at: block_at + at as u64, kind, payload }) {
                 return Ok(());
             }
-            // Of nothing, and of a length that leaves the block, the reader skips the rest of the block.
+            // After a zeroed header, or a length that runs past the block, the reader skips the rest of the block.
             if kind == 0 && length == 0 {
                 break;
             }
@@ -228,13 +234,13 @@ mod tests {
         [&[1, 2, 3, 4][..], &length, &[kind], payload].concat()
     }
 
-    /// A payload full of what would be a bad type.
+    /// Builds a record whose payload bytes would be a recycled type if misread as a header.
     fn fives(kind: u8, length: usize) -> Vec<u8> {
         record(kind, &vec![5; length])
     }
 
-    fn batch(sequence: u64, steps: u32, length: usize) -> Vec<u8> {
-        [&sequence.to_le_bytes()[..], &steps.to_le_bytes(), &vec![5; length]].concat()
+    fn batch(sequence: u64, count: u32, length: usize) -> Vec<u8> {
+        [&sequence.to_le_bytes()[..], &count.to_le_bytes(), &vec![5; length]].concat()
     }
 
     fn read(log: &[u8]) -> Log {
@@ -242,15 +248,15 @@ mod tests {
     }
 
     #[test]
-    fn sound_logs_are_passed_whatever_they_carry() {
+    fn intact_logs_pass_with_any_payload() {
         for log in [
             vec![],
             vec![5; 6],
             fives(1, 100),
             [fives(1, 100), fives(2, BLOCK_BYTES - 107 - 7), fives(4, 50)].concat(),
-            // Less than a header is left at the end of the block: a filler.
+            // The block's last bytes are too few for a header and are padding.
             [fives(1, BLOCK_BYTES - 7 - 6), vec![0; 6], fives(1, 3)].concat(),
-            // Just a header is left.
+            // Exactly one header fits at the end of the block.
             [fives(1, BLOCK_BYTES - 7 - 7), fives(2, 0), fives(4, 3)].concat(),
             [fives(1, 10), fives(1, 500)[..300].to_vec()].concat(),
         ] {
@@ -259,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_that_was_never_written_is_found() {
+    fn finds_the_first_impossible_record() {
         for kind in RECYCLED_TYPES {
             assert_eq!(read(&fives(kind, 0)).damaged_at, Some(0));
             let log = [fives(1, 100), fives(3, 7), fives(kind, 60_000), vec![9; 100]].concat();
@@ -272,33 +278,33 @@ mod tests {
     }
 
     #[test]
-    fn a_log_tells_which_batch_comes_next() {
-        let told = |log: &[u8]| {
+    fn reports_the_next_sequence_number() {
+        let summary = |log: &[u8]| {
             let log = read(log);
             (log.first, log.next, log.end)
         };
         let (one, two) = (record(1, &batch(70, 3, 50)), record(1, &batch(73, 2, 0)));
-        assert_eq!(told(&[]), (None, None, 0));
-        assert_eq!(told(&one), (Some(70), Some(73), 69));
-        assert_eq!(told(&[&one[..], &two].concat()), (Some(70), Some(75), 69 + 19));
-        assert_eq!(told(&[&one[..], &two[..18]].concat()).1, None, "not whole");
-        assert_eq!(told(&record(1, &batch(70, 0, 0))).1, None, "no steps: what follows is not known");
+        assert_eq!(summary(&[]), (None, None, 0));
+        assert_eq!(summary(&one), (Some(70), Some(73), 69));
+        assert_eq!(summary(&[&one[..], &two].concat()), (Some(70), Some(75), 69 + 19));
+        assert_eq!(summary(&[&one[..], &two[..18]].concat()).1, None, "incomplete batch");
+        assert_eq!(summary(&record(1, &batch(70, 0, 0))).1, None, "an empty batch leaves the next number unknown");
 
-        // In pieces, the first of which has not even its whole header.
+        // A batch split over three records, the first of which is shorter than the batch header.
         let long = batch(73, 1 << 20, 40_000);
         let filling = record(1, &batch(72, 1, BLOCK_BYTES - 7 - 12 - 7 - 5));
         let pieces = [filling, record(2, &long[..5]), record(3, &long[5..32_766]), record(4, &long[32_766..])];
         assert_eq!(pieces[2].len(), BLOCK_BYTES);
-        assert_eq!(told(&pieces.concat()).1, Some(73 + (1 << 20)));
-        assert_eq!(told(&pieces[..3].concat()).1, None);
+        assert_eq!(summary(&pieces.concat()).1, Some(73 + (1 << 20)));
+        assert_eq!(summary(&pieces[..3].concat()).1, None);
 
         // A record never begins in the last six bytes of a block.
         let nearly = record(1, &batch(1, 1, BLOCK_BYTES - 7 - 12 - 6));
-        assert_eq!(told(&nearly), (Some(1), Some(2), BLOCK_BYTES as u64));
+        assert_eq!(summary(&nearly), (Some(1), Some(2), BLOCK_BYTES as u64));
     }
 
     #[test]
-    fn only_a_log_that_the_next_one_does_not_continue_is_ended() {
+    fn truncates_a_log_only_before_a_sequence_gap() {
         let (one, two) = (record(1, &batch(70, 3, 50)), record(1, &batch(73, 2, 0)));
         let later = record(1, &batch(75, 1, 9));
         let [one_and_more, one_and_zeros] = [&[7, 7, 7][..], &[0; 90]].map(|rest| [&one[..], rest].concat());
@@ -307,16 +313,16 @@ mod tests {
             ([&one, &two, &later], [one.clone(), two.clone(), later.clone()]),
             ([&one, &nothing, &two], [one.clone(), vec![], two.clone()]),
             ([&nothing, &two, &later], [vec![], two.clone(), later.clone()]),
-            // Of an earlier run, which went on after damage.
+            // The first log is from an earlier run that continued after damage.
             ([&two, &one, &two], [two.clone(), one.clone(), two.clone()]),
             ([&one, &later, &nothing], [ended(&one), later.clone(), vec![]]),
             ([&one, &nothing, &later], [ended(&one), vec![], later.clone()]),
-            // Replay stops there by itself.
+            // Replay stops at the incomplete header anyway.
             ([&one_and_more, &nothing, &nothing], [one_and_more.clone(), vec![], vec![]]),
             ([&one_and_zeros, &later, &nothing], [ended(&one), later.clone(), vec![]]),
         ] {
             let folder = tempfile::tempdir().unwrap();
-            // Six digits are not always enough.
+            // Log numbers can exceed six digits, so they must be sorted numerically.
             let paths = ["999998.log", "999999.log", "1000000.log"].map(|name| folder.path().join(name));
             for (path, log) in paths.iter().zip(before) {
                 fs::write(path, log).unwrap();
@@ -329,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_manifest_in_use_must_be_sound() {
+    fn only_the_current_manifest_must_be_intact() {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, content: &[u8]| fs::write(folder.path().join(name), content).unwrap();
         write("MANIFEST-000001", &fives(5, 0));

@@ -1,8 +1,8 @@
-//! A disk that is lost on purpose: the mark that has a node's next start begin with an empty store.
+//! Fault injection for disk loss: a marker file that makes the node's next start begin with an empty store.
 //!
-//! A running node cannot take its store from under itself, so it leaves the file `wipe` in its data folder and dies. The next start
-//! honours the mark only if it allows faults; otherwise the mark goes and the data stays. The store is moved aside in one step before
-//! anything else is removed: no start, however it is interrupted, finds half a store under its name.
+//! A running node cannot delete its own store, so it creates the file `wipe` in its data directory and exits. The next
+//! start wipes the store only if it allows faults; otherwise it removes the marker and keeps the data. The store is
+//! first renamed in one atomic step, so an interrupted wipe never leaves half a store in place.
 
 use std::fs;
 use std::io;
@@ -13,18 +13,18 @@ use super::folder::{self, FolderError};
 pub(super) const WIPE: &str = "wipe";
 const ASIDE: &str = "store.wiped";
 
-/// What a start found.
+/// The outcome of checking for a wipe marker at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wiped {
-    /// No mark.
+    /// There was no marker.
     Nothing,
-    /// The folder is as of a node that has never been started.
+    /// The store was wiped. The directory is like that of a node that has never started.
     All,
-    /// There was a mark, and whoever starts the node does not allow it.
+    /// There was a marker, but faults are not allowed, so the data was kept.
     Refused,
 }
 
-/// Says that the store of `node_name` is to be lost. On disk when this returns.
+/// Durably marks the store of `node_name` to be wiped at the next start.
 pub fn mark(folder: &Path, node_name: &str) -> io::Result<()> {
     let file = fs::File::create(folder.join(WIPE))?;
     io::Write::write_all(&mut &file, format!("node = \"{node_name}\"\n").as_bytes())?;
@@ -32,8 +32,8 @@ pub fn mark(folder: &Path, node_name: &str) -> io::Result<()> {
     fs::File::open(folder)?.sync_all()
 }
 
-/// Before a start: does what the mark says, if there is one and it is `allowed`. A folder of another node or cluster, or one that is in
-/// use, is left as it is.
+/// Wipes the store before a start, if it is marked and `allowed` is true. Returns an error and changes nothing if the
+/// directory is in use or belongs to another node or cluster.
 pub fn settle(folder: &Path, node_name: &str, cluster_name: &str, allowed: bool) -> Result<Wiped, FolderError> {
     let aside = folder.join(ASIDE);
     if !folder.join(WIPE).exists() && !aside.exists() {
@@ -42,20 +42,20 @@ pub fn settle(folder: &Path, node_name: &str, cluster_name: &str, allowed: bool)
     let _lock = folder::take_lock(folder)?;
     folder::read_marker(folder, node_name, cluster_name)?;
     let marked = folder.join(WIPE).exists();
-    // One that has begun is ended: the store is no longer under its name.
+    // An interrupted wipe is always finished, because the store has already been renamed.
     let allowed = allowed || aside.exists();
     if marked && allowed {
         remove_tree(&aside)?;
         match fs::rename(folder.join(folder::STORE), &aside) {
             Ok(()) => folder::sync_folder(folder)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(folder::failed("moving aside", &aside, &error)),
+            Err(error) => return Err(folder::failed("renaming the store to", &aside, &error)),
         }
         for name in [folder::CLEAN, folder::CLEAN_NEW, folder::MARKER_NEW, folder::MARKER] {
             folder::remove_if_there(&folder.join(name))?;
         }
     }
-    // What a wipe that was cut short had moved aside is no longer anybody's.
+    // This also removes the leftovers of an interrupted wipe.
     remove_tree(&aside)?;
     folder::remove_if_there(&folder.join(WIPE))?;
     Ok(match (marked, allowed) {

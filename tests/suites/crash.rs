@@ -1,9 +1,9 @@
-//! What is left of RocksDB after a power cut, on a damaged disk and on a full one.
+//! RocksDB's behaviour after a power cut, on a damaged disk and on a full disk.
 //!
-//! A power cut is played by copying the folder of an open store and cutting the newest log anywhere from its synced length to its
-//! end, or overwriting that tail with garbage. What comes up must be a prefix of what was committed, hold at least what was synced,
-//! and have each batch whole in all spaces. An older log that was not synced may have lost its end too.
-//! Not played: lost directory entries.
+//! A power cut is simulated by copying an open store's directory, then truncating the unsynced tail of its newest log
+//! or overwriting it with garbage. An older, unsynced log may lose its tail too. The reopened store must hold a prefix
+//! of the committed batches that includes every synced one, each complete in all spaces. Lost directory entries are not
+//! simulated.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use std::process::Command;
 
 use bytes::Bytes;
 use tidewater::data::id::mix64;
-use tidewater::storage::{Batch, Fenced, RocksOptions, RocksStore, Space, Storage, StoreError};
+use tidewater::storage::{Batch, FailStop, RocksOptions, RocksStore, Space, Storage, StoreError};
 
 const SMALL: RocksOptions = RocksOptions { memory_bytes: 0 };
 
-/// Draws from a seed, the same each time.
-struct Dice(u64);
+/// A seeded, reproducible random number generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix64(self.0) % end
@@ -29,7 +29,7 @@ fn number(n: u64) -> [u8; 8] {
     n.to_be_bytes()
 }
 
-/// The n-th batch: something in every space, and something taken away.
+/// Builds batch number `n`, which writes to every space and deletes earlier entries.
 fn nth(n: u64) -> Batch {
     let mut batch = Batch::new();
     batch.put(Space::Rows, row(n), vec![n as u8; (n * 37 % 600) as usize]);
@@ -45,7 +45,7 @@ fn row(n: u64) -> Vec<u8> {
     [&[0, 1][..], &mix64(n).to_be_bytes(), b"row"].concat()
 }
 
-/// The number of the last batch in the store, having checked that all up to it are there, wholly, and nothing after.
+/// Asserts that the store holds exactly a prefix of the batches, and returns the number of the last one.
 fn last_of_prefix(store: &impl Storage, written: u64) -> u64 {
     let last = store.get(Space::Meta, b"last").unwrap();
     let last = last.map_or(0, |last| u64::from_be_bytes(last[..].try_into().unwrap()));
@@ -93,7 +93,7 @@ fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap();
-        // Obsolete files vanish in the background; a crash would not have them either.
+        // RocksDB deletes obsolete files in the background, so a copy may fail. The store does not need such a file.
         let _ = fs::copy(file.path(), to.join(file.file_name()));
     }
 }
@@ -102,15 +102,15 @@ fn length(path: &Path) -> u64 {
     fs::metadata(path).unwrap().len()
 }
 
-/// Cuts the newest log of a copied store, or spoils it, from somewhere at or after `keep` bytes.
-fn tear(folder: &Path, keep: u64, dice: &mut Dice) {
+/// Truncates or garbles the newest log of a copied store, starting at a random offset of at least `keep`.
+fn tear(folder: &Path, keep: u64, rng: &mut Rng) {
     let log = newest_log(folder);
     let whole = length(&log);
-    let at = keep.min(whole) + dice.below(whole.saturating_sub(keep) + 1);
+    let at = keep.min(whole) + rng.below(whole.saturating_sub(keep) + 1);
     let mut content = fs::read(&log).unwrap();
     content.truncate(at as usize);
-    if dice.below(3) == 0 {
-        content.extend((at..whole).map(|_| dice.below(256) as u8));
+    if rng.below(3) == 0 {
+        content.extend((at..whole).map(|_| rng.below(256) as u8));
     }
     fs::write(&log, content).unwrap();
 }
@@ -119,33 +119,33 @@ fn tear(folder: &Path, keep: u64, dice: &mut Dice) {
 fn a_power_cut_leaves_a_prefix_with_everything_synced() {
     let (mut images, mut kept_unsynced) = (0, 0);
     for seed in 0..12 {
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let temp = tempfile::tempdir().unwrap();
         let live = temp.path().join("live");
         let store = RocksStore::open(&live, SMALL).unwrap();
         let (mut synced, mut synced_log, mut flushes) = (0, (newest_log(&live), 0), 0);
         for n in 1..=120 {
-            let sync = dice.below(12) == 0;
+            let sync = rng.below(12) == 0;
             store.commit(&nth(n), sync).unwrap();
-            // A few times only: more tables would be compacted while they are copied.
-            let flush = flushes < 2 && dice.below(50) == 0;
+            // Flush only twice, because more tables would trigger a compaction during the copy.
+            let flush = flushes < 2 && rng.below(50) == 0;
             if flush {
                 flushes += 1;
                 store.flush().unwrap();
-            } else if !sync && dice.below(12) == 0 {
+            } else if !sync && rng.below(12) == 0 {
                 store.sync().unwrap();
             } else if !sync {
-                if dice.below(24) == 0 {
+                if rng.below(24) == 0 {
                     let image = temp.path().join(format!("image{n}"));
                     copy(&live, &image);
                     let keep = if synced_log.0 == newest_log(&live) { synced_log.1 } else { 0 };
-                    tear(&image, keep, &mut dice);
+                    tear(&image, keep, &mut rng);
                     let crashed = RocksStore::open(&image, SMALL).unwrap();
                     let last = last_of_prefix(&crashed, n);
                     assert!(last >= synced, "seed {seed}: {synced} were synced, {last} are left");
                     images += 1;
                     kept_unsynced += u64::from(last > synced);
-                    // Life goes on from there, and the next start finds it.
+                    // The recovered store accepts a write, and the next start finds it.
                     crashed.commit(&nth(last + 1), false).unwrap();
                     drop(crashed);
                     let again = RocksStore::open(&image, SMALL).unwrap();
@@ -160,24 +160,27 @@ fn a_power_cut_leaves_a_prefix_with_everything_synced() {
             synced_log = (log.clone(), length(&log));
         }
     }
-    assert!(images > 30 && kept_unsynced > 5, "{images} images, {kept_unsynced} with more than was synced: too tame");
+    assert!(
+        images > 30 && kept_unsynced > 5,
+        "{images} images, {kept_unsynced} with more than was synced: too few to test recovery"
+    );
 }
 
-/// The kernel may write out a newer log before the end of an older one, while nobody syncs them. The older one then ends where a sync has
-/// left it, between two batches, or in zeros: RocksDB would see no damage, and go on in the newer one.
+/// The kernel may write a newer log to disk before the unsynced tail of an older one. The older log then ends between
+/// two batches, or in zeros. Without the repair, RocksDB would see no damage and continue in the newer log.
 #[test]
 fn a_power_cut_that_takes_the_end_of_an_older_log_leaves_a_prefix() {
     const WRITTEN: u64 = 40;
     let temp = tempfile::tempdir().unwrap();
     let (live, before) = (temp.path().join("live"), temp.path().join("before"));
     let store = RocksStore::open(&live, SMALL).unwrap();
-    // As long as no table is known, no older log has been synced for one.
+    // A manifest that lists no table yet does not require any older log to have been synced.
     copy(&live, &before);
     let older = newest_log(&live);
     let mut ends = vec![0];
     for n in 1..=WRITTEN {
         let mut batch = nth(n);
-        // Fills one space, so that it is written out and a new log begins; the others still need the older one.
+        // Fill one space, so that it is flushed and a new log starts while the other spaces still need the older log.
         batch.put(Space::Meta, "filling", vec![n as u8; 100 << 10]);
         store.commit(&batch, false).unwrap();
         if newest_log(&live) == older {
@@ -207,9 +210,9 @@ fn a_power_cut_that_takes_the_end_of_an_older_log_leaves_a_prefix() {
     }
 }
 
-/// Garbage that RocksDB's reader would take for records of a recycled log, where it would stay for ever (see `torn_log`).
+/// RocksDB's reader loops forever on garbage that looks like a record of a recycled log (see `storage::torn_log`).
 #[test]
-fn garbage_of_every_kind_behind_the_log_is_survived() {
+fn trailing_garbage_of_every_record_type_is_ignored() {
     let temp = tempfile::tempdir().unwrap();
     let live = temp.path().join("live");
     let store = RocksStore::open(&live, SMALL).unwrap();
@@ -229,10 +232,10 @@ fn garbage_of_every_kind_behind_the_log_is_survived() {
         fs::remove_dir_all(&image).unwrap();
     }
     drop(store);
-    // A list of tables that is not in use may hold anything.
+    // Garbage in an unused manifest is ignored.
     fs::write(live.join("MANIFEST-000001"), [1, 2, 3, 4, 0, 0, 5]).unwrap();
     drop(RocksStore::open(&live, SMALL).unwrap());
-    // In the one that is in use there is nothing that could be left out.
+    // Garbage in the current manifest is an error, because none of its records can be dropped.
     let manifest = fs::read_dir(&live).unwrap().map(|file| file.unwrap().path());
     let manifest =
         manifest.filter(|path| path.file_name().unwrap().as_encoded_bytes().starts_with(b"MANIFEST")).max().unwrap();
@@ -242,7 +245,7 @@ fn garbage_of_every_kind_behind_the_log_is_survived() {
     assert!(matches!(RocksStore::open(&live, SMALL), Err(StoreError::Corrupt { .. })));
 }
 
-/// A killed process has written everything it acknowledged, synced or not: its log lies in the operating system's cache.
+/// A killed process loses no committed batch, synced or not, because its log is in the operating system's cache.
 #[test]
 fn a_killed_process_loses_nothing() {
     let temp = tempfile::tempdir().unwrap();
@@ -256,7 +259,7 @@ fn a_killed_process_loses_nothing() {
 }
 
 #[test]
-fn a_store_is_open_once() {
+fn a_store_cannot_be_opened_twice() {
     let temp = tempfile::tempdir().unwrap();
     let store = RocksStore::open(temp.path(), SMALL).unwrap();
     assert!(matches!(RocksStore::open(temp.path(), SMALL), Err(StoreError::Io { doing: "opening the store", .. })));
@@ -264,7 +267,7 @@ fn a_store_is_open_once() {
     RocksStore::open(temp.path(), SMALL).unwrap();
 }
 
-/// A store of a hundred batches, written out and closed.
+/// Creates a flushed and closed store with a hundred batches.
 fn closed_store(folder: &Path) {
     let store = RocksStore::open(folder, SMALL).unwrap();
     for n in 1..=100 {
@@ -273,25 +276,25 @@ fn closed_store(folder: &Path) {
     store.flush().unwrap();
 }
 
-/// A damaged table may answer with the truth or with an error, never with "not found" or with something else.
+/// A damaged table must yield the correct value or an error, never "not found" or a wrong value.
 #[test]
-fn a_damaged_table_is_an_error_and_closes_the_store() {
+fn a_damaged_table_is_an_error_and_stops_the_store() {
     let temp = tempfile::tempdir().unwrap();
     let whole = temp.path().join("whole");
     closed_store(&whole);
     let mut errors = 0;
     for seed in 0..40 {
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let folder = temp.path().join(format!("damaged{seed}"));
         copy(&whole, &folder);
         for table in files(&folder, "sst") {
             let mut content = fs::read(&table).unwrap();
-            let at = dice.below(content.len() as u64) as usize;
-            content[at] ^= 1 << dice.below(8);
+            let at = rng.below(content.len() as u64) as usize;
+            content[at] ^= 1 << rng.below(8);
             fs::write(&table, content).unwrap();
         }
         let store = match RocksStore::open(&folder, SMALL) {
-            Ok(store) => Fenced::new(store),
+            Ok(store) => FailStop::new(store),
             Err(StoreError::Corrupt { .. }) => {
                 errors += 1;
                 continue;
@@ -318,10 +321,10 @@ fn a_damaged_table_is_an_error_and_closes_the_store() {
             assert!(matches!(store.commit(&nth(101), false), Err(StoreError::Fenced { .. })));
         }
     }
-    assert!(errors > 10, "{errors} damages were noticed: too tame");
+    assert!(errors > 10, "only {errors} of the injected faults were detected");
 }
 
-/// A store that has lost files must not come up as one that has never had them.
+/// A store with missing files must not open as if it had never had them.
 #[test]
 fn lost_files_are_an_error() {
     let temp = tempfile::tempdir().unwrap();
@@ -345,7 +348,7 @@ fn lost_files_are_an_error() {
             lost.display()
         );
     }
-    // A log that was never written out counts as data too.
+    // A log that was never flushed counts as data too.
     let folder = temp.path().join("young");
     let store = RocksStore::open(&folder, SMALL).unwrap();
     store.commit(&nth(1), true).unwrap();
@@ -354,7 +357,7 @@ fn lost_files_are_an_error() {
     assert!(RocksStore::open(&folder, SMALL).is_err());
 }
 
-/// A small file system of its own, if this process may mount one.
+/// A small tmpfs mount, available only if this process is allowed to mount.
 struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
@@ -373,13 +376,13 @@ impl Drop for Tmpfs {
 }
 
 #[test]
-fn a_full_disk_says_so_closes_the_store_and_keeps_what_was_committed() {
+fn a_full_disk_stops_the_store_and_loses_no_commit() {
     let Some(disk) = Tmpfs::mount("24m") else {
-        eprintln!("SKIPPED: a full disk cannot be played without the right to mount a tmpfs");
+        eprintln!("SKIPPED: simulating a full disk needs permission to mount a tmpfs");
         return;
     };
     let folder = disk.0.path().join("store");
-    let store = Fenced::new(RocksStore::open(&folder, SMALL).unwrap());
+    let store = FailStop::new(RocksStore::open(&folder, SMALL).unwrap());
     let free_at_first = store.free_bytes().expect("a disk knows what is free");
     assert!(free_at_first > 10 << 20 && free_at_first <= 24 << 20);
     let noise = |n: u64| -> Vec<u8> { (0..64 << 10).map(|at| mix64(n << 32 | at) as u8).collect() };
@@ -394,13 +397,13 @@ fn a_full_disk_says_so_closes_the_store_and_keeps_what_was_committed() {
         assert!(written < 1000, "64 MB on a disk of 24");
     };
     assert!(written > 100, "{written}");
-    // The write itself says that the disk is full; if the background met it first, its name is only in RocksDB's own log.
+    // A failed write reports a full disk. If a background flush fails first, only RocksDB's own log names the cause.
     assert!(matches!(error, StoreError::Full { .. } | StoreError::Io { .. }), "{error}");
     assert!(store.fenced().is_some());
     assert!(matches!(store.get(Space::Rows, &row(0)), Err(StoreError::Fenced { .. })));
     drop(store);
 
-    // Some room, a restart, and all is there.
+    // With more space, a restart finds all committed rows.
     let out = Command::new("mount").args(["-o", "remount,size=64m"]).arg(disk.0.path()).output().unwrap();
     assert!(out.status.success());
     let store = RocksStore::open(&folder, SMALL).unwrap();

@@ -1,4 +1,4 @@
-//! The data folder: who may open it, and when the former incarnation may be resumed.
+//! The data directory: which node may open it, and when the previous incarnation may be resumed.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use tidewater::data::id::Incarnation;
 use tidewater::storage::folder::FORMAT;
 use tidewater::storage::{DataFolder, FolderError, Start};
 
-/// As `Layout::placement` tells one.
+/// A placement in the format of `Layout::placement`.
 const PLACEMENT: &str = "layout.replicas = 3\nlayout.partitions = 64\nlayout.members.n1 = \"weight 1 in zone a\"\n";
 
 fn open(path: &Path) -> Result<(DataFolder, Start), FolderError> {
@@ -16,17 +16,17 @@ fn open(path: &Path) -> Result<(DataFolder, Start), FolderError> {
 }
 
 fn refused(path: &Path) -> FolderError {
-    open(path).map(|(_, start)| start).expect_err("this folder is not to be opened")
+    open(path).map(|(_, start)| start).expect_err("the directory must be refused")
 }
 
-/// A folder that was started once, holds something in its store, and was shut down in good order.
+/// Starts a node in `path`, writes one store file and records a clean shutdown.
 fn shut_down_cleanly(path: &Path, incarnation: u64) {
     let (folder, _) = open(path).unwrap();
     fs::write(folder.store_path().join("000001.sst"), "rows").unwrap();
     folder.mark_clean(Incarnation(incarnation)).unwrap();
 }
 
-/// As `cp -a` does it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -40,7 +40,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn an_orderly_shutdown_can_be_resumed_once() {
+fn a_clean_shutdown_can_be_resumed_once() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("deep/data");
     let (folder, start) = open(&path).unwrap();
@@ -65,7 +65,7 @@ fn an_orderly_shutdown_can_be_resumed_once() {
 }
 
 #[test]
-fn the_folder_is_for_its_owners_eyes() {
+fn only_the_owner_can_access_the_directory() {
     use std::os::unix::fs::PermissionsExt;
     let temp = tempfile::tempdir().unwrap();
     let (folder, _) = open(&temp.path().join("data")).unwrap();
@@ -81,11 +81,11 @@ fn the_folder_is_for_its_owners_eyes() {
 }
 
 #[test]
-fn two_cannot_hold_one_folder() {
+fn a_directory_cannot_be_opened_twice() {
     let temp = tempfile::tempdir().unwrap();
     let (folder, _) = open(temp.path()).unwrap();
     let error = refused(temp.path());
-    assert!(matches!(&error, FolderError::InUse { holder, .. } if holder == "this very process"), "{error}");
+    assert!(matches!(&error, FolderError::InUse { holder, .. } if holder == "this process"), "{error}");
     fs::write(temp.path().join("lock"), "4711\n").unwrap();
     assert!(refused(temp.path()).to_string().contains("in use by process 4711"));
     drop(folder);
@@ -104,7 +104,7 @@ fn a_refused_second_open_leaves_the_first_alone() {
 }
 
 #[test]
-fn the_folder_of_another_is_refused_and_says_whose_it_is() {
+fn another_nodes_directory_is_refused_with_its_owner() {
     let temp = tempfile::tempdir().unwrap();
     shut_down_cleanly(temp.path(), 5);
     let error = DataFolder::open(temp.path(), "n2", "demo", PLACEMENT).unwrap_err();
@@ -113,34 +113,34 @@ fn the_folder_of_another_is_refused_and_says_whose_it_is() {
     assert!(
         matches!(&error, FolderError::WrongCluster { found, expected, .. } if found == "demo" && expected == "prod")
     );
-    assert!(error.to_string().contains("belongs to the cluster \"demo\""), "{error}");
+    assert!(error.to_string().contains("belongs to cluster \"demo\""), "{error}");
     assert_eq!(open(temp.path()).unwrap().1.clean, Some(Incarnation(5)), "a refusal changes nothing");
 }
 
 #[test]
-fn another_layout_is_refused_and_what_differs_is_told() {
+fn a_changed_layout_is_refused_with_the_differences() {
     let temp = tempfile::tempdir().unwrap();
     shut_down_cleanly(temp.path(), 5);
     let started = |placement: &str| DataFolder::open(temp.path(), "n1", "demo", placement);
     let halved = PLACEMENT.replace("partitions = 64", "partitions = 32");
     let moved = PLACEMENT.replace("zone a", "zone b").replace("n1", "n2");
-    for (placement, told) in [
-        (halved, "elsewhere: layout.partitions was 64, is 32; set [layout] back"),
+    for (placement, expected) in [
+        (halved, "differently: layout.partitions was 64, is 32; set [layout] back"),
         (
             moved,
-            "elsewhere: layout.members.n1 was weight 1 in zone a, is not there; layout.members.n2 was not there, is weight 1 in zone b;",
+            "differently: layout.members.n1 was weight 1 in zone a, is unset; layout.members.n2 was unset, is weight 1 in zone b;",
         ),
     ] {
         let error = started(&placement).unwrap_err().to_string();
-        assert!(error.contains(told), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     let crowd: String = (10..30).map(|at| format!("layout.members.n{at} = \"weight 1 in zone a\"\n")).collect();
     let error = started(&format!("{PLACEMENT}{crowd}")).unwrap_err().to_string();
-    assert!(error.contains("members.n17 was not there") && !error.contains("members.n18"), "{error}");
+    assert!(error.contains("members.n17 was unset") && !error.contains("members.n18"), "{error}");
     assert!(error.contains("; and 12 more;"), "{error}");
     assert_eq!(open(temp.path()).unwrap().1.clean, Some(Incarnation(5)), "a refusal changes nothing");
 
-    // Last started by a version that did not keep it: the layout is what it is now, and from then on no other.
+    // A marker without a layout accepts the current one and records it.
     let marker = temp.path().join("tidewater.toml");
     let text = fs::read_to_string(&marker).unwrap();
     let former: Vec<&str> = text.lines().filter(|line| !line.starts_with("layout.")).collect();
@@ -161,14 +161,17 @@ fn a_layout_of_a_thousand_members_is_kept_whole() {
 }
 
 #[test]
-fn an_unknown_format_is_refused_whatever_else_it_says() {
+fn an_unknown_format_is_refused_before_other_fields_are_read() {
     let temp = tempfile::tempdir().unwrap();
     for format in [1, FORMAT + 1] {
         fs::write(temp.path().join("tidewater.toml"), format!("format = {format}\nowner = \"n1\"\n")).unwrap();
         let error = refused(temp.path());
         assert!(matches!(error, FolderError::UnknownFormat { found, .. } if found == format), "{error}");
-        let said = error.to_string();
-        assert!(said.contains(&format!("has format {format}")) && said.contains("the version that wrote it"), "{said}");
+        let message = error.to_string();
+        assert!(
+            message.contains(&format!("has format {format}")) && message.contains("the version that wrote it"),
+            "{message}"
+        );
     }
 }
 
@@ -180,7 +183,7 @@ fn a_foreign_folder_is_refused_untouched() {
     assert!(matches!(&error, FolderError::Foreign { found, .. } if found == "thesis.tex"), "{error}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1, "not even a lock was left there");
 
-    // A store without its marker might be anybody's.
+    // A store without its marker could belong to any node.
     let temp = tempfile::tempdir().unwrap();
     shut_down_cleanly(temp.path(), 1);
     fs::remove_file(temp.path().join("tidewater.toml")).unwrap();
@@ -191,7 +194,7 @@ fn a_foreign_folder_is_refused_untouched() {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_can_be_repeated() {
+fn an_interrupted_first_start_can_be_repeated() {
     let temp = tempfile::tempdir().unwrap();
     fs::create_dir(temp.path().join("store")).unwrap();
     fs::create_dir(temp.path().join("lost+found")).unwrap();
@@ -252,7 +255,7 @@ fn a_copy_does_not_resume_and_the_original_still_does() {
 }
 
 #[test]
-fn a_renamed_folder_is_still_itself() {
+fn a_renamed_directory_still_resumes() {
     let temp = tempfile::tempdir().unwrap();
     shut_down_cleanly(&temp.path().join("here"), 9);
     fs::rename(temp.path().join("here"), temp.path().join("there")).unwrap();
@@ -260,7 +263,7 @@ fn a_renamed_folder_is_still_itself() {
 }
 
 #[test]
-fn a_backup_played_back_in_place_does_not_resume() {
+fn a_backup_restored_in_place_does_not_resume() {
     let temp = tempfile::tempdir().unwrap();
     let (data, backup) = (temp.path().join("data"), temp.path().join("backup"));
     shut_down_cleanly(&data, 1);
@@ -272,7 +275,7 @@ fn a_backup_played_back_in_place_does_not_resume() {
 }
 
 #[test]
-fn a_store_that_changed_below_the_mark_does_not_resume() {
+fn a_store_modified_after_shutdown_does_not_resume() {
     let changes: [fn(&Path); 4] = [
         |store| fs::write(store.join("000001.sst"), "rows, shorter or longer").unwrap(),
         |store| fs::write(store.join("000002.sst"), "").unwrap(),
@@ -288,7 +291,7 @@ fn a_store_that_changed_below_the_mark_does_not_resume() {
         change(&temp.path().join("store"));
         assert_eq!(open(temp.path()).unwrap().1.clean, None);
     }
-    // What an engine logs for people is not data.
+    // RocksDB's text log is not data.
     let temp = tempfile::tempdir().unwrap();
     shut_down_cleanly(temp.path(), 1);
     fs::write(temp.path().join("store/LOG"), "closed").unwrap();
@@ -301,7 +304,7 @@ fn an_old_or_damaged_mark_does_not_resume() {
     let mark = temp.path().join("clean");
     shut_down_cleanly(temp.path(), 1);
     let whole = fs::read_to_string(&mark).unwrap();
-    // Every byte counts. Written in place, so that only the content differs.
+    // Any changed byte invalidates the marker. It is rewritten in place, so that only its content differs.
     for at in (0..whole.len()).step_by(7) {
         shut_down_cleanly(temp.path(), 1);
         let mut text = fs::read(&mark).unwrap();
@@ -309,7 +312,7 @@ fn an_old_or_damaged_mark_does_not_resume() {
         fs::write(&mark, text).unwrap();
         assert_eq!(open(temp.path()).unwrap().1.clean, None, "byte {at}");
     }
-    // Kept over a start by hand: the same file, but an older start's.
+    // A marker kept across a start is the same file, but belongs to an older start.
     shut_down_cleanly(temp.path(), 1);
     let aside = temp.path().join("aside");
     fs::rename(&mark, &aside).unwrap();
@@ -320,7 +323,7 @@ fn an_old_or_damaged_mark_does_not_resume() {
 
 #[cfg(feature = "rocks")]
 #[test]
-fn a_flushed_and_closed_store_leaves_a_mark_that_holds() {
+fn a_flushed_and_closed_store_resumes() {
     use tidewater::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
     let temp = tempfile::tempdir().unwrap();
     for round in 0..3u64 {

@@ -1,4 +1,4 @@
-//! One suite per trait, run over every implementation of it.
+//! Contract tests for the storage layer: every engine, the data directory and crash recovery.
 
 #[cfg(feature = "rocks")]
 mod crash;

@@ -1,7 +1,7 @@
-//! What every `Storage` promises, checked over each engine; what only durable ones can promise, over those; and the fence.
+//! The [`Storage`] contract, checked against every engine, and the fail-stop wrapper.
 //!
-//! A case is a function over a [`World`]; the macro at the end makes a test of each case for each world. A new engine (a
-//! simulated disk, say) joins with a `World` and one line there.
+//! Each case is a function that takes a [`Backend`], and `suite!` generates one test per case and engine. To add an
+//! engine, implement `Backend` and list it there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use tidewater::data::id::mix64;
 use tidewater::storage::{
-    Batch, Fenced, MAX_BATCH_BYTES, MemoryStore, Overlay, SharedStorage, Space, Storage, StoreError, prefix_end,
+    Batch, FailStop, MAX_BATCH_BYTES, MemoryStore, Overlay, SharedStorage, Space, Storage, StoreError, prefix_end,
 };
 
-/// A place in which a store lives.
-trait World {
-    /// Opens the store of this world; again, after the former was dropped, whatever the world keeps of it.
+/// The location of a store under test.
+trait Backend {
+    /// Opens the store. A durable engine reopens the same data if the previous handle was dropped.
     fn open(&self) -> SharedStorage;
 }
 
 struct Memory;
 
-impl World for Memory {
+impl Backend for Memory {
     fn open(&self) -> SharedStorage {
         Arc::new(MemoryStore::new())
     }
@@ -37,7 +37,7 @@ impl Rocks {
 }
 
 #[cfg(feature = "rocks")]
-impl World for Rocks {
+impl Backend for Rocks {
     fn open(&self) -> SharedStorage {
         use tidewater::storage::{RocksOptions, RocksStore};
         Arc::new(RocksStore::open(self.0.path(), RocksOptions { memory_bytes: 0 }).unwrap())
@@ -69,15 +69,15 @@ fn put(store: &(impl Storage + ?Sized), space: Space, pairs: &[(&[u8], &[u8])]) 
     store.commit(&batch, false).unwrap();
 }
 
-/// A row's key as the node builds them: the prefix that engines may index by, then the rest.
+/// Builds a row key as the node does: the ten-byte prefix that engines may index, then the rest.
 fn row(partition: u16, hash: u64, rest: &[u8]) -> Vec<u8> {
     [&partition.to_be_bytes()[..], &hash.to_be_bytes(), rest].concat()
 }
 
 // ---- every engine ----
 
-fn an_empty_store_has_nothing(world: &dyn World) {
-    let store = world.open();
+fn a_new_store_is_empty(backend: &dyn Backend) {
+    let store = backend.open();
     for space in Space::ALL {
         assert_eq!(store.get(space, b"").unwrap(), None);
         assert_eq!(store.get(space, b"key").unwrap(), None);
@@ -88,8 +88,8 @@ fn an_empty_store_has_nothing(world: &dyn World) {
     store.check().unwrap();
 }
 
-fn a_batch_is_visible_in_all_spaces_at_once(world: &dyn World) {
-    let store = world.open();
+fn a_batch_is_visible_in_all_spaces_at_once(backend: &dyn Backend) {
+    let store = backend.open();
     let mut batch = Batch::new();
     for space in Space::ALL {
         batch.put(space, "key", space.name());
@@ -105,8 +105,8 @@ fn a_batch_is_visible_in_all_spaces_at_once(world: &dyn World) {
     assert!(store.get(Space::Rows, b"key").unwrap().is_some());
 }
 
-fn a_later_step_of_a_batch_wins(world: &dyn World) {
-    let store = world.open();
+fn a_later_operation_in_a_batch_wins(backend: &dyn Backend) {
+    let store = backend.open();
     let mut batch = Batch::new();
     batch.put(Space::Meta, "a", "1");
     batch.put(Space::Meta, "a", "2");
@@ -123,8 +123,8 @@ fn a_later_step_of_a_batch_wins(world: &dyn World) {
     assert_eq!(entries(&store, Space::Meta, b"", b"z", 9), expected);
 }
 
-fn scans_are_ordered_and_bounded(world: &dyn World) {
-    let store = world.open();
+fn scans_are_ordered_and_bounded(backend: &dyn Backend) {
+    let store = backend.open();
     for space in Space::ALL {
         put(
             &*store,
@@ -133,17 +133,17 @@ fn scans_are_ordered_and_bounded(world: &dyn World) {
         );
         let all: [&[u8]; 6] = [b"", b"a", b"a\x00", b"ab", b"b", b"\xff\xff"];
         assert_eq!(keys(&store, space, b"", b"\xff\xff\xff"), all, "as byte strings, the empty key first");
-        assert_eq!(keys(&store, space, b"a", b"b"), all[1..4], "from is in, to is out");
+        assert_eq!(keys(&store, space, b"a", b"b"), all[1..4], "`from` is inclusive, `to` exclusive");
         assert_eq!(keys(&store, space, b"a\x00\x00", b"ab\x00"), all[3..4], "bounds need not exist");
-        assert_eq!(keys(&store, space, b"a", b"a"), all[..0], "nothing lies between a and a");
-        assert_eq!(keys(&store, space, b"b", b"a"), all[..0], "upside down is empty");
-        assert_eq!(entries(&store, space, b"a", b"\xff", 2).len(), 2, "stops when told to");
+        assert_eq!(keys(&store, space, b"a", b"a"), all[..0], "equal bounds are empty");
+        assert_eq!(keys(&store, space, b"b", b"a"), all[..0], "reversed bounds are empty");
+        assert_eq!(entries(&store, space, b"a", b"\xff", 2).len(), 2, "the visitor can stop the scan");
     }
 }
 
-/// Engines may answer scans within ten bytes of prefix from a filter: whatever the filter, the answer is the same.
-fn scans_within_and_across_row_prefixes_agree(world: &dyn World) {
-    let store = world.open();
+/// An engine may use a filter for scans within one ten-byte prefix. The filter must not change the results.
+fn scans_within_and_across_row_prefixes_agree(backend: &dyn Backend) {
+    let store = backend.open();
     let mut all = Vec::new();
     for partition in 0..3 {
         for hash in [0, 1, 0xff, 0x0100, u64::MAX - 1, u64::MAX] {
@@ -176,7 +176,7 @@ fn scans_within_and_across_row_prefixes_agree(world: &dyn World) {
             batch.put(Space::Rows, key.clone(), key.clone());
         }
         store.commit(&batch, false).unwrap();
-        // Half of it in the engine's files, half still in its memory, then all in files.
+        // Check first with half the rows flushed to files, then with all of them.
         if half == 0 {
             store.flush().unwrap();
         }
@@ -186,8 +186,8 @@ fn scans_within_and_across_row_prefixes_agree(world: &dyn World) {
     check(&store);
 }
 
-fn delete_range_deletes_what_lies_within(world: &dyn World) {
-    let store = world.open();
+fn delete_range_deletes_exactly_its_range(backend: &dyn Backend) {
+    let store = backend.open();
     for hash in 0..100 {
         put(&*store, Space::Rows, &[(&row(1, hash, b"a"), b"1"), (&row(1, hash, b"b"), b"2")]);
         put(&*store, Space::Log, &[(&row(1, hash, b"a"), b"1")]);
@@ -212,10 +212,10 @@ fn delete_range_deletes_what_lies_within(world: &dyn World) {
     assert_eq!(keys(&store, Space::Rows, &row(1, 50, b""), &row(1, 51, b"")), [row(1, 50, b"a")]);
 }
 
-fn empty_and_big_keys_and_values(world: &dyn World) {
-    let store = world.open();
+fn empty_and_big_keys_and_values(backend: &dyn Backend) {
+    let store = backend.open();
     let big_key = vec![7; 64 << 10];
-    // Not to be compressed away: the size is asked below.
+    // Incompressible, because the store's size is checked below.
     let big_value: Vec<u8> = (0..1 << 20).flat_map(|word| mix64(word).to_be_bytes()).collect();
     put(
         &*store,
@@ -233,9 +233,9 @@ fn empty_and_big_keys_and_values(world: &dyn World) {
     assert!(store.size_bytes() > 8 << 20, "{} bytes are too few", store.size_bytes());
 }
 
-/// The batch only claims its size: one page of memory, added many times.
-fn a_batch_over_the_bound_is_the_callers_mistake(world: &dyn World) {
-    let store = Fenced::new(world.open());
+/// The batch holds the same buffer many times, so it uses little memory.
+fn an_oversized_batch_is_rejected_harmlessly(backend: &dyn Backend) {
+    let store = FailStop::new(backend.open());
     let page = Bytes::from(vec![1; 16 << 20]);
     let mut batch = Batch::new();
     while batch.bytes() <= MAX_BATCH_BYTES {
@@ -244,12 +244,12 @@ fn a_batch_over_the_bound_is_the_callers_mistake(world: &dyn World) {
     let error = store.commit(&batch, false).unwrap_err();
     assert!(matches!(error, StoreError::Invalid { .. }), "{error}");
     assert_eq!(store.fenced(), None);
-    assert_eq!(store.get(Space::Rows, b"key").unwrap(), None, "nothing was done");
+    assert_eq!(store.get(Space::Rows, b"key").unwrap(), None, "nothing was written");
 }
 
-/// While one thread writes the same number everywhere, others never see two numbers in one scan.
-fn a_scan_sees_one_moment(world: &dyn World) {
-    let store = world.open();
+/// One thread writes the same number to every key in each batch. Concurrent scans must never see two numbers.
+fn a_scan_sees_a_snapshot(backend: &dyn Backend) {
+    let store = backend.open();
     let write = |number: u32| {
         let mut batch = Batch::new();
         for hash in 0..50 {
@@ -267,7 +267,7 @@ fn a_scan_sees_one_moment(world: &dyn World) {
                         entries(&store, Space::Rows, b"", b"\xff", 99).into_iter().map(|e| e.1).collect();
                     assert_eq!(values.len(), 50);
                     values.dedup();
-                    assert_eq!(values.len(), 1, "two moments in one scan");
+                    assert_eq!(values.len(), 1, "one scan saw two batches");
                 }
             });
         }
@@ -276,9 +276,9 @@ fn a_scan_sees_one_moment(world: &dyn World) {
     });
 }
 
-/// However far the engine is behind, a batch is taken whole, or not at all and can be given again.
-fn a_commit_at_once_is_whole_or_nothing(world: &dyn World) {
-    let store = world.open();
+/// Even while the engine throttles writes, a batch is either applied completely or refused and can be retried.
+fn commit_at_once_is_atomic(backend: &dyn Backend) {
+    let store = backend.open();
     let piece = Bytes::from(vec![7; 512 << 10]);
     for number in 0..64 {
         let mut batch = Batch::new();
@@ -297,9 +297,9 @@ fn a_commit_at_once_is_whole_or_nothing(world: &dyn World) {
     assert_eq!(store.commit_at_once(&Batch::new()), Ok(true));
 }
 
-/// Lanes: threads over disjoint ranges, each reading what it wrote.
-fn lanes_share_a_store(world: &dyn World) {
-    let store = world.open();
+/// Like lanes, threads write disjoint ranges and read their own writes.
+fn lanes_share_a_store(backend: &dyn Backend) {
+    let store = backend.open();
     std::thread::scope(|threads| {
         for lane in 0..4u16 {
             let store = &store;
@@ -319,12 +319,12 @@ fn lanes_share_a_store(world: &dyn World) {
     assert_eq!(keys(&store, Space::Rows, b"", b"\xff").len(), 800);
 }
 
-// ---- engines that keep ----
+// ---- durable engines ----
 
 #[cfg_attr(not(feature = "rocks"), allow(dead_code))]
-fn reopening_keeps_everything(world: &dyn World) {
+fn reopening_keeps_everything(backend: &dyn Backend) {
     for round in 0..4u64 {
-        let store = world.open();
+        let store = backend.open();
         for earlier in 0..round {
             for space in Space::ALL {
                 assert_eq!(
@@ -354,8 +354,8 @@ fn reopening_keeps_everything(world: &dyn World) {
 }
 
 macro_rules! suite {
-    ($($world:ident = $new:expr => [$($case:ident)+])+) => {$(
-        mod $world {
+    ($($backend:ident = $new:expr => [$($case:ident)+])+) => {$(
+        mod $backend {
             use super::*;
             $(#[test]
             fn $case() {
@@ -367,27 +367,27 @@ macro_rules! suite {
 
 suite! {
     memory = Memory => [
-        an_empty_store_has_nothing a_batch_is_visible_in_all_spaces_at_once a_later_step_of_a_batch_wins
-        scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_what_lies_within
-        empty_and_big_keys_and_values a_batch_over_the_bound_is_the_callers_mistake a_scan_sees_one_moment lanes_share_a_store
-        a_commit_at_once_is_whole_or_nothing
+        a_new_store_is_empty a_batch_is_visible_in_all_spaces_at_once a_later_operation_in_a_batch_wins
+        scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_exactly_its_range
+        empty_and_big_keys_and_values an_oversized_batch_is_rejected_harmlessly a_scan_sees_a_snapshot lanes_share_a_store
+        commit_at_once_is_atomic
     ]
 }
 
 #[cfg(feature = "rocks")]
 suite! {
     rocks = Rocks::new() => [
-        an_empty_store_has_nothing a_batch_is_visible_in_all_spaces_at_once a_later_step_of_a_batch_wins
-        scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_what_lies_within
-        empty_and_big_keys_and_values a_batch_over_the_bound_is_the_callers_mistake a_scan_sees_one_moment lanes_share_a_store
-        a_commit_at_once_is_whole_or_nothing
+        a_new_store_is_empty a_batch_is_visible_in_all_spaces_at_once a_later_operation_in_a_batch_wins
+        scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_exactly_its_range
+        empty_and_big_keys_and_values an_oversized_batch_is_rejected_harmlessly a_scan_sees_a_snapshot lanes_share_a_store
+        commit_at_once_is_atomic
         reopening_keeps_everything
     ]
 }
 
-// ---- the fence ----
+// ---- fail-stop ----
 
-/// A store that fails from the n-th call on, and counts how often it is bothered.
+/// A store that counts its calls and fails from call number `fails_at` on.
 struct Failing {
     inner: MemoryStore,
     calls: AtomicU32,
@@ -428,11 +428,11 @@ impl Storage for Failing {
     }
 }
 
-/// Every way to call a store, by number.
-fn call(store: &impl Storage, way: u32) -> Result<(), StoreError> {
+/// Calls one of the store's six fallible methods, selected by `method`.
+fn call(store: &impl Storage, method: u32) -> Result<(), StoreError> {
     let mut batch = Batch::new();
     batch.put(Space::Rows, "key", "value");
-    match way {
+    match method {
         0 => store.get(Space::Rows, b"key").map(|_| ()),
         1 => store.scan(Space::Rows, b"a", b"z", &mut |_, _| true),
         2 => store.commit(&batch, false),
@@ -443,60 +443,64 @@ fn call(store: &impl Storage, way: u32) -> Result<(), StoreError> {
 }
 
 #[test]
-fn the_first_error_of_any_call_closes_the_store_for_good() {
+fn the_first_error_of_any_call_stops_the_store() {
     let errors = [
         StoreError::Io { doing: "reading", message: "bad sector".into() },
         StoreError::Corrupt { doing: "reading", message: "block checksum".into() },
         StoreError::Full { doing: "writing", message: "No space left on device".into() },
     ];
     for error in errors {
-        for way in 0..6 {
+        for method in 0..6 {
             let failing =
                 Failing { inner: MemoryStore::new(), calls: AtomicU32::new(0), fails_at: 6, error: error.clone() };
-            let store = Fenced::new(failing);
+            let store = FailStop::new(failing);
             for fine in 0..6 {
                 call(&store, fine).unwrap();
             }
             assert_eq!((store.fenced(), store.ensure_open()), (None, Ok(())));
-            assert_eq!(call(&store, way), Err(error.clone()), "the call that fails says how");
+            assert_eq!(call(&store, method), Err(error.clone()), "the failing call returns the original error");
             let cause = error.to_string();
             assert_eq!(store.fenced(), Some(cause.clone()));
             assert_eq!(store.ensure_open(), Err(StoreError::Fenced { cause: cause.clone() }));
             for later in 0..6 {
                 assert_eq!(call(&store, later), Err(StoreError::Fenced { cause: cause.clone() }));
             }
-            assert_eq!(store.inner().calls.load(Ordering::Relaxed), 7, "the broken store is left alone");
+            assert_eq!(store.inner().calls.load(Ordering::Relaxed), 7, "the engine is not called again");
         }
     }
 }
 
 #[test]
-fn a_callers_mistake_closes_nothing() {
+fn an_invalid_call_does_not_stop_the_store() {
     let error = StoreError::Invalid { what: "that".into() };
-    let store =
-        Fenced::new(Failing { inner: MemoryStore::new(), calls: AtomicU32::new(0), fails_at: 0, error: error.clone() });
+    let store = FailStop::new(Failing {
+        inner: MemoryStore::new(),
+        calls: AtomicU32::new(0),
+        fails_at: 0,
+        error: error.clone(),
+    });
     assert_eq!(call(&store, 2), Err(error.clone()));
     assert_eq!(call(&store, 0), Err(error));
     assert_eq!(store.fenced(), None);
 }
 
 #[test]
-fn a_store_can_be_closed_from_above_and_keeps_its_first_cause() {
-    let store = Fenced::new(Arc::new(Fenced::new(MemoryStore::new())));
+fn a_store_stopped_by_its_caller_keeps_the_first_cause() {
+    let store = FailStop::new(Arc::new(FailStop::new(MemoryStore::new())));
     store.inner().fence("a row does not decode");
     let error = call(&store, 0).unwrap_err();
     assert_eq!(error, StoreError::Fenced { cause: "a row does not decode".into() });
     store.fence("something later");
-    assert_eq!(store.fenced().as_deref(), Some("a row does not decode"), "fences do not wrap each other's words");
+    assert_eq!(store.fenced().as_deref(), Some("a row does not decode"), "nested wrappers keep the original cause");
 }
 
 #[test]
-fn an_overlay_passes_errors_on() {
+fn an_overlay_propagates_errors() {
     let error = StoreError::Io { doing: "reading", message: "bad sector".into() };
     let store = Failing { inner: MemoryStore::new(), calls: AtomicU32::new(0), fails_at: 0, error: error.clone() };
     let mut overlay = Overlay::new(&store);
     overlay.put(Space::Rows, "key", "value");
-    assert_eq!(overlay.get(Space::Rows, b"other"), Err(error.clone()), "never: not found");
+    assert_eq!(overlay.get(Space::Rows, b"other"), Err(error.clone()), "an error must not read as absent");
     assert_eq!(overlay.get(Space::Rows, b"key").unwrap(), Some(Bytes::from("value")));
     assert_eq!(overlay.scan(Space::Rows, b"a", b"z", &mut |_, _| true), Err(error));
 }

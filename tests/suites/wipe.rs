@@ -1,4 +1,4 @@
-//! A disk that is lost on purpose: what the mark in a data folder does at the next start, and what it must not do.
+//! Injected disk loss: the effect of the wipe marker on the next start.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use tidewater::data::id::Incarnation;
 use tidewater::storage::wipe::{Wiped, mark, settle};
 use tidewater::storage::{DataFolder, FolderError};
 
-/// A folder with a row in its store, as after an orderly shutdown of a node whose process was killed once.
+/// Creates a cleanly shut down data directory with one store file and a stale process ID file.
 fn used(path: &Path) {
     let (folder, _) = DataFolder::open(path, "n1", "demo", "").unwrap();
     fs::write(folder.store_path().join("000001.sst"), "rows").unwrap();
@@ -20,7 +20,7 @@ fn has_rows(path: &Path) -> bool {
 }
 
 #[test]
-fn without_a_mark_nothing_happens() {
+fn an_unmarked_directory_is_untouched() {
     let temp = tempfile::tempdir().unwrap();
     used(temp.path());
     assert_eq!(settle(temp.path(), "n1", "demo", true), Ok(Wiped::Nothing));
@@ -46,17 +46,17 @@ fn a_marked_folder_starts_as_a_new_one_once() {
 }
 
 #[test]
-fn where_faults_are_not_allowed_the_mark_goes_and_the_data_stays() {
+fn without_allow_faults_only_the_marker_is_removed() {
     let temp = tempfile::tempdir().unwrap();
     used(temp.path());
     mark(temp.path(), "n1").unwrap();
     assert_eq!(settle(temp.path(), "n1", "demo", false), Ok(Wiped::Refused));
     assert!(has_rows(temp.path()));
-    assert_eq!(settle(temp.path(), "n1", "demo", true), Ok(Wiped::Nothing), "it does not come back to life");
+    assert_eq!(settle(temp.path(), "n1", "demo", true), Ok(Wiped::Nothing), "a refused marker has no later effect");
 }
 
 #[test]
-fn the_folder_of_another_or_in_use_is_left_alone() {
+fn a_foreign_or_locked_directory_is_not_wiped() {
     let temp = tempfile::tempdir().unwrap();
     used(temp.path());
     mark(temp.path(), "n1").unwrap();
@@ -69,8 +69,8 @@ fn the_folder_of_another_or_in_use_is_left_alone() {
 }
 
 #[test]
-fn a_wipe_that_was_cut_short_is_ended_wherever_that_was() {
-    // What each step leaves behind, in their order.
+fn an_interrupted_wipe_is_finished() {
+    // The files already removed at each point where a wipe can be interrupted.
     let steps: [&[&str]; 3] = [&[], &["clean"], &["clean", "tidewater.toml"]];
     for removed in steps {
         for allowed in [true, false] {

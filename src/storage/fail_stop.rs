@@ -1,9 +1,9 @@
-//! A store that has failed once does not get a second chance before a restart.
+//! Fail-stop behaviour: the first storage error stops the store.
 //!
-//! After a failed write nobody knows what the disk holds: an fsync that failed may have dropped the pages and succeed the next
-//! time, a node that went on would acknowledge on top of a hole. After a failed read the rest of the disk is not to be trusted
-//! either, and a node that went on answering some keys would look healthy while failing its share. So the first error closes the store: every
-//! later call answers [`StoreError::Fenced`] with that first cause, which the node tells its peers, its clients and its people.
+//! After a failed write, the disk's contents are unknown. A failed fsync may have dropped its pages and then succeed on
+//! a retry, so a node that continued would acknowledge writes on top of a gap. After a failed read, a node that still
+//! served some keys would look healthy while failing others. So every call after the first error returns
+//! [`StoreError::Fenced`] with the original cause, which the node reports to peers, clients and operators.
 
 use std::sync::OnceLock;
 
@@ -11,30 +11,31 @@ use bytes::Bytes;
 
 use super::contract::{Batch, Space, Storage, StoreError};
 
-/// Any storage, closed for good by its first error (a caller's mistake, [`StoreError::Invalid`], is none).
+/// Wraps a storage engine and refuses all calls after its first error, other than [`StoreError::Invalid`].
 ///
-/// The call that fails returns the error itself; calls that were under way on other threads may still succeed.
-pub struct Fenced<S> {
+/// The failing call returns the original error. Calls already in flight on other threads may still succeed.
+pub struct FailStop<S> {
     storage: S,
     cause: OnceLock<String>,
 }
 
-impl<S: Storage> Fenced<S> {
+impl<S: Storage> FailStop<S> {
     pub fn new(storage: S) -> Self {
         Self { storage, cause: OnceLock::new() }
     }
 
-    /// Why the store is closed, `None` while it is open.
+    /// Returns the reason why the store has stopped, or `None` while it is working.
     pub fn fenced(&self) -> Option<String> {
         self.cause.get().cloned()
     }
 
-    /// Closes the store for a reason that the engine cannot know: a row that does not decode, a failed scrub. The first cause stays.
+    /// Stops the store for a reason found outside the engine, such as a row that does not decode. Only the first cause
+    /// is kept.
     pub fn fence(&self, cause: impl Into<String>) {
         let _ = self.cause.set(cause.into());
     }
 
-    /// For who has answered without the store.
+    /// Returns an error if the store has stopped. Call it after producing a reply without touching the store.
     pub fn ensure_open(&self) -> Result<(), StoreError> {
         match self.cause.get() {
             None => Ok(()),
@@ -61,7 +62,7 @@ impl<S: Storage> Fenced<S> {
     }
 }
 
-impl<S: Storage> Storage for Fenced<S> {
+impl<S: Storage> Storage for FailStop<S> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.guard(|storage| storage.get(space, key))
     }
@@ -88,7 +89,7 @@ impl<S: Storage> Storage for Fenced<S> {
         self.guard(|storage| storage.sync())
     }
 
-    /// Fails when fenced, so that a shutdown after an error cannot pass for a clean one.
+    /// Fails on a stopped store, so that a shutdown after an error is not recorded as clean.
     fn flush(&self) -> Result<(), StoreError> {
         self.guard(|storage| storage.flush())
     }
