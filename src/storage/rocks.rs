@@ -1,11 +1,13 @@
-//! The engine on disk: RocksDB, one column family per space. The only file that names it.
+//! The on-disk engine: RocksDB, with one column family per space. No other module uses RocksDB directly.
 //!
-//! A commit is one write to the log shared by all column families, so a batch is atomic across spaces; the log is written at
-//! once and synced when asked, so that a killed process loses nothing and a power cut loses only what was not synced. When a
-//! column family is written out, RocksDB first syncs the logs that hold its batches for the others, which keeps the batch whole.
+//! A commit is one write to the write-ahead log that all column families share, so a batch is atomic across spaces. The
+//! log is written immediately and synced on request: a killed process loses nothing, and a power cut loses only
+//! unsynced batches. Before RocksDB flushes one column family it syncs the logs that hold the same batches for the
+//! others, so batches stay complete.
 //!
-//! What it cannot tell: a log damaged *before* its synced end looks like one that ends there. The node that finds itself
-//! without the clean-shutdown mark takes a new incarnation and syncs with its peers, which hold what it acknowledged.
+//! Damage *before* the synced end of a log is indistinguishable from a log that ends there. That is safe because a node
+//! without a clean-shutdown marker takes a new incarnation and syncs with its peers, which hold the writes that it
+//! acknowledged.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -33,51 +35,52 @@ use rocksdb::{
 use super::contract::{Batch, Op, Space, Storage, StoreError, prefix_end};
 use super::torn_log::cut_torn_logs;
 
-/// How much of a row's key says which object it belongs to: `partition u16 | key hash u64`.
+/// The length of the row-key prefix that identifies an object: `partition u16 | key hash u64`.
 const ROW_PREFIX_BYTES: usize = 2 + 8;
 
-/// Where to go on in the memory table of the log, by `partition u16 | incarnation u64`.
+/// The RocksDB option that remembers a memtable insert position per log prefix, `partition u16 | incarnation u64`.
 const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
 
-/// The least time between two tries of a write for which RocksDB is behind with writing out or compacting.
-const BEHIND_PAUSE: Duration = Duration::from_millis(1);
-/// Each refusal doubles the wait up to this, or up to two shares where those take longer.
-const BEHIND_US_MAX: u64 = 200_000;
-/// Who waits longer looks this often whether it has caught up.
-const BEHIND_STEP: Duration = Duration::from_millis(10);
+/// The minimum pause between attempts of a write that RocksDB refused because flushes or compactions are behind.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// The cap on the exponential backoff of a throttled write, unless twice its share of the write rate takes longer.
+const BACKOFF_US_MAX: u64 = 200_000;
+/// How often a throttled writer checks whether the throttling has ended.
+const THROTTLE_POLL: Duration = Duration::from_millis(10);
 
-/// Who waits still longer looks this often whether the store's files grow.
-const GROWTH_STEP: Duration = Duration::from_millis(500);
+/// How often a throttled writer checks whether the store's files change size, which shows that the disk is working.
+const GROWTH_POLL: Duration = Duration::from_millis(500);
 
-/// A compaction takes a table and what overlaps it in the next level, up to so much together, and up to twice as much where that spares the
-/// next one. What it writes stands beside what it has read until it is done, and needs so much room. The default is 1.6 GB.
+/// The input limit of one compaction; RocksDB may double it if that saves another compaction. Input and output are both
+/// on disk until the compaction ends, so this bounds the free space needed. RocksDB's default is 1.6 GB.
 const COMPACTION_BYTES_MAX: u64 = 256 << 20;
 
-/// While nothing is behind, a compaction rests after so many bytes: so it takes a few hundredths of a core for a while, and not a core for a
-/// tenth of a second, again and again, on all owners of the same rows at once.
-const WALK_BYTES: usize = 32 << 10;
-const WALK_PAUSE: Duration = Duration::from_millis(3);
-/// It is behind with so many tables that are not sorted yet. RocksDB begins with four, and makes writers wait from twenty on.
-const UNSORTED_MAX: u64 = 8;
-/// Or with so many bytes to be moved to deeper levels.
-const UNMOVED_BYTES_MAX: u64 = 1 << 30;
-/// Of the log so many come together before they are put in order, twice as many as of the others: most of what is in them has been dropped by
-/// then, and to move it before would be for nothing. Twice as many again, and it is behind.
+/// A compaction pauses after this many bytes, unless there is a backlog. It then uses a few percent of a core for a
+/// long time, instead of a whole core in 100 ms bursts on all owners of the same rows at once.
+const PACING_BYTES: usize = 32 << 10;
+const PACING_PAUSE: Duration = Duration::from_millis(3);
+/// The number of level-0 tables that counts as a compaction backlog. RocksDB starts compacting at 4 and throttles
+/// writes at 20.
+const LEVEL0_TABLES_MAX: u64 = 8;
+/// The amount of pending compaction that counts as a backlog, in bytes.
+const PENDING_COMPACTION_BYTES_MAX: u64 = 1 << 30;
+/// The number of level-0 tables that triggers a compaction of the replication log, twice the default. By then most of
+/// their entries have been trimmed and need not be rewritten. Twice this number counts as a backlog.
 const LOG_TABLES: u64 = 8;
 
-/// With less memory than this RocksDB writes out every few thousand rows: 32 MiB.
+/// The minimum memory budget. With less, RocksDB would flush every few thousand rows.
 const MEMORY_BYTES_MIN: usize = 32 << 20;
 
 /// The format of RocksDB's table files. RocksDB raises its default over time; with the default, a dependency update
 /// could write tables that earlier Tidewater releases cannot read. Version 7 needs RocksDB 10.4 or later.
 const TABLE_FORMAT_VERSION: i32 = 7;
 
-/// How much the engine may use.
+/// Resource limits for a [`RocksStore`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RocksOptions {
-    /// Memory for everything that grows with the data: cached blocks, their indexes and filters, and, up to a quarter, what waits to be
-    /// written out. Less than 32 MiB is taken as 32 MiB. A rule of thumb: a third of the machine's memory, since the operating
-    /// system's cache holds the same blocks compressed. Default 256 MiB.
+    /// The memory budget for everything that grows with the data: the block cache, indexes, filters and, up to a
+    /// quarter, write buffers. The default is 256 MiB, and values below 32 MiB count as 32 MiB. About a third of the
+    /// machine's memory works well, because the operating system caches the same blocks in compressed form.
     pub memory_bytes: usize,
 }
 
@@ -87,46 +90,48 @@ impl Default for RocksOptions {
     }
 }
 
-/// An open RocksDB. Dropping it syncs and closes it.
+/// A [`Storage`] engine backed by RocksDB. Dropping it syncs and closes the database.
 pub struct RocksStore {
     db: DB,
     path: PathBuf,
-    /// Writers were to wait when this was last looked at.
-    behind: AtomicBool,
-    /// Held by the one who waits until RocksDB takes his write.
-    slow: Mutex<()>,
-    /// Of the last write that it took.
+    /// True if RocksDB was throttling writes at the last attempt.
+    throttled: AtomicBool,
+    /// Held by the one writer that is waiting for RocksDB to accept its batch.
+    throttled_writer: Mutex<()>,
+    /// The size of the last accepted batch.
     last_bytes: AtomicUsize,
-    /// Counts what was done while somebody waited: writes that it took, and looks at which its files had grown.
+    /// Incremented when a blocking commit finishes, or sees the store's files change size while it waits.
     progress: AtomicU64,
-    /// Compactions are behind, and do not rest.
-    hurry: Arc<AtomicBool>,
+    /// True while there is a compaction backlog, which turns off compaction pacing.
+    backlog: Arc<AtomicBool>,
 }
 
 impl RocksStore {
-    /// Opens the store in the folder `path`, creating it if there is none, and replays what its log holds.
+    /// Opens or creates the store in the directory `path` and replays its write-ahead log.
     ///
     /// # Errors
-    /// [`StoreError::Io`] if the folder cannot be used or another process has it open, [`StoreError::Corrupt`] if what it holds
-    /// is damaged beyond what a power cut explains, [`StoreError::Full`].
+    /// - [`StoreError::Io`] if the directory is unusable or another process has it open.
+    /// - [`StoreError::Corrupt`] if the data is damaged in a way that a power cut does not explain.
+    /// - [`StoreError::Full`] if the disk is full.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StoreError> {
         let is_new = holds_no_data(path).map_err(|error| unreadable(path, &error))?;
-        // Whoever comes second while the store is open is refused below, and has cut nothing: a log that is being written has
-        // no damage.
+        // If another process has the store open, this truncates nothing, because a log being written has no damage. The
+        // open below then fails.
         let cut_bytes = cut_torn_logs(path).map_err(|error| unreadable(path, &error))?;
         if cut_bytes > 0 {
-            tracing::warn!(cut_bytes, "the store's log ended in garbage, as after a power cut; it was cut there");
+            tracing::warn!(cut_bytes, "truncated a damaged tail of the write-ahead log, probably left by a power cut");
         }
         let memory_bytes = options.memory_bytes.max(MEMORY_BYTES_MIN);
         let cache = block_cache(memory_bytes);
-        // Write buffers are charged to the cache: one number bounds both, but while writing out is behind. Writers are not stalled at the
-        // bound, since with a failing disk they would be stalled for ever; the number of buffers of each space is what bounds them then.
+        // Write buffers are charged to the block cache, so one budget covers both unless flushes are behind. Writers do
+        // not stall at the budget, because a failing disk would stall them forever; the buffer count per space is then
+        // the limit.
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 4, false, cache.clone());
-        let hurry = Arc::new(AtomicBool::new(false));
+        let backlog = Arc::new(AtomicBool::new(false));
         let buffer_share = buffer_share();
         let spaces = Space::ALL.map(|space| {
             let mut options = space_options(space, memory_bytes, buffer_share, &cache, &buffers);
-            options.set_compaction_filter_factory(Walks { hurry: hurry.clone() });
+            options.set_compaction_filter_factory(PacerFactory { backlog: backlog.clone() });
             ColumnFamilyDescriptor::new(space.name(), options)
         });
         let mut db_options = db_options(memory_bytes, &buffers);
@@ -134,15 +139,15 @@ impl RocksStore {
         let db =
             DB::open_cf_descriptors(&db_options, path, spaces).map_err(|error| failed("opening the store", error))?;
         #[cfg(target_os = "linux")]
-        make_way();
+        lower_compaction_priority();
         Ok(Self {
             db,
             path: path.to_owned(),
-            behind: AtomicBool::new(false),
-            slow: Mutex::new(()),
+            throttled: AtomicBool::new(false),
+            throttled_writer: Mutex::new(()),
             last_bytes: AtomicUsize::new(0),
             progress: AtomicU64::new(0),
-            hurry,
+            backlog,
         })
     }
 
@@ -151,13 +156,13 @@ impl RocksStore {
     }
 
     fn write(&self, batch: &Batch, writing: &WriteOptions) -> Result<(), rocksdb::Error> {
-        // Few batches are for all spaces, and they come in the order of these.
+        // Batches are usually sorted by space, so cache the last column family handle.
         let mut last = None;
         let mut family = |space: Space| match last {
             Some((of, family)) if of == space => family,
             _ => last.insert((space, self.family(space))).1,
         };
-        // Twelve bytes of header, and per step a tag, a column family and two lengths.
+        // A 12-byte header, and per operation a tag, a column family and two lengths.
         let mut writes = WriteBatch::with_capacity_bytes(12 + batch.bytes() + 12 * batch.len());
         for op in batch {
             match op {
@@ -171,29 +176,29 @@ impl RocksStore {
         Ok(())
     }
 
-    /// The lengths of some files in the folder, by their names.
+    /// Returns the total size of the store's files whose names match `which`.
     fn files_bytes(&self, which: impl Fn(&Path) -> bool) -> u64 {
         let Ok(files) = fs::read_dir(&self.path) else { return 0 };
         let files = files.filter_map(Result::ok).filter(|file| which(Path::new(&file.file_name())));
         files.filter_map(|file| file.metadata().ok()).filter(|file| file.is_file()).map(|file| file.len()).sum()
     }
 
-    /// A number that RocksDB tells of itself.
-    fn number(&self, name: &PropName) -> Result<u64, StoreError> {
-        let told = self.db.property_int_value(name);
-        Ok(told.map_err(|error| failed("asking the store how it is", error))?.unwrap_or(0))
+    /// Reads an integer property of the database.
+    fn property(&self, name: &PropName) -> Result<u64, StoreError> {
+        let value = self.db.property_int_value(name);
+        Ok(value.map_err(|error| failed("reading the store's statistics", error))?.unwrap_or(0))
     }
 
-    /// Are compactions behind with what they have to do?
-    fn is_behind(&self) -> Result<bool, StoreError> {
+    /// Returns true if any space has a compaction backlog.
+    fn has_backlog(&self) -> Result<bool, StoreError> {
         let unsorted = num_files_at_level(0);
         for space in Space::ALL {
             let number = |name: &PropName| {
-                let told = self.db.property_int_value_cf(self.family(space), name);
-                told.map(Option::unwrap_or_default).map_err(|error| failed("asking the store how it is", error))
+                let value = self.db.property_int_value_cf(self.family(space), name);
+                value.map(Option::unwrap_or_default).map_err(|error| failed("reading the store's statistics", error))
             };
-            if number(&unsorted)? >= unsorted_max(space)
-                || number(ESTIMATE_PENDING_COMPACTION_BYTES)? > UNMOVED_BYTES_MAX
+            if number(&unsorted)? >= level0_tables_max(space)
+                || number(ESTIMATE_PENDING_COMPACTION_BYTES)? > PENDING_COMPACTION_BYTES_MAX
             {
                 return Ok(true);
             }
@@ -224,16 +229,16 @@ impl Storage for RocksStore {
         if from >= to {
             return Ok(());
         }
-        let mut reading = ReadOptions::default();
-        reading.set_iterate_upper_bound(to);
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(to);
         if space == Space::Rows {
-            // Within one object's rows the prefix filters answer most "has this key anything?" without touching a block. Across
-            // objects they would hide what they have not been asked about.
+            // Within one object, prefix filters detect most absent keys without reading a block. A scan across objects
+            // must not use them, or it would miss rows with other prefixes.
             let within_prefix = is_within_row_prefix(from, to);
-            reading.set_prefix_same_as_start(within_prefix);
-            reading.set_total_order_seek(!within_prefix);
+            options.set_prefix_same_as_start(within_prefix);
+            options.set_total_order_seek(!within_prefix);
         }
-        let mut rows = self.db.raw_iterator_cf_opt(self.family(space), reading);
+        let mut rows = self.db.raw_iterator_cf_opt(self.family(space), options);
         rows.seek(from);
         while let Some((key, value)) = rows.item() {
             if !visit(key, value) {
@@ -241,7 +246,7 @@ impl Storage for RocksStore {
             }
             rows.next();
         }
-        // An iterator ends alike at the last row and at the first one that it cannot read.
+        // An iterator also ends at an unreadable row; only its status shows the difference.
         rows.status().map_err(|error| failed("scanning the store", error))
     }
 
@@ -250,34 +255,36 @@ impl Storage for RocksStore {
         if batch.is_empty() {
             return if sync { self.sync_log() } else { Ok(()) };
         }
-        // Where its disk is full RocksDB would let writers wait until there is room, which may be never: so it is asked not to, and whoever
-        // waits asks whether it is still at work. While it is only behind it lets writers have a rate, and charges for what it refuses: who
-        // asks again too soon puts off everybody, himself too. So one at a time asks, when his share should have come.
-        let _turn = self.slow.lock().expect("nothing that can panic happens under the lock");
+        // On a full disk RocksDB would block writers until there is space, possibly forever. So the write is
+        // non-blocking, and this loop waits while checking for errors. A throttling RocksDB also charges refused writes
+        // against its write rate, so retrying too early delays every writer. Therefore one writer at a time retries,
+        // once its share of the rate is due.
+        let _guard = self.throttled_writer.lock().expect("no code under this lock panics");
         let mut writing = WriteOptions::default();
         writing.set_sync(sync);
         writing.set_no_slowdown(true);
-        // It is charged by the write before.
+        // RocksDB computes a write's delay from the size of the previous write.
         let bytes = self.last_bytes.load(Ordering::Relaxed).max(batch.bytes()) as u64;
         let (mut slept, mut size_bytes) = (Duration::ZERO, 0);
         let mut sleep = |time: Duration| {
             std::thread::sleep(time);
             slept += time;
-            if slept >= GROWTH_STEP {
+            if slept >= GROWTH_POLL {
                 slept = Duration::ZERO;
                 let before = std::mem::replace(&mut size_bytes, self.size_bytes());
                 self.progress.fetch_add(u64::from(size_bytes != before), Ordering::Relaxed);
             }
         };
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            if let Some(share_us) = (bytes * 1_250_000).checked_div(self.number(ACTUAL_DELAYED_WRITE_RATE)?) {
-                // A second try charges a second share; more than a moment beside that would only keep those waiting who are behind it.
-                let longest_us = BEHIND_US_MAX.max(share_us * 2);
-                let mut left = Duration::from_micros((share_us << tries).min(longest_us)) + BEHIND_PAUSE;
-                tries = (tries + 1).min(20);
-                while !left.is_zero() && self.number(ACTUAL_DELAYED_WRITE_RATE)? > 0 {
-                    let step = left.min(BEHIND_STEP);
+            if let Some(share_us) = (bytes * 1_250_000).checked_div(self.property(ACTUAL_DELAYED_WRITE_RATE)?) {
+                // A retry is charged a second share. Waiting much longer than two shares would only delay the queued
+                // writers.
+                let longest_us = BACKOFF_US_MAX.max(share_us * 2);
+                let mut left = Duration::from_micros((share_us << attempts).min(longest_us)) + RETRY_PAUSE;
+                attempts = (attempts + 1).min(20);
+                while !left.is_zero() && self.property(ACTUAL_DELAYED_WRITE_RATE)? > 0 {
+                    let step = left.min(THROTTLE_POLL);
                     sleep(step);
                     left -= step;
                 }
@@ -289,7 +296,7 @@ impl Storage for RocksStore {
                     return result.map_err(|error| failed("writing to the store", error));
                 }
             }
-            sleep(BEHIND_PAUSE);
+            sleep(RETRY_PAUSE);
         }
     }
 
@@ -298,19 +305,19 @@ impl Storage for RocksStore {
         if batch.is_empty() {
             return Ok(true);
         }
-        // Each refusal is charged for: none is asked for while it is known to come.
-        if self.behind.load(Ordering::Relaxed) {
-            if self.number(ACTUAL_DELAYED_WRITE_RATE)? + self.number(IS_WRITE_STOPPED)? > 0 {
+        // RocksDB charges for refused writes, so make no attempt while a refusal is certain.
+        if self.throttled.load(Ordering::Relaxed) {
+            if self.property(ACTUAL_DELAYED_WRITE_RATE)? + self.property(IS_WRITE_STOPPED)? > 0 {
                 return Ok(false);
             }
-            self.behind.store(false, Ordering::Relaxed);
+            self.throttled.store(false, Ordering::Relaxed);
         }
         let mut writing = WriteOptions::default();
         writing.set_no_slowdown(true);
         match self.write(batch, &writing) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == ErrorKind::Incomplete => {
-                self.behind.store(true, Ordering::Relaxed);
+                self.throttled.store(true, Ordering::Relaxed);
                 Ok(false)
             }
             Err(error) => Err(failed("writing to the store", error)),
@@ -328,16 +335,16 @@ impl Storage for RocksStore {
         flushing.set_wait(true);
         self.db
             .flush_cfs_opt(&families.each_ref().map(|family| *family), &flushing)
-            .map_err(|error| failed("writing out the store", error))
+            .map_err(|error| failed("flushing the store", error))
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        self.hurry.store(self.is_behind()?, Ordering::Relaxed);
-        match self.number(BACKGROUND_ERRORS)? {
+        self.backlog.store(self.has_backlog()?, Ordering::Relaxed);
+        match self.property(BACKGROUND_ERRORS)? {
             0 => Ok(()),
             errors => Err(StoreError::Io {
-                doing: "writing out or compacting in the background",
-                message: format!("failed {errors} times; the file LOG in the store's folder says how"),
+                doing: "flushing or compacting in the background",
+                message: format!("failed {errors} times; see the file store/LOG in the data directory"),
             }),
         }
     }
@@ -346,7 +353,7 @@ impl Storage for RocksStore {
         self.progress.load(Ordering::Relaxed)
     }
 
-    /// The lengths of the files in the folder, the log included.
+    /// Returns the total size of the store's files, including the write-ahead log.
     fn size_bytes(&self) -> u64 {
         self.files_bytes(|_| true)
     }
@@ -354,24 +361,25 @@ impl Storage for RocksStore {
     fn free_bytes(&self) -> Option<u64> {
         let path = CString::new(self.path.as_os_str().as_bytes()).ok()?;
         let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: `path` ends with a zero byte and `found` is room for one statvfs, both alive over the call.
+        // SAFETY: `path` is NUL-terminated and `found` has space for one statvfs. Both outlive the call.
         if unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
             return None;
         }
-        // SAFETY: statvfs answered 0, so it has filled `found`.
+        // SAFETY: statvfs returned 0, so it has initialized `found`.
         let found = unsafe { found.assume_init() };
         Some(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
     fn spare_bytes(&self) -> u64 {
         let levels = Space::ALL.map(|space| {
-            let told = self.db.property_value_cf(self.family(space), LEVELSTATS);
-            levels_mib(&told.ok().flatten().unwrap_or_default())
+            let value = self.db.property_value_cf(self.family(space), LEVELSTATS);
+            levels_mib(&value.ok().flatten().unwrap_or_default())
         });
-        // What one under way has written already needs no more room: its tables lie there, and are not in use yet.
+        // Output that a running compaction has already written needs no more space. Those tables are on disk but not
+        // live yet.
         let in_use = Space::ALL.map(|space| {
-            let told = self.db.property_int_value_cf(self.family(space), LIVE_SST_FILES_SIZE);
-            told.ok().flatten().unwrap_or_default()
+            let value = self.db.property_int_value_cf(self.family(space), LIVE_SST_FILES_SIZE);
+            value.ok().flatten().unwrap_or_default()
         });
         let written_bytes = self
             .files_bytes(|name| name.extension().is_some_and(|kind| kind == "sst"))
@@ -382,21 +390,22 @@ impl Storage for RocksStore {
 
 impl Drop for RocksStore {
     fn drop(&mut self) {
-        // Who needs to know whether this worked has called `flush` before; without it the log is replayed at the next start.
+        // Callers that need the result call `flush` first. Otherwise the next start replays the log.
         let _ = self.sync_log();
     }
 }
 
-/// What the tables of each level take, as RocksDB tells people: `level files size(MB)`, a line for each, below two lines of heading.
-fn levels_mib(told: &str) -> Vec<u64> {
-    told.lines().skip(2).filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
+/// Parses the size of each level in MiB from RocksDB's level statistics: two header lines, then `level files size(MB)`
+/// per level.
+fn levels_mib(value: &str) -> Vec<u64> {
+    value.lines().skip(2).filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
 }
 
-/// How much compactions may write, in MiB, before what they have read can go; `spaces`: what the tables of each level take. Never more than
-/// there is.
+/// Estimates how many MiB compactions may write before their input can be deleted, given each space's level sizes. The
+/// result never exceeds the total size.
 ///
-/// Of a space the newest tables, which are not sorted yet, are merged all at once with the whole first level that is. When much is written,
-/// both grow far beyond what they are meant to be: 1.8 GB were seen. Beside that one ordinary compaction may be under way.
+/// A space's level-0 tables are merged all at once with its first non-empty sorted level. Under heavy writes both grow
+/// far beyond their targets; 1.8 GB has been observed. One ordinary compaction may run at the same time.
 fn compacting_mib(spaces: &[Vec<u64>]) -> u64 {
     let newest = |levels: &Vec<u64>| {
         let sorted = levels.iter().skip(1).find(|mib| **mib > 0);
@@ -406,13 +415,14 @@ fn compacting_mib(spaces: &[Vec<u64>]) -> u64 {
     all.min(spaces.iter().map(newest).sum::<u64>() + 2 * (COMPACTION_BYTES_MAX >> 20))
 }
 
-/// The threads that compact get out of the lanes' way: a burst of compaction takes a core for a tenth of a second, which at half of the highest
-/// rate is most of the slowest answers. Not lower than this: beside a program that takes all cores they must still keep up with the lanes,
-/// which wait for them in the end. RocksDB itself knows only all or next to nothing. The thread that writes out keeps its place: the lanes
-/// stop when their buffers are full, and beside such a program it took so long, standing back, that requests ended with TIMEOUT. That it cannot
-/// be done is no error.
+/// Lowers the scheduling priority of RocksDB's compaction threads. Failure is ignored.
+///
+/// A compaction burst takes a core for 100 ms, which causes most of the tail latency at half of peak load. RocksDB
+/// itself offers only normal or minimal priority, and minimal is too low: on a busy machine compaction must still keep
+/// up, or writes stall. The flush thread keeps its priority, because lanes stop when the write buffers are full;
+/// lowering it caused request timeouts on a busy machine.
 #[cfg(target_os = "linux")]
-fn make_way() {
+fn lower_compaction_priority() {
     const NICE: libc::c_int = 10;
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return };
     for thread in threads.flatten() {
@@ -420,62 +430,63 @@ fn make_way() {
             fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim_end() == "rocksdb:low");
         let id = thread.file_name().to_str().and_then(|id| id.parse::<libc::id_t>().ok());
         if let Some(id) = id.filter(|_| compacts) {
-            // SAFETY: it takes numbers and changes no memory.
+            // SAFETY: setpriority takes only integers and accesses no memory.
             unsafe { libc::setpriority(libc::PRIO_PROCESS, id, NICE) };
         }
     }
 }
 
-/// Lets compactions walk. RocksDB asks a filter about every row that it moves: this one keeps them all, and takes its time. Its own limiter
-/// of rates knows one fixed rate only, and holds up as well what the lanes wait for, the writing out of their buffers.
-struct Walks {
-    hurry: Arc<AtomicBool>,
+/// Paces compactions with a compaction filter that keeps every row and sleeps at intervals. RocksDB's own rate limiter
+/// has one fixed rate and would also slow the flushes that lanes wait for.
+struct PacerFactory {
+    backlog: Arc<AtomicBool>,
 }
 
-/// One compaction.
-struct Walk {
-    hurry: Arc<AtomicBool>,
-    /// Since it rested.
+/// The pacing filter of one compaction.
+struct Pacer {
+    backlog: Arc<AtomicBool>,
+    /// Bytes processed since the last pause.
     moved_bytes: usize,
 }
 
-const WALK: &CStr = c"tidewater.walk";
+const PACER_NAME: &CStr = c"tidewater.walk";
 
-impl CompactionFilterFactory for Walks {
-    type Filter = Walk;
+impl CompactionFilterFactory for PacerFactory {
+    type Filter = Pacer;
 
-    fn create(&mut self, _: CompactionFilterContext) -> Walk {
-        Walk { hurry: self.hurry.clone(), moved_bytes: 0 }
+    fn create(&mut self, _: CompactionFilterContext) -> Pacer {
+        Pacer { backlog: self.backlog.clone(), moved_bytes: 0 }
     }
 
     fn name(&self) -> &CStr {
-        WALK
+        PACER_NAME
     }
 }
 
-impl CompactionFilter for Walk {
+impl CompactionFilter for Pacer {
     fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
         self.moved_bytes += key.len() + value.len();
-        if self.moved_bytes >= WALK_BYTES {
+        if self.moved_bytes >= PACING_BYTES {
             self.moved_bytes = 0;
-            if !self.hurry.load(Ordering::Relaxed) {
-                std::thread::sleep(WALK_PAUSE);
+            if !self.backlog.load(Ordering::Relaxed) {
+                std::thread::sleep(PACING_PAUSE);
             }
         }
         CompactionDecision::Keep
     }
 
     fn name(&self) -> &CStr {
-        WALK
+        PACER_NAME
     }
 }
 
-/// One piece for each 16 MiB: a piece takes in nothing that does not fit beside what is in use there, and a few lanes do not contend.
+/// Creates the block cache with one shard per 16 MiB. A smaller shard rejects blocks when its pinned entries fill it,
+/// and a few lanes cause little contention.
 fn block_cache(memory_bytes: usize) -> Cache {
-    let pieces = (memory_bytes / (16 << 20)).clamp(1, 64);
+    let shards = (memory_bytes / (16 << 20)).clamp(1, 64);
     let mut options = LruCacheOptions::default();
     options.set_capacity(memory_bytes);
-    options.set_num_shard_bits(pieces.ilog2() as i32);
+    options.set_num_shard_bits(shards.ilog2() as i32);
     Cache::new_lru_cache_opts(&options)
 }
 
@@ -484,23 +495,24 @@ fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> Options {
     options.create_missing_column_families(true);
     options.set_write_buffer_manager(buffers);
 
-    // After a power cut: replay to the first record that is not whole, never past it. With what `torn_log` does before, a prefix comes out.
+    // After a power cut, replay up to the first incomplete record and no further. Together with `torn_log`, this yields
+    // a prefix of the batches.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // Note in the manifest which closed logs were synced, and refuse to open without them, rather than to miss rows.
+    // Record synced logs in the manifest, so that a missing log fails the open instead of silently losing rows.
     options.set_track_and_verify_wals_in_manifest(true);
-    // A space that is seldom written keeps old logs alive. Past this the culprit is written out; it also bounds the replay.
+    // A rarely written space keeps old logs alive. Beyond this size it is flushed, which also bounds replay time.
     options.set_max_total_wal_size((memory_bytes as u64).clamp(64 << 20, 1 << 30));
 
-    // Behind all lanes one thread writes out and one compacts. While tables pile up that have not been sorted, a second one compacts: the
-    // first may be busy for long with old ones, and in the end the lanes wait for it.
+    // One thread flushes and one compacts. A second compaction thread starts when level-0 tables pile up, because the
+    // first may be busy with deeper levels until writes stall.
     options.set_max_background_jobs(3);
-    // Let the kernel write steadily, not in gusts that make an fsync wait. No promise hangs on it.
+    // Have the kernel write steadily, because bursts make an fsync wait. Durability does not depend on this.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
-    // A lane that drops the last iterator on an obsolete file does not wait for its removal.
+    // A lane that drops the last iterator on an obsolete file does not wait for the file's deletion.
     options.set_avoid_unnecessary_blocking_io(true);
 
-    // Descriptors and table readers are bounded; a table beyond them is opened again when it is asked for.
+    // Bound the file descriptors and table readers. Other tables are reopened on demand.
     options.set_max_open_files(512);
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(4 << 20);
@@ -510,8 +522,8 @@ fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> Options {
     options
 }
 
-/// How much of its write buffers a store uses, in 256ths: more than 60 %, and each another share. Owners of the same rows fill them at the same
-/// pace: would all write them out at the same moment, there would be none left to answer quickly.
+/// Picks a random fraction of the write buffer size to use, in 256ths and above 60%. Owners of the same rows fill their
+/// buffers at the same pace, and if all flushed at once, none would answer quickly.
 fn buffer_share() -> usize {
     256 - (RandomState::new().hash_one(0) % 96) as usize
 }
@@ -526,34 +538,37 @@ fn space_options(
     let mut tables = BlockBasedOptions::default();
     tables.set_format_version(TABLE_FORMAT_VERSION);
     tables.set_block_cache(cache);
-    // Indexes and filters grow with the data: they live in the cache, where they count and can be dropped, but after the
-    // blocks, since without them a read costs a block per table. Those of the newest tables, asked at each read, stay.
+    // Indexes and filters grow with the data, so they live in the cache and count against the budget. They are evicted
+    // after data blocks, because without them a read costs a block per table. Those of level 0, which every read
+    // checks, are pinned.
     tables.set_cache_index_and_filter_blocks(true);
     tables.set_cache_index_and_filter_blocks_with_high_priority(true);
     tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // In pieces: whole, those of one table take a megabyte, which a small cache drops at each turn and reads again for the next row.
+    // Partition indexes and filters. Whole, they take a megabyte per table, which a small cache would evict and reload
+    // for every row.
     tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     tables.set_partition_filters(true);
     tables.set_metadata_block_size(8 << 10);
     tables.set_pin_top_level_index_and_filter(true);
-    // Rows are small and read by point: a block of 8 KiB compresses nearly as well as one of 16 and costs half to read.
+    // Rows are small and read by key. An 8 KiB block compresses almost as well as a 16 KiB one and costs half as much
+    // to read.
     tables.set_block_size(8 << 10);
 
     let mut options = match space {
-        // Entries come in the order of their keys within a partition and an incarnation: each is put right behind the one before, without
-        // looking for its place among all.
-        Space::Log => Options::default().get_options_from_string(LOG_HINTS).expect("a setting that RocksDB knows"),
+        // Log entries arrive in key order per partition and incarnation, so each can be inserted after the previous one
+        // without a search.
+        Space::Log => Options::default().get_options_from_string(LOG_HINTS).expect("a valid RocksDB option"),
         _ => Options::default(),
     };
     options.set_write_buffer_manager(buffers);
-    // What the log holds is dropped within seconds, mostly before it is read again.
+    // Log entries are trimmed within seconds, usually unread, so compressing them is wasted work.
     options.set_compression_type(if space == Space::Log { DBCompressionType::None } else { DBCompressionType::Lz4 });
-    // One being filled and mostly none or one being written out. When there are five, writers are slowed down, and at six they stop: a
-    // machine that is busy with something else for a moment makes nobody wait.
+    // Normally one buffer is being filled and at most one flushed. RocksDB throttles writers at five and stops them at
+    // six, so a briefly busy machine causes no stall.
     options.set_max_write_buffer_number(6);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
-    // A table in which half of ten thousand neighbours are deletions is compacted soon: scans must not wade through the dead.
+    // Compact a table early if half of any 10,000 consecutive entries are tombstones, so that scans need not skip them.
     options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
 
     let write_buffer_bytes = match space {
@@ -565,17 +580,17 @@ fn space_options(
 
     match space {
         Space::Rows => {
-            // Ten bits a key: one in a hundred absent rows costs a block. Both whole keys (a point read of a row that is not
-            // there, as with every new member of a set) and prefixes (an object of which there is nothing).
+            // Ten bits per key give 1% false positives. Filter both whole keys (for an absent row, such as each new set
+            // member) and prefixes (for an absent object).
             tables.set_bloom_filter(10.0, false);
             tables.set_whole_key_filtering(true);
             options.set_prefix_extractor(SliceTransform::create_fixed_prefix(ROW_PREFIX_BYTES));
             options.set_memtable_prefix_bloom_ratio(0.1);
             options.set_memtable_whole_key_filtering(true);
         }
-        // Read by point, small.
+        // Small and read by key.
         Space::Meta => tables.set_bloom_filter(10.0, false),
-        // Read in order only.
+        // Read in order, so no Bloom filter.
         Space::Log => {
             options.set_level_zero_file_num_compaction_trigger(LOG_TABLES as i32);
             options.set_level_zero_slowdown_writes_trigger(5 * LOG_TABLES as i32);
@@ -587,18 +602,19 @@ fn space_options(
     options
 }
 
-/// With so many tables that are not sorted yet, compactions are behind.
-fn unsorted_max(space: Space) -> u64 {
-    if space == Space::Log { 2 * LOG_TABLES } else { UNSORTED_MAX }
+/// Returns the number of level-0 tables at which a space has a compaction backlog.
+fn level0_tables_max(space: Space) -> u64 {
+    if space == Space::Log { 2 * LOG_TABLES } else { LEVEL0_TABLES_MAX }
 }
 
-/// Whether every key in `from <= key < to` begins with the first [`ROW_PREFIX_BYTES`] of `from`.
+/// Returns true if every key in `from <= key < to` starts with the first [`ROW_PREFIX_BYTES`] bytes of `from`.
 fn is_within_row_prefix(from: &[u8], to: &[u8]) -> bool {
     let Some(prefix) = from.get(..ROW_PREFIX_BYTES) else { return false };
     to.starts_with(prefix) || prefix_end(prefix).is_some_and(|end| to <= end.as_slice())
 }
 
-/// Whether nothing would be forgotten by starting from nothing. RocksDB takes a folder that has lost its file CURRENT for a new one.
+/// Returns true if the directory has no tables and no non-empty log, so that creating a new database loses nothing.
+/// RocksDB itself would treat any directory without a `CURRENT` file as new.
 fn holds_no_data(path: &Path) -> io::Result<bool> {
     let files = match fs::read_dir(path) {
         Ok(files) => files,
@@ -628,7 +644,8 @@ fn unreadable(path: &Path, error: &io::Error) -> StoreError {
 fn failed(doing: &'static str, error: rocksdb::Error) -> StoreError {
     let kind = error.kind();
     let message = error.into_string();
-    // RocksDB's own code for a full disk does not reach its C interface; the words of strerror do. The last is a ulimit's.
+    // RocksDB's C API does not expose its out-of-space code, so match the strerror text. The last one comes from a
+    // ulimit.
     let is_full = ["No space left on device", "Disk quota exceeded", "Space limit reached", "File too large"];
     if is_full.iter().any(|words| message.contains(words)) {
         return StoreError::Full { doing, message };
@@ -646,24 +663,24 @@ mod tests {
 
     use super::*;
 
-    /// Found with ten million keys: refused and asking again every millisecond, each try put off the next.
+    /// Retrying a throttled write every millisecond would starve it, because each refused attempt delays the next.
     #[test]
-    fn writers_go_on_while_compaction_is_behind() {
+    fn throttled_writers_make_progress() {
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
-        // It has one table more than it likes, for as long as it is open.
+        // A single level-0 table now triggers throttling, and is never compacted.
         let behind = [("level0_file_num_compaction_trigger", "1000"), ("level0_slowdown_writes_trigger", "1")];
         store.db.set_options_cf(store.family(Space::Rows), &behind).unwrap();
         let batch = |number: u16| {
             let mut batch = Batch::new();
-            // Large ones and small ones in turn: each waits for what the one before it has used.
+            // Alternate large and small batches, because each is delayed by the size of the previous one.
             let bytes = if number.is_multiple_of(2) { 256 << 10 } else { 100 };
             batch.put(Space::Rows, number.to_be_bytes().to_vec(), vec![7; bytes]);
             batch
         };
         store.commit(&batch(0), false).unwrap();
         store.flush().unwrap();
-        assert!(store.number(ACTUAL_DELAYED_WRITE_RATE).unwrap() > 0, "it is behind");
+        assert!(store.property(ACTUAL_DELAYED_WRITE_RATE).unwrap() > 0, "writes are throttled");
         let (done, waiting) = mpsc::channel();
         std::thread::spawn(move || {
             let mut waited = 0;
@@ -680,13 +697,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_compaction_sees_whether_it_goes_on() {
+    fn progress_distinguishes_a_slow_disk_from_a_hung_one() {
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
         let rows = |settings: &[(&str, &str)]| store.db.set_options_cf(store.family(Space::Rows), settings).unwrap();
         let mut batch = Batch::new();
         batch.put(Space::Rows, "key", "value");
-        // It has one table more than it can bear, and does nothing about it.
+        // A single level-0 table now stops writes, and is never compacted.
         rows(&[("level0_file_num_compaction_trigger", "1000"), ("level0_slowdown_writes_trigger", "1")]);
         rows(&[("level0_stop_writes_trigger", "1")]);
         store.commit(&batch, false).unwrap();
@@ -694,65 +711,65 @@ mod tests {
         assert!(!store.commit_at_once(&batch).unwrap(), "writes are stopped");
         std::thread::scope(|threads| {
             let writer = threads.spawn(|| store.commit(&batch, false));
-            // The first look has nothing to compare with.
-            std::thread::sleep(GROWTH_STEP * 3);
+            // The first size check always counts as progress.
+            std::thread::sleep(GROWTH_POLL * 3);
             let before = store.progress();
-            std::thread::sleep(GROWTH_STEP * 3);
-            let stood_still = store.progress() == before;
-            // As a table does that is being written.
+            std::thread::sleep(GROWTH_POLL * 3);
+            let stalled = store.progress() == before;
+            // Simulate a table that is being written.
             let mut table = fs::File::create(folder.path().join("growing")).unwrap();
-            let mut went_on = false;
+            let mut progressed = false;
             for _ in 0..600 {
                 io::Write::write_all(&mut table, b"more").unwrap();
                 std::thread::sleep(Duration::from_millis(50));
-                went_on = store.progress() >= before + 2;
-                if went_on {
+                progressed = store.progress() >= before + 2;
+                if progressed {
                     break;
                 }
             }
             let waited = !writer.is_finished();
-            // Before anything is judged, since a writer that waits for ever would be waited for.
+            // Unblock the writer before asserting, or a failure would hang the thread scope.
             rows(&[("level0_slowdown_writes_trigger", "1000"), ("level0_stop_writes_trigger", "1000")]);
             writer.join().unwrap().unwrap();
-            assert!(waited && stood_still && went_on, "{waited} {stood_still} {went_on}");
+            assert!(waited && stalled && progressed, "{waited} {stalled} {progressed}");
         });
         assert_eq!(store.get(Space::Rows, b"key").unwrap().as_deref(), Some(&b"value"[..]));
     }
 
     #[test]
-    fn a_compaction_walks_until_it_is_behind_and_keeps_all() {
+    fn compaction_is_paced_without_a_backlog_and_keeps_all_rows() {
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
         let rows = store.family(Space::Rows);
-        let hurries = || {
+        let has_backlog = || {
             store.check().unwrap();
-            store.hurry.load(Ordering::Relaxed)
+            store.backlog.load(Ordering::Relaxed)
         };
         store.db.set_options_cf(rows, &[("level0_file_num_compaction_trigger", "1000")]).unwrap();
         let key = |number: u64| (number * 7 % 400).to_be_bytes();
-        for table in 0..UNSORTED_MAX {
-            assert!(!hurries());
+        for table in 0..LEVEL0_TABLES_MAX {
+            assert!(!has_backlog());
             let mut batch = Batch::new();
             (0..50).for_each(|row| batch.put(Space::Rows, key(table * 50 + row).to_vec(), vec![7; 1_000]));
             store.commit(&batch, false).unwrap();
             store.flush().unwrap();
         }
-        assert!(hurries(), "the last table was one too many");
-        store.hurry.store(false, Ordering::Relaxed);
+        assert!(has_backlog(), "the last table creates a backlog");
+        store.backlog.store(false, Ordering::Relaxed);
         let began = Instant::now();
         store.db.compact_range_cf(rows, None::<&[u8]>, None::<&[u8]>);
-        // At least: sleeping takes no less than it is told.
-        assert!(began.elapsed() >= 10 * WALK_PAUSE, "400 KB were compacted without a rest");
-        assert!(!hurries());
+        // Only a lower bound is checked, because a sleep never returns early.
+        assert!(began.elapsed() >= 10 * PACING_PAUSE, "400 KB were compacted without a pause");
+        assert!(!has_backlog());
         assert!((0..400).all(|number| store.get(Space::Rows, &key(number)).unwrap().is_some()));
     }
 
     #[test]
-    fn compaction_needs_room_for_what_there_is_and_at_most_for_two() {
-        let told = "Level Files Size(MB)\n--------------------\n  0        2       12\n  1        0        0\n";
-        assert_eq!(levels_mib(told), [12, 0]);
+    fn estimates_the_space_needed_for_compaction() {
+        let value = "Level Files Size(MB)\n--------------------\n  0        2       12\n  1        0        0\n";
+        assert_eq!(levels_mib(value), [12, 0]);
         assert_eq!(compacting_mib(&[vec![], vec![0, 0]]), 0);
-        assert_eq!(compacting_mib(&[vec![20, 0, 280], vec![7, 0, 0]]), 307, "all of it");
+        assert_eq!(compacting_mib(&[vec![20, 0, 280], vec![7, 0, 0]]), 307, "capped at the total size");
         assert_eq!(compacting_mib(&[vec![20, 0, 250, 100_000], vec![30, 0, 0, 5_000]]), 270 + 5_030 + 512);
 
         let folder = tempfile::tempdir().unwrap();
@@ -769,11 +786,11 @@ mod tests {
         }
         store.commit(&batch, false).unwrap();
         store.flush().unwrap();
-        assert_eq!(store.spare_bytes(), 3 << 20, "RocksDB tells it as it did");
+        assert_eq!(store.spare_bytes(), 3 << 20, "RocksDB's statistics format is unchanged");
     }
 
     #[test]
-    fn a_scan_stays_within_a_prefix_or_it_does_not() {
+    fn detects_scans_within_one_row_prefix() {
         let prefix = b"\x00\x010123456\xff";
         let from = [&prefix[..], b"row"].concat();
         assert!(is_within_row_prefix(prefix, &[&prefix[..], b"\xff"].concat()));
