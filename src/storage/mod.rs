@@ -12,6 +12,7 @@
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
 //! - `memory`, `rocks`: the engines. `tests/suites` runs the same cases against both.
+//! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
 //! - `folder`: the data directory's owner, its lock and the clean-shutdown marker.
 //! - `wipe`: simulates disk loss for fault injection.
@@ -27,6 +28,8 @@ mod memory;
 mod overlay;
 #[cfg(feature = "rocks")]
 mod rocks;
+#[cfg(feature = "rocks")]
+mod sparse_cache;
 #[cfg(feature = "rocks")]
 mod torn_log;
 pub mod wipe;

@@ -28,11 +28,12 @@ use rocksdb::properties::{
 };
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB,
-    DBCompressionType, DBRecoveryMode, ErrorKind, FlushOptions, LogLevel, LruCacheOptions, Options, ReadOptions,
-    SliceTransform, WriteBatch, WriteBufferManager, WriteOptions,
+    DBCompressionType, DBRecoveryMode, ErrorKind, FlushOptions, LogLevel, LruCacheOptions, Options, PerfContext,
+    PerfMetric, ReadOptions, SliceTransform, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use super::contract::{Batch, Op, Space, Storage, StoreError, prefix_end};
+use super::sparse_cache::{self, SparseCache};
 use super::torn_log::cut_torn_logs;
 
 /// The length of the row-key prefix that identifies an object: `partition u16 | key hash u64`.
@@ -75,6 +76,9 @@ const MEMORY_BYTES_MIN: usize = 32 << 20;
 /// could write tables that earlier Tidewater releases cannot read. Version 7 needs RocksDB 10.4 or later.
 const TABLE_FORMAT_VERSION: i32 = 7;
 
+/// The cache of sparse key ranges gets one part in this many of the memory budget.
+const SPARSE_CACHE_DIVISOR: usize = 16;
+
 /// Resource limits for a [`RocksStore`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RocksOptions {
@@ -93,6 +97,7 @@ impl Default for RocksOptions {
 /// A [`Storage`] engine backed by RocksDB. Dropping it syncs and closes the database.
 pub struct RocksStore {
     db: DB,
+    sparse: SparseCache,
     path: PathBuf,
     /// True if RocksDB was throttling writes at the last attempt.
     throttled: AtomicBool,
@@ -122,7 +127,8 @@ impl RocksStore {
             tracing::warn!(cut_bytes, "truncated a damaged tail of the write-ahead log, probably left by a power cut");
         }
         let memory_bytes = options.memory_bytes.max(MEMORY_BYTES_MIN);
-        let cache = block_cache(memory_bytes);
+        let sparse_bytes = memory_bytes / SPARSE_CACHE_DIVISOR;
+        let cache = block_cache(memory_bytes - sparse_bytes);
         // Write buffers are charged to the block cache, so one budget covers both unless flushes are behind. Writers do
         // not stall at the budget, because a failing disk would stall them forever; the buffer count per space is then
         // the limit.
@@ -142,6 +148,7 @@ impl RocksStore {
         lower_compaction_priority();
         Ok(Self {
             db,
+            sparse: SparseCache::new(sparse_bytes),
             path: path.to_owned(),
             throttled: AtomicBool::new(false),
             throttled_writer: Mutex::new(()),
@@ -171,9 +178,38 @@ impl RocksStore {
                 Op::DeleteRange { space, from, to } => writes.delete_range_cf(family(*space), from, to),
             }
         }
-        self.db.write_opt(writes, writing)?;
+        self.sparse.commit(batch, || self.db.write_opt(writes, writing))?;
         self.last_bytes.store(batch.bytes(), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Scans a non-empty key range with a RocksDB iterator.
+    fn iterate(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(to);
+        if space == Space::Rows {
+            // Within one object, prefix filters detect most absent keys without reading a block. A scan across objects
+            // must not use them, or it would miss rows with other prefixes.
+            let within_prefix = is_within_row_prefix(from, to);
+            options.set_prefix_same_as_start(within_prefix);
+            options.set_total_order_seek(!within_prefix);
+        }
+        let mut rows = self.db.raw_iterator_cf_opt(self.family(space), options);
+        rows.seek(from);
+        while let Some((key, value)) = rows.item() {
+            if !visit(key, value) {
+                return Ok(());
+            }
+            rows.next();
+        }
+        // An iterator also ends at an unreadable row; only its status shows the difference.
+        rows.status().map_err(|error| failed("scanning the store", error))
     }
 
     /// Returns the total size of the store's files whose names match `which`.
@@ -229,25 +265,12 @@ impl Storage for RocksStore {
         if from >= to {
             return Ok(());
         }
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(to);
-        if space == Space::Rows {
-            // Within one object, prefix filters detect most absent keys without reading a block. A scan across objects
-            // must not use them, or it would miss rows with other prefixes.
-            let within_prefix = is_within_row_prefix(from, to);
-            options.set_prefix_same_as_start(within_prefix);
-            options.set_total_order_seek(!within_prefix);
-        }
-        let mut rows = self.db.raw_iterator_cf_opt(self.family(space), options);
-        rows.seek(from);
-        while let Some((key, value)) = rows.item() {
-            if !visit(key, value) {
-                return Ok(());
+        match space {
+            Space::Rows => {
+                self.sparse.scan(&CountedRows { store: self, counters: PerfContext::default() }, from, to, visit)
             }
-            rows.next();
+            _ => self.iterate(space, from, to, visit),
         }
-        // An iterator also ends at an unreadable row; only its status shows the difference.
-        rows.status().map_err(|error| failed("scanning the store", error))
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -385,6 +408,28 @@ impl Storage for RocksStore {
             .files_bytes(|name| name.extension().is_some_and(|kind| kind == "sst"))
             .saturating_sub(in_use.iter().sum());
         (compacting_mib(&levels) << 20).saturating_sub(written_bytes)
+    }
+}
+
+/// The rows of a [`RocksStore`] as the sparse-range cache reads them.
+struct CountedRows<'a> {
+    store: &'a RocksStore,
+    /// RocksDB's per-thread counters, which are enabled by default.
+    counters: PerfContext,
+}
+
+impl sparse_cache::Rows for CountedRows<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.store.get(Space::Rows, key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError> {
+        self.store.iterate(Space::Rows, from, to, visit)
+    }
+
+    fn steps(&self) -> u64 {
+        self.counters.metric(PerfMetric::InternalKeySkippedCount)
+            + self.counters.metric(PerfMetric::InternalDeleteSkippedCount)
     }
 }
 
