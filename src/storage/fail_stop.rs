@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::contract::{Batch, Space, Storage, StoreError};
+use super::damage::{DamageMarker, survives_restart};
 
 /// Wraps a storage engine and refuses all calls after its first error, other than [`StoreError::Invalid`].
 ///
@@ -17,11 +18,24 @@ use super::contract::{Batch, Space, Storage, StoreError};
 pub struct FailStop<S> {
     storage: S,
     cause: OnceLock<String>,
+    damage_marker: Option<DamageMarker>,
 }
 
 impl<S: Storage> FailStop<S> {
     pub fn new(storage: S) -> Self {
-        Self { storage, cause: OnceLock::new() }
+        Self { storage, cause: OnceLock::new(), damage_marker: None }
+    }
+
+    /// Makes the store write `marker` if corruption stops it.
+    pub(crate) fn recording_damage(self, marker: DamageMarker) -> Self {
+        Self { damage_marker: Some(marker), ..self }
+    }
+
+    /// Stops the store if an earlier run has recorded corruption, and returns the cause.
+    pub(crate) fn stop_if_marked_damaged(&self) -> Option<String> {
+        let cause = self.damage_marker.as_ref()?.cause()?;
+        let _ = self.cause.set(cause.clone());
+        Some(cause)
     }
 
     /// Returns the reason why the store has stopped, or `None` while it is working.
@@ -32,7 +46,14 @@ impl<S: Storage> FailStop<S> {
     /// Stops the store for a reason found outside the engine, such as a row that does not decode. Only the first cause
     /// is kept.
     pub fn fence(&self, cause: impl Into<String>) {
-        let _ = self.cause.set(cause.into());
+        let cause = cause.into();
+        // Stop first, because writing the marker may block on a failing disk.
+        let _ = self.cause.set(cause.clone());
+        if let Some(marker) = self.damage_marker.as_ref().filter(|_| survives_restart(&cause))
+            && let Err(error) = marker.write(&cause)
+        {
+            tracing::error!(%error, "could not record the damage; after a restart the store will appear healthy");
+        }
     }
 
     /// Returns an error if the store has stopped. Call it after producing a reply without touching the store.

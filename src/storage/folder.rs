@@ -5,6 +5,7 @@
 //! lock             locked with flock while a process uses the directory; contains its process ID
 //! clean            the clean-shutdown marker; written last at shutdown, removed first at startup
 //! store/           the engine's files
+//! store/DAMAGED    present once corruption has been found (see `damage`)
 //! wipe             fault injection only: the next start discards the store (see `wipe`)
 //! ```
 //!

@@ -11,6 +11,7 @@
 //! - `contract`: the [`Storage`] trait, its types and the guarantees that every engine gives.
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
+//! - `damage`: keeps a corrupt store stopped across restarts.
 //! - `memory`, `rocks`: the engines. `tests/suites` runs the same cases against both.
 //! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
@@ -22,6 +23,7 @@
 //! disjoint key ranges, which it does not check. It does not replicate, merge or encrypt.
 
 mod contract;
+mod damage;
 mod fail_stop;
 pub mod folder;
 mod memory;
@@ -35,6 +37,7 @@ mod torn_log;
 pub mod wipe;
 
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
+pub(crate) use damage::{DamageMarker, survives_restart};
 pub use fail_stop::FailStop;
 #[doc(hidden)]
 pub use fail_stop::FailStop as Fenced;

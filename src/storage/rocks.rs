@@ -242,6 +242,19 @@ impl RocksStore {
         Ok(false)
     }
 
+    /// Describes the failure of a background flush or compaction, of which there have been `errors`.
+    fn background_error(&self, errors: u64) -> StoreError {
+        let doing = "flushing or compacting in the background";
+        // RocksDB exposes the cause only as the result of the next write. Corruption must be recognized, because it
+        // survives a restart.
+        let mut writing = WriteOptions::default();
+        writing.set_no_slowdown(true);
+        match self.db.write_opt(WriteBatch::default(), &writing) {
+            Err(error) if error.kind() == ErrorKind::Corruption => failed(doing, error),
+            _ => StoreError::Io { doing, message: format!("failed {errors} times; see the file store/LOG in the data directory") },
+        }
+    }
+
     fn sync_log(&self) -> Result<(), StoreError> {
         self.db.flush_wal(true).map_err(|error| failed("syncing the store", error))
     }
@@ -365,10 +378,7 @@ impl Storage for RocksStore {
         self.backlog.store(self.has_backlog()?, Ordering::Relaxed);
         match self.property(BACKGROUND_ERRORS)? {
             0 => Ok(()),
-            errors => Err(StoreError::Io {
-                doing: "flushing or compacting in the background",
-                message: format!("failed {errors} times; see the file store/LOG in the data directory"),
-            }),
+            errors => Err(self.background_error(errors)),
         }
     }
 
@@ -832,6 +842,34 @@ mod tests {
         store.commit(&batch, false).unwrap();
         store.flush().unwrap();
         assert_eq!(store.spare_bytes(), 3 << 20, "RocksDB's statistics format is unchanged");
+    }
+
+    #[test]
+    fn corruption_found_by_a_compaction_is_reported_as_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
+        // Two overlapping tables, so that the compaction must read them. The log's tables are not compressed.
+        for _ in 0..2 {
+            let mut batch = Batch::new();
+            (0..100_u8).for_each(|key| batch.put(Space::Log, vec![key], vec![key; 1_000]));
+            store.commit(&batch, false).unwrap();
+            store.flush().unwrap();
+        }
+        store.check().unwrap();
+        for path in fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path()) {
+            if path.extension().is_some_and(|extension| extension == "sst") {
+                let mut table = fs::read(&path).unwrap();
+                table[50_000] ^= 0xff;
+                fs::write(&path, table).unwrap();
+            }
+        }
+        store.db.compact_range_cf(store.family(Space::Log), None::<&[u8]>, None::<&[u8]>);
+        // RocksDB counts the error shortly after the compaction has returned.
+        let error = (0..1_000).find_map(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            store.check().err()
+        });
+        assert!(matches!(error, Some(StoreError::Corrupt { .. })), "{error:?}");
     }
 
     #[test]

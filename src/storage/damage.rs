@@ -1,0 +1,113 @@
+//! The damage marker: a file that keeps a corrupt store stopped across restarts.
+//!
+//! Corruption is found only when the damaged block is read. Without a record, a restarted node would look healthy until
+//! then, and a supervisor that restarts failed nodes would hide the damage. Faults that a restart can cure, such as a
+//! full or hung disk, leave no marker.
+//!
+//! The marker lies among the engine's files, so it goes away with the data that it describes.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+/// The marker's file name within the store directory.
+const FILE_NAME: &str = "DAMAGED";
+/// The text that identifies corruption in the message of [`StoreError::Corrupt`](super::StoreError::Corrupt).
+const DAMAGE_TEXT: &str = "damaged data";
+/// How much of a marker is read and quoted.
+const QUOTED_BYTES_MAX: u64 = 1 << 10;
+
+/// Returns true if the reason for which a store has stopped is corruption, which a restart does not cure.
+pub(crate) fn survives_restart(cause: &str) -> bool {
+    cause.contains(DAMAGE_TEXT)
+}
+
+/// The location of one store's damage marker, which may or may not exist.
+pub(crate) struct DamageMarker {
+    directory: PathBuf,
+}
+
+impl DamageMarker {
+    /// `directory` is the directory of the engine's files.
+    pub(crate) fn new(directory: &Path) -> Self {
+        Self { directory: directory.to_owned() }
+    }
+
+    /// Durably records `cause`. An existing marker is kept, because the first cause is the most useful one.
+    pub(super) fn write(&self, cause: &str) -> io::Result<()> {
+        let mut file = match File::create_new(self.directory.join(FILE_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            file => file?,
+        };
+        writeln!(file, "{cause}")?;
+        file.sync_all()?;
+        File::open(&self.directory)?.sync_all()
+    }
+
+    /// If the marker exists, returns the reason why the store must stay stopped, with instructions for the operator. An
+    /// empty or unreadable marker counts too.
+    pub(crate) fn cause(&self) -> Option<String> {
+        let path = self.directory.join(FILE_NAME);
+        let mut recorded = Vec::new();
+        let recorded = match File::open(&path).and_then(|file| file.take(QUOTED_BYTES_MAX).read_to_end(&mut recorded)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) => format!("unknown, the marker is unreadable: {error}"),
+            Ok(_) => String::from_utf8_lossy(&recorded).replace(char::is_control, " "),
+        };
+        Some(format!(
+            "an earlier run found {DAMAGE_TEXT} in this store, and a restart does not repair it. Empty the data \
+             directory and restart the node to resync it, or delete {} and restart to use the store as it is. \
+             Original error: {}",
+            path.display(),
+            recorded.trim()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::storage::{FailStop, MemoryStore, StoreError};
+
+    fn corrupt(message: &str) -> String {
+        StoreError::Corrupt { doing: "reading the store", message: message.into() }.to_string()
+    }
+
+    fn stop(directory: &Path, causes: &[String]) -> Option<String> {
+        let store = FailStop::new(MemoryStore::new()).recording_damage(DamageMarker::new(directory));
+        causes.iter().for_each(|cause| store.fence(cause.as_str()));
+        DamageMarker::new(directory).cause()
+    }
+
+    #[test]
+    fn faults_that_a_restart_can_cure_leave_no_marker() {
+        let directory = tempfile::tempdir().unwrap();
+        let causes = [
+            StoreError::Io { doing: "writing", message: "the disk does not answer".into() }.to_string(),
+            StoreError::Full { doing: "writing", message: "No space left on device".into() }.to_string(),
+        ];
+        assert!(!causes.iter().any(|cause| survives_restart(cause)));
+        assert_eq!(stop(directory.path(), &causes), None);
+    }
+
+    #[test]
+    fn the_first_damage_is_recorded_even_after_another_fault() {
+        let directory = tempfile::tempdir().unwrap();
+        let causes = ["the disk hangs".to_owned(), corrupt("first"), corrupt("second")];
+        let cause = stop(directory.path(), &causes).unwrap();
+        assert!(survives_restart(&cause) && cause.contains("first") && !cause.contains("second"), "{cause}");
+        assert_eq!(stop(directory.path(), std::slice::from_ref(&cause)), Some(cause), "restarts do not nest messages");
+    }
+
+    #[test]
+    fn a_marker_with_any_content_gives_a_bounded_one_line_cause() {
+        let directory = tempfile::tempdir().unwrap();
+        for content in [Vec::new(), b"a\r\nb\xff".repeat(100_000)] {
+            fs::write(directory.path().join(FILE_NAME), content).unwrap();
+            let cause = DamageMarker::new(directory.path()).cause().unwrap();
+            assert!(survives_restart(&cause) && cause.len() < 4 << 10 && !cause.contains(['\r', '\n']), "{cause}");
+        }
+    }
+}
