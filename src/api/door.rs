@@ -1,4 +1,4 @@
-//! What a door needs of the node behind it, as a trait: so that doors are tested against a model and run against the host.
+//! The interface between the frontends and their node. It is a trait so that frontend tests can use a mock node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,62 +13,69 @@ use crate::host::reply::{HungUp, Reply};
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
 
-/// A node as its doors see it. Cheap to clone: each connection holds one.
+/// The node operations that the RESP and HTTP frontends need. Cheap to clone: each connection holds a clone.
 pub trait Door: Clone + Send + Sync + 'static {
-    /// Runs one request. Always answers, at the latest shortly after the request's deadline; a full node answers `Overloaded`. `hung_up`: whoever
-    /// asked has; it is said with [`Door::left`] as well.
+    /// Runs one request and always returns a response, at the latest shortly after the request's deadline. An
+    /// overloaded node returns `Overloaded`. The caller marks `hung_up` and calls [`Door::left`] if the client
+    /// disconnects.
     fn submit(&self, request: Request, hung_up: &Arc<HungUp>) -> impl Future<Output = Response> + Send;
 
-    /// The same, and the answer is handed to `reply`, on somebody else's time; dropped without one, it is as [`Door::lost`] says.
+    /// Like [`Door::submit`], but passes the response to `reply`, possibly on another thread. If `reply` is dropped
+    /// unanswered, the caller uses [`Door::lost`] as the response.
     fn submit_with(&self, request: Request, reply: Reply);
 
-    /// Somebody has hung up who waits for an answer: what of his has not been begun is not to be done any more.
+    /// Notifies the node that a client with requests in flight has disconnected, so that the node can cancel the
+    /// requests it has not started.
     fn left(&self);
 
-    /// When this node was last away, stood still or cut off, if what clients had sent it meanwhile may still come.
+    /// Returns this node's latest stall or network partition, as long as commands sent during it may still arrive.
     fn last_away(&self) -> Option<Absence>;
 
-    /// What a request comes to that nobody answered.
+    /// Returns the error response for a request whose reply was dropped unanswered. `mutation` is true for a write,
+    /// whose outcome is then unknown.
     fn lost(&self, mutation: bool) -> Response;
 
-    /// One page of the keys of one partition.
+    /// Returns one page of the keys of one partition.
     fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
 
-    /// Where `key` lives and who of its replicas is up.
+    /// Returns the slot, partition, owners and fallback nodes of `key`, and which of those nodes are up.
     fn whereabouts(&self, key: &Key) -> Whereabouts;
 
-    /// The layout in force, and for each of its members whether it is up as this node sees it.
+    /// Returns the cluster layout and one flag per member, true if this node considers the member up.
     fn layout(&self) -> (Arc<Layout>, Vec<bool>);
 
-    /// For one partition: indices into the layout's members, owners in order of preference.
+    /// Returns the owners of `partition` in preference order, as indices into the layout's members.
     fn owners(&self, partition: Partition) -> Vec<usize>;
 
-    /// This node's account of itself.
+    /// Collects this node's status report.
     fn status(&self) -> impl Future<Output = NodeStatus> + Send;
 
-    /// Why this node takes no requests any more, until it is started again.
+    /// Returns the error with which this node rejects all requests until it is restarted, if its store has failed.
     fn failure(&self) -> Option<RequestError>;
 
-    /// Why its store answers for nothing any more, if so. Unlike [`Door::status`] it asks nobody.
+    /// Returns the cause if the store has failed and stopped. Unlike [`Door::status`], this does not wait for the shard
+    /// tasks.
     fn fenced(&self) -> Option<String>;
 
-    /// Why it takes no requests until its settings, or those of others, are corrected.
+    /// Returns the configuration error, if any, that makes this node reject requests, such as a layout that differs
+    /// from the majority's.
     fn misfit(&self) -> Option<&'static str>;
 
-    /// This node's id.
+    /// Returns this node's ID.
     fn me(&self) -> NodeId;
 
-    /// Milliseconds since 1970 by the node's clock.
+    /// Returns the node's wall clock in milliseconds since the Unix epoch.
     fn wall_ms(&self) -> u64;
 
-    /// A fresh operation id by the node's clock.
+    /// Generates a new operation ID from the node's clock.
     fn op_id(&self) -> OpId;
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 }
 
-/// What takes several steps is done through a door, one after the other, for as long as somebody waits for it.
+/// Submits the steps of a multi-step operation (a paged delete) through a backend, and reports when the client has
+/// disconnected.
 pub struct Through<'a, D> {
     pub door: &'a D,
     pub hung_up: &'a Arc<HungUp>,

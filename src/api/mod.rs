@@ -1,12 +1,13 @@
-//! Who may ASK: the doors of a node. Each translates its own language to [`crate::data::op`] and back; none decides anything.
+//! The frontends of a node. Each translates its protocol to [`crate::data::op`] requests and back.
 //!
 //! ```text
-//!  redis-cli, any Redis client --TCP or TLS--> resp --\
-//!  (the native and HTTP doors stand beside it)         >-- door::Door --> host::Handle --> lanes
+//!  Redis clients    --TCP or TLS--> resp --\
+//!                                           >-- Backend trait --> host::Handle --> lanes
+//!  probes, scrapers --HTTP--------> http --/
 //! ```
 //!
-//! Trusts: the [`door::Door`] to answer every request by its deadline. Does not: know replicas, quorums or storage; it holds no
-//! data and no cache, so any node's door answers for any key.
+//! A frontend relies on the backend to answer every request by its deadline. It holds no data and no cache, so the
+//! frontend of any node serves any key. The QUIC frontend for native clients is in `host`.
 
 pub mod door;
 pub mod http;

@@ -1,10 +1,10 @@
-//! What no client would send, and more of it than a client would. The answer is clear, the node lives on, nothing is lost.
+//! Malformed and oversized input gets a clear error, the node keeps running, and no data is lost.
 
 use std::net::{Shutdown, TcpStream};
 
 use crate::harness::{Cluster, encode, until};
 
-/// Values that are there before and must be there after.
+/// Writes values that `check_kept` verifies after the test.
 fn keep(cluster: &Cluster, prefix: &str) {
     let mut resp = cluster.resp(1);
     for key in 0..50 {
@@ -48,7 +48,7 @@ fn broken_frames() {
     ] {
         for number in 1..=3 {
             let mut resp = cluster.resp(number);
-            // What came before is still done, what comes after is not read.
+            // Commands before the malformed input are executed; commands after it are not.
             resp.send(b"*2\r\n$4\r\nINCR\r\n$12\r\nframes:count\r\n");
             resp.send(&[bytes, b"\r\nSET frames:1 after\r\n"].concat());
             assert!(resp.reply().starts_with(':'));
@@ -58,7 +58,7 @@ fn broken_frames() {
         }
     }
     assert_eq!(cluster.resp(1).line("GET frames:count"), (3 * 16).to_string());
-    // Lines without end.
+    // Lines that never end.
     let long_length = [b"*1\r\n$".to_vec(), vec![b'1'; 70_000]].concat();
     for (bytes, told) in [
         (&[b'a'; 70_000][..], "too big inline request"),
@@ -87,7 +87,7 @@ fn what_is_no_command() {
         assert!(told.starts_with("-ERR unknown command '"), "{told}");
         assert_eq!(resp.line("PING"), "+PONG", "the connection lives on");
     }
-    // Random bytes, many connections: whatever is told, no node minds.
+    // Random bytes on many connections must not harm any node.
     let mut random = 1_u32;
     for at in 0..300 {
         let mut stream = TcpStream::connect(cluster.address(at % 3 + 1)).expect("the door is open");
@@ -175,7 +175,7 @@ fn large_values_do_not_shut_out_the_rest() {
     check_kept(&cluster, "beside");
 }
 
-/// A command's arguments together have a bound too.
+/// The total size of a command's arguments is limited too.
 #[test]
 fn a_command_larger_than_any_may_be() {
     let cluster = Cluster::shared();
@@ -200,7 +200,7 @@ fn connections_that_say_nothing_or_half() {
             0 => b"",
             1 => b"*3\r\n$3\r\nSET\r\n$6\r\nhalf:1\r\n$1000\r\nhalf of it",
             2 => b"GET half:",
-            // Much is announced, nothing comes: nothing may be set aside for it.
+            // A large announced size without data must not reserve memory.
             _ => b"*1000000\r\n$8388608\r\n",
         };
         std::io::Write::write_all(&mut stream, half).expect("it is read");
@@ -227,7 +227,7 @@ fn who_hangs_up_in_the_middle_loses_nothing_that_was_acknowledged() {
         resp.send(&bytes);
         assert!(resp.reply().starts_with(':'));
     }
-    // Each round had at least one acknowledged, and none counts twice.
+    // Each round acknowledged at least one increment, and no increment counts twice.
     let count: u32 = cluster.resp(1).line("GET cut:count").parse().expect("a number");
     assert!((20..=4_000).contains(&count), "{count}");
     cluster.check_alive();

@@ -1,4 +1,4 @@
-//! redis-py and redis-benchmark, as people use them.
+//! Typical use of redis-py and redis-benchmark.
 
 use crate::harness::Cluster;
 
@@ -23,7 +23,7 @@ fn redis_py_cluster() {
 #[test]
 fn redis_benchmark() {
     let cluster = Cluster::shared();
-    // Each command goes to one key: the worst there is for a store that keeps order by key.
+    // Each test uses a single key, the worst case for a server that orders commands by key.
     for (number, depth) in [(1, "1"), (2, "16")] {
         let address = ["-h", "127.0.0.1", "-p", cluster.port(number)];
         let load = ["-t", "set,get,incr,sadd,hset", "-n", "5000", "-c", "64", "-P", depth, "--csv"];
@@ -34,7 +34,7 @@ fn redis_benchmark() {
             assert!(printed.contains(&format!("\"{test}\",")), "no {test} in\n{printed}");
         }
     }
-    // It sends whole pipelines, 313 of 16, and hangs up at the 5000th answer.
+    // redis-benchmark sends whole pipelines (313 of 16 commands) and disconnects after 5,000 replies.
     let mut resp = cluster.resp(3);
     let count: u32 = resp.line("GET counter:__rand_int__").parse().expect("a number");
     assert!((10_000..=10_008).contains(&count), "every increment counts once: {count}");

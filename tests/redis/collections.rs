@@ -1,4 +1,4 @@
-//! Sets and hashes: what each command answers, at its edges too, in the words of Redis.
+//! Set and hash commands return the same replies as Redis, including edge cases.
 
 use crate::harness::Cluster;
 
@@ -209,7 +209,7 @@ fn walks_over_members() {
     let cluster = Cluster::shared();
     cluster.check_table(&[
         ("SADD %s a b ab", "(integer) 3"),
-        // In the order of hashes.
+        // Members come back in hash order.
         ("SSCAN %s 0 MATCH a* COUNT 100", "1) \"0\"\n2) 1) \"ab\"\n   2) \"a\""),
         ("SSCAN %s 0 MATCH b", "1) \"0\"\n2) 1) \"b\""),
         ("SSCAN %nosuch 0", "1) \"0\"\n2) (empty array)"),
@@ -224,7 +224,7 @@ fn walks_over_members() {
         ("HSCAN %nosuch 0", "1) \"0\"\n2) (empty array)"),
         ("HSCAN %h x", "(error) ERR invalid cursor"),
     ]);
-    // Each page goes to another node: a cursor means the same to all.
+    // Each page is read from a different node, because a cursor is valid on all of them.
     let members: Vec<String> = (0..1_000).map(|number| format!("m{number}")).collect();
     let words = ["SADD", "walked"].into_iter().chain(members.iter().map(String::as_str)).collect::<Vec<_>>();
     assert_eq!(cluster.resp(1).ask(&words), ":1000");
@@ -233,7 +233,7 @@ fn walks_over_members() {
     loop {
         let page = nodes[pages % 3].line(&format!("SSCAN walked {cursor} COUNT 50"));
         let page = page.strip_prefix('[').and_then(|page| page.strip_suffix("]]")).expect("a list in a list");
-        // The last may be empty: the one before ended just where the set does.
+        // The last page is empty if the previous one ended exactly at the end of the set.
         let (next, rest) = page.split_once(", [").expect("a cursor and members");
         found.extend(rest.split(", ").filter(|member| !member.is_empty()).map(str::to_owned));
         cursor = next.to_owned();

@@ -1,4 +1,4 @@
-//! A door that is guarded: TLS, passwords, a bound on connections.
+//! Access control: TLS, passwords and the connection limit.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ fn tls() {
         assert_eq!(ask(&["-c", "GET", "a"]), "2\n");
     }
     assert_eq!(cluster.python("tls.py", &[&authority]), "done\n");
-    // Who speaks plainly is not heard.
+    // Plaintext commands are not executed.
     let mut plain = cluster.resp(1);
     plain.send(b"SET a plain\r\nGET a\r\n");
     plain.send(&[b'x'; 10_000]);
@@ -51,7 +51,7 @@ fn passwords() {
     assert_eq!(resp.line("AUTH default new"), "+OK");
     assert_eq!(resp.line("GET a"), "1");
 
-    // Strangers may not fill the memory.
+    // Unauthenticated clients cannot send large commands.
     for (bytes, told) in [
         (&b"*11\r\n"[..], "-ERR Protocol error: unauthenticated multibulk length"),
         (b"*2\r\n$4\r\nAUTH\r\n$16385\r\n", "-ERR Protocol error: unauthenticated bulk length"),

@@ -1,4 +1,4 @@
-//! Clusters for tests, the tools that ask them, and tables of what is asked and answered.
+//! Test clusters, runners for Redis tools, and tables of commands with their expected replies.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -17,14 +17,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::runtime::{Builder, Runtime};
 
-/// How long anything may take that takes well under a second on an idle machine.
+/// Timeout for operations that take well under a second on an idle machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const NODES: u16 = 3;
-/// The first line of a table. An addition (`INCR`, `SADD`, `HSET`) is answered by what its coordinator has heard, which is all only if
-/// writes waited for all.
+/// The first command of a table. The reply to `INCR`, `SADD` or `HSET` depends on the coordinator's local copy, which
+/// is complete only if earlier writes waited for all owners.
 const ALL_HEAR: &str = "TW.CONSISTENCY WRITE all\n";
 
-/// Three nodes in a folder of their own, on free ports; gone when this is.
+/// A three-node cluster with a temporary directory and free ports. Dropping it kills the nodes.
 pub struct Cluster {
     local: LocalCluster,
     folder: TempDir,
@@ -32,7 +32,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The cluster of all tests that keep to keys of their own. It lives as long as anybody holds it.
+    /// Returns the cluster shared by tests that use their own key prefixes. It runs while any test holds it.
     pub fn shared() -> Arc<Self> {
         static SHARED: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -44,7 +44,7 @@ impl Cluster {
         })
     }
 
-    /// A cluster whose `[resp]` settings have these lines too.
+    /// Starts a cluster with extra lines in the `[resp]` section of each node's configuration.
     pub fn start(resp_settings: &str) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let folder = tempfile::tempdir().expect("a folder");
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// `127.0.0.1:port` of a node's RESP door.
+    /// Returns the `host:port` of a node's RESP listener.
     pub fn address(&self, number: u16) -> &str {
         &self.local.nodes()[usize::from(number) - 1].resp
     }
@@ -94,13 +94,13 @@ impl Cluster {
         Resp::connect(self.address(number))
     }
 
-    /// redis-cli against one node, with `input` as what is typed.
+    /// Runs redis-cli against one node, with `input` on its standard input.
     pub fn redis_cli(&self, number: u16, arguments: &[&str], input: &str) -> String {
         let port = ["-h", "127.0.0.1", "-p", self.port(number)];
         self.run("redis-cli", port.iter().chain(arguments), input)
     }
 
-    /// A script of this folder in a Python that has redis-py. Its arguments: the addresses, then `arguments`.
+    /// Runs a Python script from this directory, passing the node addresses and then `arguments`.
     pub fn python(&self, script: &str, arguments: &[&str]) -> String {
         let python = std::env::var_os("TIDEWATER_PYTHON").unwrap_or_else(|| "python3".into());
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis").join(script);
@@ -109,7 +109,7 @@ impl Cluster {
         self.run(&python, all, "")
     }
 
-    /// What a tool printed, standard error included; it must end well and in time.
+    /// Runs a tool and returns its standard output and error. Panics if the tool fails or times out.
     pub fn run<A: AsRef<OsStr>>(
         &self,
         program: impl AsRef<OsStr>,
@@ -121,7 +121,7 @@ impl Cluster {
         command.args(arguments).current_dir(self.folder.path()).kill_on_drop(true);
         command.env_remove("REDISCLI_AUTH").env("PYTHONDONTWRITEBYTECODE", "1");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // The runtime of the cluster may be in use by another test.
+        // Another test may be using the cluster's runtime.
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let ended = runtime.block_on(async {
             let mut child = command.spawn().unwrap_or_else(|error| {
@@ -129,7 +129,7 @@ impl Cluster {
             });
             let mut stdin = child.stdin.take().expect("it is piped");
             let feed = async move {
-                // Who ends early says why in its output.
+                // If the tool exits early, its output gives the reason.
                 let _ = stdin.write_all(input.as_bytes()).await;
             };
             let both = async { tokio::join!(feed, child.wait_with_output()).1 };
@@ -143,7 +143,7 @@ impl Cluster {
         text
     }
 
-    /// Every node answers, and none has panicked.
+    /// Asserts that every node answers and none has panicked.
     #[track_caller]
     pub fn check_alive(&self) {
         for node in self.local.nodes() {
@@ -153,26 +153,26 @@ impl Cluster {
         }
     }
 
-    /// Asks redis-cli every command of a table on every node and compares what it prints. `%` in the table stands for a prefix that
-    /// is new for every node, and so for every run.
+    /// Runs a table of commands through redis-cli on every node and compares the output. `%` in the table is replaced
+    /// by a key prefix that is unique to each run.
     #[track_caller]
     pub fn check_table(&self, table: &[(&str, &str)]) {
         static RUN: AtomicU16 = AtomicU16::new(0);
         for number in 1..=NODES {
             let prefix = format!("t{}:", RUN.fetch_add(1, Ordering::Relaxed));
-            // What a cluster-aware redis-cli sees is no different: nobody redirects.
+            // redis-cli in cluster mode prints the same, because no node redirects.
             let arguments: &[&str] = if number == 2 { &["--no-raw", "-c"] } else { &["--no-raw"] };
             check(&self.told(number, arguments, ALL_HEAR, table, &prefix), table, &prefix);
         }
     }
 
-    /// As [`check_table`](Self::check_table) in RESP3, on one node.
+    /// Like [`check_table`](Self::check_table), but on one node and in RESP3.
     #[track_caller]
     pub fn check_table_3(&self, prefix: &str, table: &[(&str, &str)]) {
         check(&self.told(1, &["--no-raw", "-3"], ALL_HEAR, table, prefix), table, prefix);
     }
 
-    /// As [`check_table`](Self::check_table) on one node, with the consistency that connections begin with.
+    /// Like [`check_table`](Self::check_table), but on one node and with the default consistency.
     #[track_caller]
     pub fn check_table_as_it_begins(&self, prefix: &str, table: &[(&str, &str)]) {
         check(&self.told(1, &["--no-raw"], "", table, prefix), table, prefix);
@@ -206,7 +206,7 @@ impl Drop for Cluster {
         for number in 1..=NODES {
             let _ = self.local.signal(number, Signal::Kill);
         }
-        // The folder goes next, and nobody may be writing there.
+        // The directory is removed next, so the nodes must have stopped writing to it.
         let began = Instant::now();
         while self.local.is_running() && began.elapsed() < PATIENCE {
             std::thread::sleep(Duration::from_millis(10));
@@ -227,8 +227,13 @@ fn check(answers: &[String], table: &[(&str, &str)], prefix: &str) {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// Is this what redis-cli should print? `list: a b` are the elements of an array, `any: a b` in whatever order, `one of: a b` is one of
-/// these strings, `about 9` a number not much below, `starts: text` more than is worth repeating; all else is to the letter.
+/// Returns true if redis-cli's output matches `wanted`, which is an exact text or one of these patterns:
+///
+/// - `list: a b`: an array with these elements in order
+/// - `any: a b`: an array with these elements in any order
+/// - `one of: a b`: one of these strings
+/// - `about 9`: an integer of at most 9 and more than three quarters of it
+/// - `starts: text`: any output with this prefix
 fn fits(wanted: &str, told: &str) -> bool {
     let quoted = |text: &str| text.split(' ').filter(|word| !word.is_empty()).map(quote).collect::<Vec<_>>();
     if let Some(words) = wanted.strip_prefix("list:") {
@@ -251,7 +256,7 @@ fn fits(wanted: &str, told: &str) -> bool {
     }
 }
 
-/// A word as redis-cli prints a string; `(nil)` and `(integer)N` as themselves.
+/// Quotes a word as redis-cli prints a string, except for `(nil)` and `(integer)N`.
 fn quote(word: &str) -> String {
     match word.strip_prefix("(integer)") {
         Some(number) => format!("(integer) {number}"),
@@ -260,7 +265,7 @@ fn quote(word: &str) -> String {
     }
 }
 
-/// The lines of an array that redis-cli printed, without their numbers.
+/// Returns the elements of an array printed by redis-cli, without their numbers.
 fn elements(told: &str) -> Vec<String> {
     if told.starts_with("(empty") {
         return Vec::new();
@@ -268,7 +273,7 @@ fn elements(told: &str) -> Vec<String> {
     told.lines().map(|line| line.split_once(") ").map_or(line, |(_, rest)| rest).trim().to_owned()).collect()
 }
 
-/// Waits until it is so.
+/// Polls until the condition holds, and panics after [`PATIENCE`].
 #[track_caller]
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
@@ -278,7 +283,7 @@ pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// A client that knows no more than it must, and sends whatever it is told to.
+/// A minimal RESP client that can send arbitrary bytes.
 pub struct Resp {
     reader: BufReader<TcpStream>,
 }
@@ -293,22 +298,23 @@ impl Resp {
     }
 
     pub fn send(&mut self, bytes: &[u8]) {
-        // Who is thrown out may find the door shut.
+        // The server may already have closed the connection.
         let _ = self.reader.get_mut().write_all(bytes);
     }
 
-    /// For a thread that sends while another reads.
+    /// Returns a second handle to the socket, for a thread that sends while another reads.
     pub fn sender(&self) -> TcpStream {
         self.reader.get_ref().try_clone().expect("a second handle")
     }
 
-    /// A reply in one line: `+OK`, `-ERR ...`, `:1`, the value itself, `(nil)`, `[a, b]`; `(end)` when the connection is over.
+    /// Reads one reply and formats it as `+OK`, `-ERR ...`, `:1`, the value, `(nil)` or `[a, b]`. Returns `(end)` if
+    /// the connection is closed.
     pub fn reply(&mut self) -> String {
         let mut line = Vec::new();
         match self.reader.read_until(b'\n', &mut line) {
             Ok(0) => return "(end)".into(),
             Ok(_) => {}
-            // What was sent after the end makes a reset of it.
+            // Sending after the server has closed turns the close into a reset.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return "(end)".into(),
             Err(error) => panic!("no answer: {error}"),
         }
@@ -335,7 +341,7 @@ impl Resp {
         self.reply()
     }
 
-    /// Words between single spaces.
+    /// Sends a command whose arguments are separated by single spaces, and returns the reply.
     pub fn line(&mut self, line: &str) -> String {
         self.ask(&line.split(' ').collect::<Vec<_>>())
     }
@@ -351,7 +357,8 @@ pub fn encode<A: AsRef<[u8]>>(words: &[A]) -> Vec<u8> {
     bytes
 }
 
-/// The first of as many ports as a cluster needs, free for TCP and UDP at this moment and used by no other test of this process.
+/// Returns the first port of a range for one cluster. The range is currently free for TCP and UDP and not used by
+/// another test of this process.
 fn free_ports() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let count = 2 * NODES;

@@ -1,4 +1,4 @@
-//! Whole keys: deletion, existence, kind, expiry, and walks over all keys of the cluster.
+//! Deletion, expiry, and scans over all keys of the cluster.
 
 use std::collections::BTreeSet;
 
@@ -109,7 +109,7 @@ fn collections_expire_whole() {
     ]);
 }
 
-/// What is added to a collection ends with it.
+/// Members added to a collection expire with it.
 #[test]
 fn additions_do_not_outlive_their_collection() {
     Cluster::shared().check_table(&[
@@ -141,7 +141,7 @@ fn what_walks_refuse() {
     ]);
 }
 
-/// Alone in its cluster, since it counts all keys.
+/// Uses its own cluster because it counts all keys.
 #[test]
 fn walks_over_all_keys() {
     let cluster = Cluster::start("");
@@ -180,7 +180,7 @@ fn walks_over_all_keys() {
     cluster.check_alive();
 }
 
-/// A whole `SCAN`, each page from another node.
+/// Runs a complete `SCAN`, reading each page from a different node.
 fn walk(nodes: &mut [Resp; 3], options: &str) -> BTreeSet<String> {
     let (mut cursor, mut pages, mut found) = ("0".to_owned(), 0, BTreeSet::new());
     loop {

@@ -1,18 +1,19 @@
-//! The RESP door of real clusters, asked by Redis's own tools: redis-cli, redis-benchmark, redis-py; and by bytes no tool would send.
+//! Tests of the RESP frontend on real clusters, using redis-cli, redis-benchmark, redis-py and raw sockets.
 //!
 //! ```text
-//!  harness      clusters of three node processes, the tools, tables of commands and answers; no process outlives its test
-//!  strings      GET SET and their like, counters               \
-//!  collections  sets and hashes                                 > tables: what redis-cli prints is what Redis's would print
-//!  keys         deletion, expiry, walks over all keys          /
-//!  server       the connection and what is told about the server and the cluster; what is refused, and why
-//!  tidewater    TW.*: consistency, receipts, siblings, operation ids
-//!  pipelines    order within a connection, inline commands
+//!  harness      three-node clusters, tool runners and command tables; no process outlives its test
+//!  strings      strings and counters                \
+//!  collections  sets and hashes                      > tables that compare redis-cli output with Redis's
+//!  keys         deletion, expiry and key scans      /
+//!  server       connection and introspection commands, unsupported commands
+//!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
+//!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
-//!  doors        TLS, passwords, the bound on connections
-//!  abuse        broken frames, sizes over the limits, connections that never speak
+//!  access       TLS, passwords, the connection limit
+//!  abuse        malformed input, oversized commands, idle connections
 //! ```
-//! A missing tool is a failure that says how to install it: a door that no client was held against is not tested.
+//!
+//! A missing tool fails its test with installation instructions; it is never skipped.
 
 #![cfg(feature = "rocks")]
 

@@ -1,12 +1,11 @@
-//! Commands that are sent without waiting: they overlap where their keys differ, keep their order where they share one, and are
-//! answered in order. And commands that are typed.
+//! Pipelined commands keep their order per key and are answered in order. Also covers inline commands.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
 
 use crate::harness::{Cluster, Resp, encode};
 
-/// Sends all while another thread's reads keep the way free; gives the answers.
+/// Sends `bytes` on another thread while reading, and returns the replies.
 fn pipelined(resp: &mut Resp, bytes: Vec<u8>, answers: usize) -> Vec<String> {
     let mut sender = resp.sender();
     std::thread::scope(|scope| {
@@ -20,7 +19,7 @@ fn ten_thousand_mixed_commands_are_answered_in_order() {
     let cluster = Cluster::shared();
     let mut bytes = Vec::new();
     let mut wanted = Vec::new();
-    // What a single thread would have made of it.
+    // Compute the replies that sequential execution would give.
     let (mut counters, mut texts, mut sizes) = ([0_u32; 50], [None; 50], [0_u32; 50]);
     let mut random = 7_u32;
     for at in 0..10_000_u32 {
@@ -116,7 +115,7 @@ fn large_answers_to_a_client_that_reads_late() {
     let mut resp = cluster.resp(1);
     let value = "x".repeat(100_000);
     assert_eq!(resp.ask(&["SET", "late", &value]), "+OK");
-    // 40 MB, more than any buffer on the way holds.
+    // 40 MB is more than the socket buffers hold.
     let asked: Vec<u8> = (0..400).flat_map(|_| encode(&["GET", "late"])).collect();
     resp.send(&asked);
     assert_eq!(cluster.resp(1).line("PING"), "+PONG", "others are served meanwhile");
@@ -125,7 +124,7 @@ fn large_answers_to_a_client_that_reads_late() {
     }
 }
 
-/// As redis-py, Jedis, go-redis and others do.
+/// redis-py, Jedis, go-redis and other clients pipeline this way.
 #[test]
 fn a_client_that_sends_everything_before_it_reads() {
     let cluster = Cluster::shared();
@@ -135,7 +134,7 @@ fn a_client_that_sends_everything_before_it_reads() {
         let key = format!("whole:{at}");
         [encode(&["SET", &key, &value]), encode(&["GET", &key])].concat()
     };
-    // 20 MB each way, more than any buffer on the way holds.
+    // 20 MB in each direction is more than the socket buffers hold.
     let bytes: Vec<u8> = (0..2_000).flat_map(pair).collect();
     resp.sender().write_all(&bytes).expect("all is taken");
     for at in 0..2_000 {
@@ -162,10 +161,10 @@ fn commands_can_be_typed() {
             assert_eq!(resp.reply(), answer, "{line}");
         }
     }
-    // Empty lines are nothing, and both forms may follow each other.
+    // Empty lines are ignored, and inline and multibulk commands can be mixed.
     resp.send(b"\r\n\r\nPING\r\n*1\r\n$4\r\nPING\r\nECHO x\r\n*0\r\nPING\r\n");
     assert_eq!([resp.reply(), resp.reply(), resp.reply(), resp.reply()], ["+PONG", "+PONG", "x", "+PONG"]);
-    // However slowly it is typed.
+    // A command can arrive byte by byte.
     for byte in b"ECHO slow\r\n*2\r\n$4\r\nECHO\r\n$4\r\nslow\r\n" {
         resp.send(&[*byte]);
     }
@@ -176,7 +175,7 @@ fn commands_can_be_typed() {
 fn any_node_answers_for_any_key() {
     let cluster = Cluster::shared();
     let mut nodes = [cluster.resp(1), cluster.resp(2), cluster.resp(3)];
-    // Or a node that has not heard of the last write yet would add to what it has.
+    // Otherwise a node that has not received the last write would compute its reply from an old value.
     for node in &mut nodes {
         assert_eq!(node.line("TW.CONSISTENCY WRITE all"), "+OK");
     }

@@ -1,4 +1,4 @@
-//! The connection, what is told about server and cluster, and what is refused.
+//! Connection commands, server and cluster introspection, and unsupported commands.
 
 use std::collections::BTreeSet;
 
@@ -149,7 +149,7 @@ fn the_layout_in_the_words_of_redis_cluster() {
         assert!(own.starts_with(&id) && own.contains(cluster.address(number)), "{own}");
         ids.insert(id);
 
-        // Every slot has one master and two replicas, in one order for all who ask.
+        // Every slot has one master and two replicas, and all nodes report the same map.
         let slots = cluster.redis_cli(number, &["CLUSTER", "SLOTS"], "");
         let mut lines = slots.lines();
         let (mut next, mut owners) = (0, Vec::new());

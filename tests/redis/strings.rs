@@ -1,4 +1,4 @@
-//! Strings and counters: what each command answers, at its edges too, in the words of Redis.
+//! String and counter commands return the same replies as Redis, including edge cases.
 
 use crate::harness::{Cluster, until};
 
@@ -105,7 +105,7 @@ fn what_expires_is_gone_at_every_node() {
         assert_eq!(resp.line("TYPE soon:b"), "+none");
         assert_eq!(resp.line("SET soon:a w XX"), "(nil)");
     }
-    // What comes after is of a new life.
+    // A write after the expiry starts a new TTL generation.
     assert_eq!(cluster.resp(2).line("SADD soon:b n"), ":1");
     assert_eq!(cluster.resp(1).line("SMEMBERS soon:b"), "[n]");
     assert_eq!(cluster.resp(3).line("TTL soon:b"), ":-1");

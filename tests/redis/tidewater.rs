@@ -1,4 +1,4 @@
-//! `TW.*`: what Redis has no words for.
+//! The `TW.*` commands.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -33,7 +33,7 @@ fn consistency_of_a_connection() {
             "(error) ERR unknown option 'FOO': use READ, WRITE, DURABLE, ZONES, OWNERS or TIMEOUT",
         ),
         ("TW.CONSISTENCY READ", "(error) ERR syntax error"),
-        // What was refused changed nothing, not in part either.
+        // A rejected command changes none of the options.
         ("TW.CONSISTENCY READ one WRITE lots", "starts: (error) ERR 'lots'"),
         ("TW.CONSISTENCY", "list: read three write any durable none zones (integer)1 owners no timeout (integer)5000"),
         ("RESET", "RESET"),
@@ -102,12 +102,12 @@ fn siblings_appear_and_are_joined() {
     let cluster = Cluster::shared();
     let mut nodes = [cluster.resp(1), cluster.resp(2), cluster.resp(3)];
     assert!(nodes[0].line("TW.GET cart").starts_with("[[], "), "nothing yet");
-    // Neither has seen the other.
+    // Neither write has seen the other.
     nodes[0].line("TW.PUT cart apple");
     nodes[1].line("TW.PUT cart pear");
     let told = nodes[2].line("TW.GET cart");
     assert!(told.starts_with("[[apple, pear], ") || told.starts_with("[[pear, apple], "), "{told}");
-    // Who has seen both replaces both; who has not, does not.
+    // A write replaces only the siblings that its context covers.
     let context = |told: &str| told.rsplit_once(", ").expect("a context").1.trim_end_matches(']').to_owned();
     let seen = context(&told);
     nodes[1].line(&format!("TW.PUT cart fruit CONTEXT {seen}"));
@@ -117,7 +117,7 @@ fn siblings_appear_and_are_joined() {
     assert!(told.starts_with("[[fruit, salad], ") || told.starts_with("[[salad, fruit], "), "{told}");
     nodes[2].line(&format!("TW.PUT cart meal CONTEXT {}", context(&told)));
     assert!(nodes[1].line("TW.GET cart").starts_with("[[meal], "));
-    // Removed with all that was seen.
+    // A delete removes all siblings that it has seen.
     assert_eq!(nodes[1].line("DEL cart"), ":1");
     assert!(nodes[0].line("TW.GET cart").starts_with("[[], "));
 
@@ -133,7 +133,7 @@ fn siblings_appear_and_are_joined() {
         ("SET %t v", "OK"),
         ("TW.GET %t", "(error) WRONGTYPE Operation against a key holding the wrong kind of value"),
     ]);
-    // A context of another key is none of this one.
+    // The context of another key is rejected.
     let other = context(&nodes[0].line("TW.PUT basket nut"));
     assert!(nodes[0].line(&format!("TW.PUT cart nut CONTEXT {other}")).starts_with("-BADCONTEXT"));
 }
@@ -158,7 +158,7 @@ fn the_same_id_counts_once_through_whatever_node() {
     // Another id is another increment, whatever wraps it.
     assert_eq!(nodes[0].line(&format!("TW.WITH WRITE all -- TW.ID {} -- INCR once:w", op_id())), ":1");
     assert_eq!(nodes[1].line(&format!("TW.ID {} -- TW.WITH WRITE all -- INCR once:w", op_id())), ":2");
-    // Several keys in one command: each once.
+    // A multi-key command is deduplicated for each key.
     let id = op_id();
     for node in &mut nodes {
         assert_eq!(node.line(&format!("TW.ID {id} -- MSET once:x 1 once:y 2")), "+OK");
@@ -189,7 +189,7 @@ fn flags() {
     ]);
 }
 
-/// A UUID of version 7 that no other call gave.
+/// Returns a new, unique UUIDv7.
 fn op_id() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");

@@ -1,5 +1,7 @@
-//! What a client sends while it takes no answers. Many send a whole pipeline before they read the first answer, and never come to that if
-//! nobody takes the rest of it. So it is kept here, not looked at, until answers can be sent again.
+//! Buffers the input of a client that is not reading its replies.
+//!
+//! Many clients send a whole pipeline before they read the first reply, and would deadlock if the server stopped
+//! reading. The input stays here, unparsed, until replies can be sent again.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,23 +17,23 @@ use tokio::time::Sleep;
 
 use crate::api::resp::session::{Client, Server};
 
-/// Kept for one connection, in bytes.
+/// Maximum bytes buffered for one connection.
 const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// Kept for all connections of the door together, but for the one piece that each may always have.
+/// Maximum bytes buffered for all connections, not counting the one chunk that each may always have.
 const DOOR_BYTES_MAX: usize = 256 << 20;
-/// Memory is given back by pieces, as they are used.
+/// Size of one chunk. Memory is released chunk by chunk as the input is parsed.
 pub const PIECE_BYTES: usize = 16 << 10;
-/// Where there is no room, it is looked for again after this,
+/// Interval at which a full buffer checks for free capacity.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// and so often. Then the connection ends, unless something was sent or taken meanwhile.
+/// Number of checks without progress after which the connection is closed.
 const LOOKS_MAX: u32 = 30;
 
-/// One connection's bytes that were read ahead, in their order.
+/// The unparsed input that was read ahead on one connection, in arrival order.
 pub struct Ahead {
     server: Arc<Server>,
     client: Arc<Client>,
     pieces: VecDeque<BytesMut>,
-    /// The other end sends no more. The connection learns it by reading on when it has used what is here.
+    /// True after end of input. The connection sees the EOF on its own next read, after it has consumed this buffer.
     ended: bool,
     pause: Option<Pin<Box<Sleep>>>,
     looks: u32,
@@ -42,8 +44,8 @@ impl Ahead {
         Self { server, client, pieces: VecDeque::new(), ended: false, pause: None, looks: 0 }
     }
 
-    /// Reads once, if there is room. Ready when it is worth trying again, an error when there was no room for too long. The task must be
-    /// waiting to write as well: that may be all that wakes it.
+    /// Reads once if the buffer has capacity. Returns `Ready(Ok)` when the caller should poll again, and an error if
+    /// the buffer has been full for too long. The caller must also be waiting to write, which may be its only wake-up.
     pub fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
@@ -80,12 +82,12 @@ impl Ahead {
         Poll::Ready(Ok(()))
     }
 
-    /// The client has sent or taken something.
+    /// Records that the client has sent or received bytes, which restarts the timeout.
     pub fn moved(&mut self) {
         self.looks = 0;
     }
 
-    /// Appends the first piece to `buffer`. False: there is none.
+    /// Moves the oldest chunk to the end of `buffer`. Returns false if no input is buffered.
     pub fn give(&mut self, buffer: &mut BytesMut) -> bool {
         let Some(piece) = self.pieces.pop_front() else { return false };
         self.server.ahead_bytes.fetch_sub(PIECE_BYTES, Ordering::Relaxed);
@@ -105,7 +107,7 @@ impl Ahead {
         self.pieces = VecDeque::new();
     }
 
-    /// For a first piece there always is: who has nothing more to send must not be taken for one who cannot.
+    /// The first chunk is always allowed, so that a client with no more to send is not mistaken for a blocked one.
     fn has_room(&self) -> bool {
         self.pieces.is_empty() || (!self.is_full() && self.server.ahead_bytes.load(Ordering::Relaxed) < DOOR_BYTES_MAX)
     }
@@ -114,12 +116,12 @@ impl Ahead {
         self.pieces.len() * PIECE_BYTES >= CONNECTION_BYTES_MAX
     }
 
-    /// Nobody wakes this task when others have given room back.
+    /// Waits on a timer, because other connections do not wake this task when they release memory.
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(LOOK_EVERY)));
         ready!(pause.as_mut().poll(context));
         self.pause = None;
-        // What others have taken is not this one's doing.
+        // Only this connection's own limit counts toward the timeout.
         self.looks += u32::from(self.is_full());
         if self.looks < LOOKS_MAX {
             return Poll::Ready(Ok(()));

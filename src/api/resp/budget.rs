@@ -1,5 +1,5 @@
-//! What one command may gather for its answer, over all its keys and pages. A short command can name a large value a hundred thousand
-//! times, and an answer is in memory as a whole before its first byte is sent.
+//! Limits the size of one command's reply, summed over all its keys and pages. A short command can name a large value
+//! many times, and the whole reply is built in memory before it is sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,28 +11,29 @@ use crate::data::op::{Op, Reply};
 use crate::host::reply::HungUp;
 use crate::wire::message::PAGE_BYTES;
 
-/// What an answer holds at most, in entries and in bytes.
+/// Maximum number of entries in one reply.
 pub const ENTRIES_MAX: usize = 4_000_000;
+/// Maximum size of one reply in bytes.
 pub const BYTES_MAX: usize = 256 << 20;
 
-/// What has come so far of a command's answer.
+/// Tracks how much data one multi-request command has collected for its reply.
 pub struct Budget {
-    /// Largest value that may be stored.
+    /// Maximum size of a stored value.
     value_bytes_max: usize,
     entries: AtomicUsize,
     bytes: AtomicUsize,
-    /// Replies that came in one piece, and the largest of them.
+    /// Number of unpaged responses received; `largest_bytes` is the size of the largest.
     replies: AtomicUsize,
     largest_bytes: AtomicUsize,
-    /// Whoever asked has closed the connection: what goes step by step ends. Closing one side looks the same as having gone, and he may be
-    /// adding anew elsewhere what the next step would remove.
+    /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
+    /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
     pub hung_up: Arc<HungUp>,
 }
 
-/// After so many replies the next are taken to be no more than a few times as large as the largest of them.
+/// After this many responses, later ones are assumed to be at most `LARGER_BY` times the largest so far.
 const REPLIES_KNOWN: usize = 16;
 const LARGER_BY: usize = 4;
-/// And that to be no less than this.
+/// Lower bound of the assumed response size.
 const PIECE_BYTES_MIN: usize = 64 << 10;
 
 impl Budget {
@@ -41,14 +42,14 @@ impl Budget {
         Self { value_bytes_max, entries: none(), bytes: none(), replies: none(), largest_bytes: none(), hung_up }
     }
 
-    /// Counts what has come. False: it is more than an answer may hold, now and for good.
+    /// Adds collected entries and bytes. Returns false once the reply is over its limit.
     pub fn take(&self, entries: usize, bytes: usize) -> bool {
         self.entries.fetch_add(entries, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         !self.is_spent()
     }
 
-    /// Counts a reply that came in one piece.
+    /// Adds the size of an unpaged response.
     pub fn take_reply(&self, reply: &Reply) {
         let (entries, bytes) = match reply {
             Reply::Value(Some(value)) => (1, value.len()),
@@ -64,8 +65,8 @@ impl Budget {
         self.entries.load(Ordering::Relaxed) > ENTRIES_MAX || self.bytes.load(Ordering::Relaxed) > BYTES_MAX
     }
 
-    /// How many such requests may be under way together, so that what they bring still fits: however large it is, until some have told how
-    /// large it mostly is.
+    /// Returns how many requests like `op` can be in flight without their responses exceeding the remaining budget.
+    /// Responses are assumed to have the maximum size until enough have arrived to estimate it.
     pub fn room_for(&self, op: &Op) -> usize {
         let left = BYTES_MAX.saturating_sub(self.bytes.load(Ordering::Relaxed));
         let mut piece = self.largest_piece(op);
@@ -76,18 +77,18 @@ impl Budget {
         left / piece.max(1)
     }
 
-    /// What one of these brings at once, at most.
+    /// Returns the maximum size of one response to `op`.
     fn largest_piece(&self, op: &Op) -> usize {
         match op {
             Op::Get => self.value_bytes_max,
-            // They come by pages, and a page ends with the entry that fills it.
+            // These are read in pages, and the last entry of a page can exceed the page size.
             Op::SetMembers | Op::HashAll => self.value_bytes_max.saturating_add(PAGE_BYTES),
             _ => 0,
         }
     }
 }
 
-/// So many values fit into an answer, however large they are.
+/// Returns how many values of the maximum size fit in one reply.
 pub fn values_that_fit(value_bytes_max: usize) -> usize {
     (BYTES_MAX / value_bytes_max.max(1)).max(1)
 }
@@ -99,8 +100,8 @@ pub fn too_large() -> Frame {
     ))
 }
 
-/// A list in which a value may stand more often than it was read, or that it is too large. Until it is written out such a value is one piece
-/// of memory, so nothing before can tell.
+/// Returns `answer`, or an error if its encoding would exceed [`BYTES_MAX`]. Used for replies that repeat values: the
+/// copies share memory until they are encoded, so counting the bytes read underestimates the size.
 pub fn judged(answer: Frame) -> Frame {
     if written_bytes(&answer) > BYTES_MAX { too_large() } else { answer }
 }

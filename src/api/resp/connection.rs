@@ -1,12 +1,16 @@
-//! One connection: read what is there, start every whole command, answer in order, write once per batch.
+//! The task that serves one connection: it reads, starts every complete command, and writes replies in order, once per
+//! batch.
 //!
 //! ```text
-//!  stream -> buffer -> Parser -> Session (in order) -> Queue -> door, Letters, or a future -> Queue -> out -> stream
-//!                                                      keys                                  order
+//!  stream -> buffer -> Parser -> dispatch -> Queue -> backend (mailbox or future) -> Queue -> out -> stream
 //! ```
-//! One task, no spawn: what is one request is handed to the door, and its answer comes by letter; commands of more are futures that this
-//! task polls. Bounded: commands not yet answered (by number, by what they weigh and by what their answers are likely to), bytes of answers
-//! not yet sent, bytes read ahead. From a slow reader nothing more is begun, but what it sends is taken, or it might never come to reading.
+//!
+//! The task spawns nothing. A single-request command goes to the backend, which delivers the response to the
+//! connection's mailbox. A multi-request command is a future that this task polls.
+//!
+//! Unanswered commands are limited by count, by argument size and by expected reply size. If the client does not read
+//! its replies, no more commands are started. Its input is still read ahead, because many clients start reading only
+//! after they have sent a whole pipeline.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -38,31 +42,33 @@ use crate::data::op::{RequestError, Response};
 use crate::host::clock;
 use crate::host::reply::HungUp;
 
-/// Answers waiting to be sent above which no further command is started nor answer encoded.
+/// Size of unsent output above which no more commands are started and no more replies are encoded.
 const OUT_BYTES_HIGH: usize = 1 << 20;
-/// The same for a client that has not given the password: anybody may open as many connections as there are places.
+/// The unsent output limit before authentication. It is small because unauthenticated clients can open every
+/// connection.
 const STRANGER_OUT_BYTES_HIGH: usize = 4 << 10;
-/// Commands of such a client that are answered at a time.
+/// Maximum number of unanswered commands before authentication.
 const STRANGER_PIPELINE_MAX: usize = 8;
-/// What the answers of the commands under way may weigh together, by the weight of recent ones.
+/// Limit on the expected total size of the replies to commands in flight, estimated from recent replies.
 const UNDER_WAY_BYTES_MAX: usize = 64 << 20;
-/// What is in the queue may weigh so much before another command is taken. A large write holds up those behind it on its key, values and all.
+/// Total size of queued commands above which no more are parsed. Writes to one key wait for each other while holding
+/// their values.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// A client's hanging up comes no later than this behind what it had sent before: a round trip, and what a receiver waits before it says so.
+/// How long a client's FIN can trail its last data after a partition: one round trip plus a delayed ACK.
 const HANGS_UP_WITHIN: Duration = Duration::from_millis(100);
-/// Away for less, a node stood still for a moment, and the network has lost nothing.
+/// An outage shorter than this is treated as a brief stall in which the network lost no packets.
 const CUT_OFF_US: u64 = 1_000_000;
-/// So long after it is back it has let in all who had come before.
+/// Time after an outage within which the node has accepted every connection that was opened during the outage.
 const LET_IN_US: u64 = 100_000;
 const READ_BYTES_MIN: usize = 1 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// How the answer to a command is told.
+/// How to send the reply to one command, captured when the command is parsed.
 #[derive(Clone, Copy)]
 struct Style {
     version: Version,
     silent: bool,
-    /// What the command counts for while it is in the queue: its arguments, or its answer if that was there at once.
+    /// Bytes the command adds to the queue size: its arguments, or its reply if the reply was available immediately.
     queue_bytes: usize,
 }
 
@@ -79,7 +85,7 @@ struct Work {
     style: Style,
 }
 
-/// A future's answer, with how to tell it.
+/// The result of a command together with how to send its reply.
 struct Finished {
     done: Done,
     style: Style,
@@ -91,35 +97,36 @@ struct Connection<S> {
     session: Session,
     parser: Parser,
     buffer: BytesMut,
-    /// What comes after `buffer`. Empty unless dispatching stopped at a bound.
+    /// Input that follows `buffer`. Empty unless dispatching stopped at a limit.
     ahead: Ahead,
     out: BytesMut,
     queue: Queue<Work, Answer>,
-    /// The sum over all that is in the queue.
+    /// Sum of `Style::queue_bytes` over all queued commands.
     queue_bytes: usize,
-    /// A command that waits until everything before it is answered.
+    /// A barrier command that is waiting for all earlier commands to be answered.
     held: Option<(Resolved, Style)>,
-    /// The command under way is one that everything after it waits for.
+    /// True while a barrier command is in flight; later commands wait for it.
     exclusive: bool,
-    /// Dispatching stopped at a bound, not for want of bytes.
+    /// True if dispatching stopped at a limit and not for lack of input.
     blocked: bool,
-    /// The other end sends no more.
+    /// True once the client has closed its sending side.
     ended: bool,
-    /// Written, but not known to have left the stream's own buffers.
+    /// True if written bytes may still be in the stream's own (TLS) buffer.
     unflushed: bool,
-    /// Bytes to ask for at a time; grows while reads fill it.
+    /// Size of the next read. Grows while reads fill the buffer.
     read_bytes: usize,
-    /// About what an answer weighs, slowly forgetting.
+    /// Estimated reply size: a decaying maximum of recent replies.
     answer_bytes: usize,
-    /// When it is over with a client that has not given the password.
+    /// Timer that disconnects a client that has not authenticated in time.
     patience: Option<Pin<Box<Sleep>>>,
-    /// Bytes came since it was last looked whether their sender still waits.
+    /// True if input has arrived since the last check for commands abandoned during an outage.
     heard: bool,
-    /// Since when the node had been away that that look was about.
+    /// Start time of the last node outage for which that check was made.
     away_us: Option<u64>,
 }
 
-/// Serves one connection until it ends, breaks, or `stop` says so; then what is under way is still answered.
+/// Serves one connection until it closes or fails, or until `stop` becomes true. On `stop`, commands in flight are
+/// still answered.
 pub async fn run<S, D>(stream: S, door: D, server: Arc<Server>, client: Arc<Client>, mut stop: watch::Receiver<bool>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -146,12 +153,12 @@ where
         answer_bytes: UNDER_WAY_BYTES_MAX / 64,
         patience: None,
         heard: false,
-        // What was sent meanwhile came with the first of those that waited to be let in.
+        // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
         away_us: door.last_away().filter(|away| away.over_us >= LET_IN_US).map(|away| away.since_us),
     };
     let news = stop.clone();
-    // A dropped sender is a stop too. Looked at once it listens, and costs all connections a lock at each look: it is not looked at again
-    // without news.
+    // A dropped sender also means stop. Polling this future takes a lock shared by all connections, so it is polled
+    // once to register the waker and afterwards only when the channel has changed.
     let mut stopping = pin!(unconstrained(async move {
         let _ = stop.wait_for(|stop| *stop).await;
     }));
@@ -187,7 +194,7 @@ where
             tokio::task::yield_now().await;
             continue;
         }
-        // More answers are likely on their way in the same batch: let them join this write, once.
+        // More responses of the same batch are probably about to arrive. Yield once so that they share this write.
         if !waited && !connection.out.is_empty() && connection.out.len() < OUT_BYTES_HIGH && !running.is_empty() {
             waited = true;
             tokio::task::yield_now().await;
@@ -208,7 +215,7 @@ where
                 connection.finish(finished, &mut started);
                 progress = true;
             }
-            // Nobody waits for the next where none is under way, and the clock is not free.
+            // Reading the clock has a cost, and the time is needed only while commands are in flight.
             if progress && !running.is_empty() {
                 running.answered_us = clock::mono_us();
             }
@@ -239,16 +246,17 @@ where
     let _ = connection.stream.shutdown().await;
 }
 
-/// The commands under way.
+/// The commands that one connection has in flight.
 struct Running<'a, F, D: Door> {
-    /// Of those that are one request.
+    /// Receives the responses to single-request commands.
     letters: Letters<Style>,
     futures: FuturesUnordered<F>,
-    /// Largest value that may be stored.
+    /// Maximum size of a stored value.
     value_bytes_max: usize,
-    /// The client has closed its side.
+    /// Records that the client has closed its sending side.
     hung_up: Arc<HungUp>,
-    /// When the last answer came, or the first command after there was none under way, by the monotonic clock.
+    /// Monotonic time at which the client began its current wait: the last response, or the first command after an idle
+    /// period.
     answered_us: u64,
     door: &'a D,
 }
@@ -306,15 +314,18 @@ fn answered<D: Door>((letter, response): Delivered<Style>, door: &D) -> Finished
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Was what has just come sent while this node was away, by a client that has hung up since? He may have had it done by another node, and
-    /// gone on: done now, it would come above that. Who is still there waits for [`HANGS_UP_WITHIN`] at most, once.
+    /// Returns true if the latest input was sent during an outage of this node by a client that has since disconnected.
+    ///
+    /// That client may have retried on another node and written again; executing the old command now would overwrite
+    /// the newer write. A client that is still connected is delayed by at most [`HANGS_UP_WITHIN`], once per outage.
     async fn is_given_up<D: Door>(&mut self, door: &D) -> bool {
         let Some(away) = door.last_away() else { return false };
         let since_us = Some(away.since_us);
         if self.away_us.replace(away.since_us) == since_us {
             return false;
         }
-        // What the network had lost comes first, and its end only when that has been received.
+        // After a partition the retransmitted data arrives first, and the FIN follows only once that data is
+        // acknowledged.
         let wait = if away.lasted_us >= CUT_OFF_US { HANGS_UP_WITHIN } else { Duration::ZERO };
         let ends = unconstrained(poll_fn(|context| {
             while self.buffer.len() < READ_BYTES_MAX {
@@ -328,7 +339,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         tokio::time::timeout(wait, ends).await.unwrap_or(false)
     }
 
-    /// Starts all whole commands that are in the buffer, as far as the bounds allow.
+    /// Starts the complete commands in the buffer until a limit is reached.
     fn dispatch<D: Door>(&mut self, door: &D, started: &mut Vec<(u64, Work)>) {
         self.blocked = false;
         let mut count = 0;
@@ -398,8 +409,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.session.authenticated { OUT_BYTES_HIGH } else { STRANGER_OUT_BYTES_HIGH }
     }
 
-    /// Has settling made room for what dispatching had stopped at, without anything to write? Answers that nobody wants (`CLIENT REPLY`) do
-    /// so, and then nothing will wake this task: neither an answer nor the stream, which is not read from while commands are left.
+    /// Returns true if dispatching can resume although there is no output to write.
+    ///
+    /// This happens when suppressed replies (`CLIENT REPLY`) leave the queue. No event would wake the task then: no
+    /// response is due, and the stream is not read while commands are waiting.
     fn can_go_on(&self) -> bool {
         self.blocked && self.out.is_empty() && !self.is_full()
     }
@@ -418,11 +431,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn run_command<D: Door>(&mut self, resolved: Resolved, mut style: Style, door: &D, started: &mut Vec<(u64, Work)>) {
         let barrier = resolved.is_barrier();
         let prepared = session::prepare(resolved, &mut self.session, &self.server, door);
-        // HELLO answers in the version it chose, CLIENT REPLY in the mode it chose.
+        // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {
             ReplyMode::On => style.silent = false,
-            // The command that chose either is silent too.
+            // The command that selects `OFF` or `SKIP` gets no reply either.
             ReplyMode::Off | ReplyMode::SkipNext => style.silent = true,
             ReplyMode::Skipping => self.session.reply_mode.skipped(),
         }
@@ -444,18 +457,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.queue.push_answer(Answer { frame, style, receipt: None, mutation: false });
     }
 
-    /// Takes note of a command that is done; the ones that waited for it go to `started`.
+    /// Records a finished command and appends the commands that it unblocks to `started`.
     fn finish(&mut self, finished: Finished, started: &mut Vec<(u64, Work)>) {
         let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
         let weight = frame.weight();
         self.answer_bytes = weight.max(self.answer_bytes - self.answer_bytes / 8);
         let answer = Answer { frame, style, receipt, mutation };
         self.queue.finish(ticket, answer, |ticket, work| started.push((ticket, work)));
-        // An exclusive command is alone in the queue.
+        // A barrier command is alone in the queue, so any finished command ends the barrier.
         self.exclusive = false;
     }
 
-    /// Encodes the answers whose turn has come.
+    /// Encodes the finished replies at the front of the queue into the output buffer.
     fn settle(&mut self) {
         while self.out.len() < self.out_bytes_high() {
             let Some(answer) = self.queue.pop() else { break };
@@ -477,7 +490,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         quiet && (self.session.closing || (self.ended && self.held.is_none() && !self.blocked))
     }
 
-    /// Ready when the client should have given the password by now. It begins anew when one who had given it is a stranger again (`RESET`).
+    /// Returns `Ready` when the authentication deadline has passed. The deadline restarts after `RESET`.
     fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.session.authenticated {
             self.patience = None;
@@ -490,7 +503,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Poll::Ready(())
     }
 
-    /// Writes and reads what the stream allows. Ready when either moved; true when all that was to be written is.
+    /// Writes and reads as much as the stream allows. Returns `Ready` on any progress, with true if all output was
+    /// flushed.
     fn poll_stream(&mut self, context: &mut Context<'_>) -> Poll<std::io::Result<bool>> {
         let mut progress = false;
         let mut wrote = false;
@@ -526,7 +540,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Pending => {}
             }
         }
-        // Nothing can be sent, so nothing more is begun. Strangers have no pipelines that would be worth the memory.
+        // The client is not reading, so no command can start: buffer its input. Unauthenticated clients get no such
+        // buffer.
         let stuck = self.blocked && !self.out.is_empty() && !progress;
         if stuck && self.session.authenticated && !self.session.closing {
             progress = self.ahead.poll_read(&mut self.stream, context)?.is_ready();
@@ -535,7 +550,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
-        // A large argument is read into one piece of memory, which grows with what has really come, not with what was announced.
+        // A large argument is read into one allocation that grows with the bytes received, not with the announced
+        // length.
         let wanted = self.parser.wanted(self.buffer.len()).min(self.buffer.len().max(READ_BYTES_MAX));
         let room = self.buffer.capacity() - self.buffer.len();
         if room < wanted || room < self.read_bytes / 2 {
@@ -546,7 +562,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let read = pin!(self.stream.read_buf(&mut self.buffer));
             ready!(read.poll(context))?
         };
-        // Who has not given the password has nothing to say that is long.
+        // Commands before authentication are short, so the read size does not grow for them.
         if count >= room && self.read_bytes < READ_BYTES_MAX && self.session.authenticated {
             self.read_bytes *= 4;
         } else if count < self.read_bytes / 8 && self.read_bytes > READ_BYTES_MIN {

@@ -1,4 +1,4 @@
-//! Carries plans out against the door: single requests, several at once, walks over all keys.
+//! Executes multi-request plans and key scans against the backend.
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -14,31 +14,31 @@ use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, Partition, hash64, mix64};
 use crate::data::op::{Key, Kind, Op, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
 
-/// Requests of one command that are under way at once.
+/// Maximum number of concurrent requests of one command.
 const PARTS_AT_ONCE: usize = 256;
-/// Partitions asked at once by a walk.
+/// Maximum number of partitions that a scan queries concurrently.
 const PARTITIONS_AT_ONCE: usize = 32;
-/// Partitions visited by one `SCAN` call, whatever it found: the client is to hear something soon.
+/// Maximum number of partitions that one `SCAN` call visits, so that it returns promptly even if it finds no keys.
 const PARTITIONS_PER_PAGE: usize = 256;
-/// Keys that `KEYS` collects before it refuses.
+/// Maximum number of keys that `KEYS` returns; more matches are an error.
 const KEYS_MAX: usize = 1_000_000;
-/// Keys asked for per page by walks over everything.
+/// Page size of full scans, in keys.
 const PAGE_KEYS: u32 = 1_000;
-/// Bits of a key hash that a cursor holds.
+/// Number of high bits of a key hash that a cursor stores.
 const CURSOR_HASH_BITS: u32 = 39;
 
-/// What a command came to.
+/// The result of an executed command.
 pub struct Done {
-    /// The queue's ticket.
+    /// Position of the command in the connection's queue.
     pub ticket: u64,
     pub frame: Frame,
-    /// The receipt, for a command over several keys the weakest, and how many requests it stands for.
+    /// The receipt with the fewest spare acknowledgements among the command's requests, and the number of requests.
     pub receipt: Option<(Receipt, usize)>,
-    /// A mutation was asked for.
+    /// True if the command submitted at least one write.
     pub mutation: bool,
 }
 
-/// Carries out a plan that is more than one request. (What is just one, as most are, is posted: see `letters`.)
+/// Runs a plan to completion. Most single-request plans bypass this function and use the connection's mailbox.
 pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms, budget: Budget) -> Done {
     let mut receipt: Option<(Receipt, usize)> = None;
     let mut mutation = false;
@@ -59,7 +59,7 @@ pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms
                 let mutates: Vec<bool> = parts.iter().map(|(_, op)| !op.is_read()).collect();
                 mutation |= mutates.contains(&true);
                 let first = number;
-                // A step that is left out keeps its place.
+                // A skipped step still uses up a number, so that later steps derive the same operation IDs on a retry.
                 number += parts.len().max(1) as u64;
                 let mut results: Vec<Option<Part>> = Vec::new();
                 results.resize_with(parts.len(), || None);
@@ -81,7 +81,7 @@ pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms
     }
 }
 
-/// Is anything different after this mutation, or may it be?
+/// Returns true if this write changed data or may have changed it.
 fn may_have_changed(response: &Response) -> bool {
     match &response.result {
         Ok(_) => !response.receipt.unchanged,
@@ -89,12 +89,13 @@ fn may_have_changed(response: &Response) -> bool {
     }
 }
 
-/// What became of a part of a command, as whoever sent the command is to take it: `has_changed` by this part or another.
+/// Changes a "not applied" error to "outcome unknown" if `has_changed` says that part of the command was applied.
 fn told(part: Part, has_changed: bool) -> Part {
     part.map_err(|error| if has_changed { error.in_part() } else { error })
 }
 
-/// Runs part `number` of a command. What would take more members when whoever asked has gone is not begun: nobody would be told them.
+/// Runs request `number` of a command. After the client disconnects, further `SPOP` steps are not started, because the
+/// removed members would be lost.
 async fn submit<D: Door>(door: &D, (key, op): (Key, Op), terms: &Terms, number: u64, budget: &Budget) -> Response {
     if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() {
         return Response { result: Err(RequestError::given_up()), receipt: Receipt::default() };
@@ -107,8 +108,8 @@ async fn submit<D: Door>(door: &D, (key, op): (Key, Op), terms: &Terms, number: 
     whole::submit(door, request(door, key, op, terms, number), budget).await
 }
 
-/// Runs all parts, as many at once as there is room for what they may bring; answers come with the place of their part. It ends early when
-/// the budget is spent, which only reads do: whatever else is under way then is a read, and nobody misses it.
+/// Runs all requests, as many concurrently as the reply budget allows, and returns each response with its request's
+/// index. Returns early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
 async fn submit_all<D: Door>(
     door: &D,
     parts: Vec<(Key, Op)>,
@@ -137,20 +138,20 @@ async fn submit_all<D: Door>(
     answers
 }
 
-/// The request for one part. Every mutation has an operation id: the client's (for part `number` of a command one derived from it, so
-/// that the same command sent again asks for the same), or a fresh one.
+/// Builds request `number` of a command. Every write gets an operation ID: a new one, or one derived from the client's
+/// ID and `number`, so that a retried command uses the same IDs.
 pub fn request<D: Door>(door: &D, key: Key, op: Op, terms: &Terms, number: u64) -> Request {
     let (op_id, fresh, remember) = match (op.is_read(), terms.op_id) {
         (true, _) => (None, true, false),
         (false, None) => (Some(door.op_id()), true, false),
         (false, Some(given)) => (Some(if number == 0 { given } else { derived(given, number) }), false, true),
     };
-    // Who names a command does not say which try it is.
+    // A client that supplies an ID does not say whether this is its first attempt.
     let (consistency, timeout_us) = (terms.consistency, terms.timeout_us);
     Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike: !fresh, mixes: false }
 }
 
-/// The id of part `number` of a command that was given `id`: of the same millisecond, different in the rest.
+/// Derives the operation ID of request `number` from the command's `id`, keeping its timestamp.
 fn derived(id: OpId, number: u64) -> OpId {
     let mut seed = [0; 24];
     seed[..16].copy_from_slice(&id.0);
@@ -162,7 +163,7 @@ fn derived(id: OpId, number: u64) -> OpId {
     OpId::new(id.wall_ms(), random)
 }
 
-/// Keeps the weaker receipt, and counts.
+/// Keeps the weaker of the two receipts and increments the request count.
 fn weaken(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     *kept = Some(match kept.take() {
         Some((receipt, count)) => (receipt.weaker(new), count + 1),
@@ -179,14 +180,14 @@ async fn run_walk<D: Door>(door: &D, walk: &Walk, terms: &Terms, budget: &Budget
     }
 }
 
-/// A cursor: the partition, and the upper bits of the hash up to which its keys are done. 53 bits in all, so that clients that hold
-/// numbers as doubles keep it whole. 0 both starts and ends.
+/// Encodes a `SCAN` cursor from a partition and the high bits of the last key hash returned. The cursor has 53 bits, so
+/// clients that store numbers as doubles do not round it. Cursor 0 both starts and ends a scan.
 fn cursor_of(partition: u16, hash: u64) -> u64 {
     u64::from(partition) << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
 }
 
-/// The partition and hash from which a cursor goes on. Keys that share the upper bits of the last hash may be told twice, which
-/// `SCAN` allows; none is left out.
+/// Decodes a cursor into a partition and the hash after which to continue. Keys that share the high bits of the last
+/// hash may be returned twice, which `SCAN` allows; no key is skipped.
 fn resume(cursor: u64) -> (u64, Option<u64>) {
     let prefix = cursor & ((1 << CURSOR_HASH_BITS) - 1);
     (cursor >> CURSOR_HASH_BITS, (prefix << (64 - CURSOR_HASH_BITS)).checked_sub(1))
@@ -212,7 +213,7 @@ async fn page<D: Door>(
             next = cursor_of(partition, 0);
             break;
         }
-        // Only the first partition of a round may be under way; empty partitions widen the rounds.
+        // Only the first partition of a round can be partly scanned. Each round queries more partitions than the last.
         let until = partitions.min(partition.saturating_add(width));
         let limit = count - (seen as u32).min(count - 1);
         let pages = scan_all(door, terms, partition..until, after.take(), limit).await?;
@@ -221,7 +222,7 @@ async fn page<D: Door>(
             found.extend(matching(walk, page.keys, &mut effort)?);
             while let Some(hash) = page.next {
                 let here = cursor_of(partition, hash);
-                // A cursor that would stand still (many keys with equal upper bits) is walked past at once.
+                // If the cursor would not advance (many keys share their high hash bits), read the next page now.
                 if here != cursor && here != 0 {
                     next = here;
                     break 'walk;
@@ -243,7 +244,7 @@ async fn page<D: Door>(
     Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(found))]))
 }
 
-/// The names of those keys that the walk is about.
+/// Returns the names of the keys that match the scan's type and pattern.
 fn matching(walk: &Walk, keys: Vec<(Key, Kind)>, effort: &mut Effort) -> Result<Vec<Bytes>, Refusal> {
     let of_kind = keys.into_iter().filter(|(_, kind)| walk.kind.is_none_or(|wanted| wanted == *kind));
     effort.filter(walk.pattern.as_ref(), of_kind.map(|(key, _)| key.bytes), |name| name)
@@ -253,7 +254,7 @@ fn scan_request(partition: u16, after: Option<u64>, limit: u32, terms: &Terms) -
     ScanRequest { partition: Partition(partition), after, limit, timeout_us: terms.timeout_us, majority: false }
 }
 
-/// One page of each of some partitions, in their order; `after` is for the first.
+/// Fetches one page from each of `partitions`, in partition order. `after` applies only to the first partition.
 async fn scan_all<D: Door>(
     door: &D,
     terms: &Terms,
@@ -276,7 +277,7 @@ async fn scan_all<D: Door>(
     Ok(pages.into_iter().map(|(_, page)| page).collect())
 }
 
-/// `KEYS` and `DBSIZE`: every key of every partition is walked, which costs what it says.
+/// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
 async fn everything<D: Door>(
     door: &D,
     walk: &Walk,
@@ -290,7 +291,7 @@ async fn everything<D: Door>(
     while from < partitions {
         let until = partitions.min(from + PARTITIONS_AT_ONCE as u16);
         let pages = scan_all(door, terms, from..until, None, PAGE_KEYS).await?;
-        // One for all that comes together: between two rounds others have their turn.
+        // The matching limit applies per round, because other tasks can run between rounds.
         let mut effort = Effort::default();
         for (partition, mut page) in (from..until).zip(pages) {
             loop {
@@ -317,14 +318,15 @@ async fn everything<D: Door>(
     Ok(if matches!(walk.goal, Goal::All) { Frame::Array(Frame::bulks(found)) } else { Frame::Integer(total) })
 }
 
-/// The first key after a random place, going round once. Not uniform: a key after a gap is likelier.
+/// Implements `RANDOMKEY`: returns the first key after a random position, wrapping around once. The choice is not
+/// uniform, because a key after a large hash gap is more likely.
 async fn any<D: Door>(door: &D, terms: &Terms, partitions: u16, seed: u64) -> Result<Frame, Refusal> {
     let start = (seed % u64::from(partitions.max(1))) as u16;
     let after = Some(mix64(seed));
     let late_ms = door.wall_ms().saturating_add(terms.timeout_us / 1_000);
     let mut width = 1;
     let mut offset = 0;
-    // One more than there are: the first partition's keys below the random hash come last.
+    // Visit the first partition again at the end, for its keys below the random hash.
     while offset <= u32::from(partitions) {
         let from = ((u32::from(start) + offset) % u32::from(partitions.max(1))) as u16;
         let until = partitions.min(from.saturating_add(width));
@@ -333,7 +335,7 @@ async fn any<D: Door>(door: &D, terms: &Terms, partitions: u16, seed: u64) -> Re
         if let Some((key, _)) = pages.into_iter().flat_map(|page| page.keys).next() {
             return Ok(Frame::Bulk(key.bytes));
         }
-        // Pages of what was deleted are empty, and there may be keys behind them.
+        // A page that covers only deleted keys is empty, but live keys may follow it.
         for (partition, mut next) in rests {
             while next.is_some() {
                 if door.wall_ms() > late_ms {

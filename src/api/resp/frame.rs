@@ -1,14 +1,13 @@
-//! Replies as values, and their bytes in RESP2 and RESP3.
+//! RESP reply values and their encoding in RESP2 and RESP3.
 //!
-//! Own code rather than the `redis-protocol` crate: the server's half of RESP is this page and the parser beside it, while the
-//! crate's decoder knows neither inline commands nor Redis's error texts, cannot skip an oversized argument and go on, and builds a
-//! tree of frames where a command is a flat list.
+//! The server does not use the `redis-protocol` crate. Its decoder lacks inline commands and Redis's error texts,
+//! cannot skip an oversized argument, and builds a tree of frames where a command is a flat list.
 
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Which RESP a connection speaks; chosen by `HELLO`.
+/// The protocol version of a connection, selected by `HELLO`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
     #[default]
@@ -16,30 +15,30 @@ pub enum Version {
     Three,
 }
 
-/// One reply. The types that RESP2 lacks are told in it as Redis tells them: maps and sets as arrays, doubles as bulk strings,
-/// booleans as integers.
+/// One reply. In RESP2, types that only RESP3 has are encoded as Redis does: maps and sets as arrays, doubles as bulk
+/// strings and booleans as integers.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Frame {
-    /// A status line such as `OK`. Never holds a line break.
+    /// A status line such as `OK`. Must not contain a line break.
     Simple(&'static str),
-    /// An error line, its first word being its kind. Line breaks are told as spaces.
+    /// An error line that starts with an error code. Line breaks are encoded as spaces.
     Error(Cow<'static, str>),
     Integer(i64),
     Bulk(Bytes),
     /// A bulk string from text.
     Text(Cow<'static, str>),
-    /// Text for people: `verbatim` in RESP3.
+    /// Human-readable text: a verbatim string in RESP3, a bulk string in RESP2.
     Verbatim(String),
     Null,
-    /// The absent array of RESP2; `Null` in RESP3.
+    /// The null array of RESP2; `Null` in RESP3.
     NullArray,
     Boolean(bool),
-    /// A number already printed as Redis prints doubles.
+    /// A double, already formatted as Redis formats it.
     Double(String),
     Array(Vec<Frame>),
     Set(Vec<Frame>),
     Map(Vec<(Frame, Frame)>),
-    /// Field and value pairs in one level: a map in RESP3, a flat array in RESP2; cheaper than [`Frame::Map`].
+    /// Field-value pairs: a map in RESP3 and a flat array in RESP2. Cheaper than [`Frame::Map`].
     Pairs(Vec<(Bytes, Bytes)>),
 }
 
@@ -54,7 +53,7 @@ impl Frame {
         Frame::Text(text.into())
     }
 
-    /// A bulk string, or null.
+    /// Returns a bulk string, or null for `None`.
     pub fn bulk(value: Option<Bytes>) -> Self {
         value.map_or(Frame::Null, Frame::Bulk)
     }
@@ -63,12 +62,12 @@ impl Frame {
         values.into_iter().map(Frame::Bulk).collect()
     }
 
-    /// A map of names and replies.
+    /// Returns a map with string keys.
     pub fn map(entries: Vec<(&'static str, Frame)>) -> Self {
         Frame::Map(entries.into_iter().map(|(name, frame)| (Frame::text(name), frame)).collect())
     }
 
-    /// About how many bytes this reply holds in memory, for the bound on unsent answers.
+    /// Returns the approximate memory used by this reply, in bytes.
     pub fn weight(&self) -> usize {
         let own = size_of::<Frame>();
         own + match self {
@@ -162,7 +161,7 @@ fn bulk(bytes: &[u8], out: &mut BytesMut) {
     out.put_slice(b"\r\n");
 }
 
-/// A type byte, a number and a line end: what `write!` would do without its machinery, since every reply starts so.
+/// Writes a type byte, a number and CRLF. Nearly every reply starts this way, so it avoids the overhead of `write!`.
 fn head(kind: u8, number: i64, out: &mut BytesMut) {
     let mut line = [0; 24];
     let mut at = line.len() - 2;

@@ -1,19 +1,19 @@
-//! Redis's glob patterns (`MATCH`, `KEYS`, `CONFIG GET`): `*`, `?`, `[abc]`, `[^a-c]`, `\` escapes. Bytes, not characters.
+//! Redis glob patterns (`MATCH`, `KEYS`, `CONFIG GET`): `*`, `?`, `[abc]`, `[^a-c]` and `\` escapes, matched on bytes.
 //!
-//! Patterns are tried by going back to the last `*`, which for nearly all of them takes about as long as reading the text. For the others it
-//! takes the product of the lengths, hours for what fits into one command, and nobody else is served by the thread meanwhile. So all work
-//! is counted, and what goes far beyond reading is refused.
+//! Matching backtracks to the last `*`. That is linear for nearly all patterns, but the worst case is the product of
+//! both lengths, which could block the thread for hours. Steps are therefore counted, and a match that costs far more
+//! than a linear scan is rejected.
 
 use bytes::Bytes;
 
 use crate::api::resp::refusal::{COSTLY_PATTERN, Refusal};
 
-/// Bytes of a pattern that may be looked at for each byte of text, however much text there is.
+/// Matching steps allowed per byte of text.
 const STEPS_PER_BYTE: usize = 8;
-/// And beyond that, for all texts that are matched in one go: some hundredths of a second.
+/// Extra steps shared by all texts matched with one [`Effort`]; they take some tens of milliseconds.
 const STEPS_MAX: usize = 32 << 20;
 
-/// What matching may still cost before others have their turn.
+/// A glob matcher with a work limit, which keeps an expensive pattern from blocking its thread.
 pub struct Effort {
     steps_left: usize,
 }
@@ -25,16 +25,16 @@ impl Default for Effort {
 }
 
 impl Effort {
-    /// Does `text` match `pattern`?
+    /// Returns whether `text` matches `pattern`, or an error if the work limit is exceeded.
     pub fn matches(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Refusal> {
         let mut left = self.steps_left.saturating_add(text.len().saturating_mul(STEPS_PER_BYTE));
         let found = matches(pattern, text, &mut left).ok_or(COSTLY_PATTERN)?;
-        // What a text is allowed for its length is not left to the next.
+        // The unused per-byte allowance of this text does not carry over to the next.
         self.steps_left = self.steps_left.min(left);
         Ok(found)
     }
 
-    /// Those whose names match; all of them when there is no pattern.
+    /// Returns the items whose names match `pattern`, or all items if there is no pattern.
     pub fn filter<T>(
         &mut self,
         pattern: Option<&Bytes>,
@@ -52,10 +52,10 @@ impl Effort {
     }
 }
 
-/// `None`: there were no steps left. Each step is one byte of the pattern looked at.
+/// Returns whether `text` matches, or `None` if `steps_left` runs out. One step examines one byte of the pattern.
 fn matches(pattern: &[u8], text: &[u8], steps_left: &mut usize) -> Option<bool> {
     let (mut pattern_at, mut text_at) = (0, 0);
-    // Where to go on when a mismatch comes: after the last star, with one more byte of the text given to it.
+    // The backtracking point: on a mismatch, the last star consumes one more byte of the text.
     let mut star: Option<(usize, usize)> = None;
     while text_at < text.len() {
         if pattern.get(pattern_at) == Some(&b'*') {
@@ -83,7 +83,7 @@ fn matches(pattern: &[u8], text: &[u8], steps_left: &mut usize) -> Option<bool> 
     Some(stars == rest.len())
 }
 
-/// Matches one byte against the element at `at`; tells where the next element starts.
+/// Matches `byte` against the pattern element at `at`. Also returns the index of the next element.
 fn one(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
     match pattern.get(at) {
         None => (false, at),
@@ -94,7 +94,8 @@ fn one(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
     }
 }
 
-/// Matches `byte` against the class whose inside starts at `at`. An unclosed class ends with the pattern, as in Redis.
+/// Matches `byte` against the character class whose contents start at `at`. As in Redis, an unclosed class extends to
+/// the end of the pattern.
 fn class(pattern: &[u8], mut at: usize, byte: u8) -> (bool, usize) {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);
@@ -177,7 +178,7 @@ mod tests {
         for pattern in [[b"*", &half[..], b"b"].concat(), [b"*[", &half[..], b"]b"].concat()] {
             assert_eq!(Effort::default().matches(&pattern, &text), Err(COSTLY_PATTERN.into()));
         }
-        // Nor by many short texts.
+        // The limit also applies across many short texts.
         let mut effort = Effort::default();
         let stars = vec![b'*'; 4 << 20];
         let matched = (0..1_000).take_while(|_| effort.matches(&stars, b"a").is_ok()).count();

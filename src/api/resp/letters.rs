@@ -1,4 +1,5 @@
-//! Answers on their way to one connection: the lane leaves each in the connection's box, and the connection looks in when it is woken.
+//! Delivers responses from the shard tasks to one connection. A shard task appends the response to the connection's
+//! mailbox and wakes the connection's task.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Context;
@@ -9,25 +10,25 @@ use crate::api::resp::plan::Shape;
 use crate::data::op::Response;
 use crate::host::reply::{Answered, HungUp, Reply};
 
-/// An idle connection keeps room for so many.
+/// Capacity that an idle connection keeps in its response vectors.
 pub const IDLE_LETTERS: usize = 64;
 
-/// What a connection must know of a request when the answer comes.
+/// The data that a connection needs to turn a response into a reply. It travels with the request.
 pub struct Letter<S> {
-    /// The queue's ticket.
+    /// Position of the command in the connection's queue.
     pub ticket: u64,
     pub shape: Shape,
     pub style: S,
     pub mutation: bool,
 }
 
-/// A letter and what it says. `None`: nobody will answer any more.
+/// A request's metadata and its response. The response is `None` if the node dropped the request unanswered.
 pub type Delivered<S> = (Letter<S>, Option<Response>);
 
-/// One connection's box. Bounded by what the connection has under way.
+/// The mailbox in which one connection receives responses. Its size is bounded by the requests in flight.
 pub struct Letters<S> {
     inner: Arc<Inner<S>>,
-    /// How many are still to come.
+    /// Number of responses not yet collected.
     awaited: usize,
 }
 
@@ -39,13 +40,13 @@ struct Inner<S> {
 
 impl<S> Inner<S> {
     fn deliver(&self, letter: Letter<S>, response: Option<Response>) {
-        // Nothing panics while holding it.
+        // No code panics while holding this lock.
         self.delivered.lock().unwrap_or_else(PoisonError::into_inner).push((letter, response));
         self.waker.wake();
     }
 }
 
-/// Delivers its letter when it is dropped, if nobody has before.
+/// The reply handle of one request. If dropped unanswered, it delivers `None`.
 struct Carrier<S> {
     inner: Arc<Inner<S>>,
     letter: Option<Letter<S>>,
@@ -72,24 +73,25 @@ impl<S> Drop for Carrier<S> {
 }
 
 impl<S: Send + 'static> Letters<S> {
-    /// `hung_up`: whoever asks has.
+    /// Creates an empty mailbox. Reply handles report the client's disconnect from `hung_up`.
     pub fn new(hung_up: Arc<HungUp>) -> Self {
         let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up };
         Self { inner: Arc::new(inner), awaited: 0 }
     }
 
-    /// No answer is on its way.
+    /// Returns true if no response is outstanding.
     pub fn is_empty(&self) -> bool {
         self.awaited == 0
     }
 
-    /// Who is to be given the answer.
+    /// Returns a reply handle that delivers its response, together with `letter`, to this mailbox.
     pub fn send(&mut self, letter: Letter<S>) -> Reply {
         self.awaited += 1;
         Box::new(Carrier { inner: self.inner.clone(), letter: Some(letter) })
     }
 
-    /// Takes what has come into `into`, which is empty. When that is nothing, the task of `context` is woken by the next.
+    /// Moves the delivered responses into `into`, which must be empty, and registers the task to be woken by the next
+    /// delivery.
     pub fn take(&mut self, context: &mut Context<'_>, into: &mut Vec<Delivered<S>>) {
         if self.awaited == 0 {
             return;

@@ -1,19 +1,17 @@
-//! The RESP door: any Redis client, RESP2 and RESP3, may ask any node for any key.
+//! The Redis frontend: RESP2 and RESP3 clients can ask any node for any key.
 //!
 //! ```text
-//!  TCP or TLS stream                                                             commands/*: arguments -> Plan (pure)
-//!    -> parser (bytes -> commands) -> session (state, wrappers) -> plan -> queue (order by key) -> execute -> Door
-//!    <- frame (replies -> bytes)   <-------------------------------------- queue (answers in order) <- letters -/
+//!  stream -> parser -> dispatch -> commands (arguments -> Plan) -> queue (orders by key) -> execute -> Backend
+//!  stream <- frame (encodes replies) <---------------------------- queue (replies in order) <- mailbox <--/
 //! ```
-//! The commands of one pipeline overlap where their keys differ, keep their order where they share one, and are answered in order.
-//! Never `MOVED`: the node forwards what it does not own. Cluster-aware clients learn the owners from `CLUSTER SLOTS` and `COMMAND`
-//! and go straight to them.
 //!
-//! What an eventually consistent store cannot keep (transactions, blocking lists, ordered structures, scripts) is refused with a
-//! sentence that says why and what to use. `TW.*` commands give what Redis has no words for: consistency per connection or per
-//! command, receipts, siblings, operation ids.
+//! Pipelined commands run concurrently if their keys differ and in order if they share a key. Replies are sent in
+//! command order. The node never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
+//! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
-//! Trusts: the door to answer by its deadline, the acceptor for TLS. Does not: keep data, cache, or know replicas.
+//! Features that an eventually consistent store cannot provide (transactions, blocking lists, ordered structures,
+//! scripts) are rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts,
+//! siblings and operation IDs.
 
 pub mod ahead;
 pub mod budget;
@@ -46,30 +44,31 @@ use crate::api::door::Door;
 use crate::data::consistency::Consistency;
 use crate::net::socket::keep_alive;
 
-/// Settings of the RESP door.
+/// Settings of the RESP server.
 #[derive(Clone, Debug)]
 pub struct RespOptions {
-    /// Any of these authenticates the user `default`; none: everybody is let in.
+    /// Passwords accepted for the user `default`. If empty, clients need not authenticate.
     pub passwords: Vec<String>,
-    /// Connections served at once; one more is told so and closed.
+    /// Maximum number of open connections. Further connections get an error and are closed.
     pub max_connections: usize,
-    /// Largest value, set member, hash field or its value, in bytes.
+    /// Maximum size in bytes of a value, set member, hash field or hash value.
     pub value_size_max: usize,
-    /// Largest key, in bytes.
+    /// Maximum size of a key in bytes.
     pub key_size_max: usize,
-    /// What a message between nodes may carry, in bytes. A write to several members is refused above half of it.
+    /// Maximum size in bytes of a message between nodes. A write to several members is rejected above half of this
+    /// size.
     pub message_size_max: usize,
-    /// Largest command, all its arguments together, in bytes.
+    /// Maximum total size in bytes of the arguments of one command.
     pub command_size_max: usize,
-    /// Deadline of a request unless `TW.CONSISTENCY` or `TW.WITH` says otherwise, in milliseconds.
+    /// Default request timeout in milliseconds. `TW.CONSISTENCY` and `TW.WITH` override it.
     pub timeout_ms: u64,
-    /// Commands of one connection that are under way or unanswered at once; further ones wait in the socket. Measured with bulk loads of ten
-    /// million keys: 64 to 256 do as much a second as 1,024, which made all of them late, and some too late.
+    /// Maximum number of unanswered commands per connection; further commands wait in the socket. In bulk loads of ten
+    /// million keys, 64 to 256 gave the same throughput as 1,024, which raised latency and caused timeouts.
     pub pipeline_max: usize,
-    /// What connections begin with.
+    /// Default consistency of a new connection.
     pub consistency: Consistency,
-    /// A client that takes longer to shake hands is dropped, and so is one that takes longer after that to give a password where there are
-    /// some: whoever can reach the door could hold all connections otherwise.
+    /// Time allowed for the TLS handshake, and again for authentication if passwords are set. Slower clients are
+    /// disconnected; otherwise unauthenticated clients could occupy every connection.
     pub stranger_wait: Duration,
 }
 
@@ -90,15 +89,15 @@ impl Default for RespOptions {
     }
 }
 
-/// Makes a stream of an accepted connection: itself, or TLS around it.
+/// Turns an accepted TCP connection into the stream to serve, either unchanged or wrapped in TLS.
 pub trait Accept: Clone + Send + Sync + 'static {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
 
-    /// Shakes hands. An error ends this connection only.
+    /// Performs the handshake, if any. An error closes only this connection.
     fn accept(&self, stream: TcpStream) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 }
 
-/// No TLS.
+/// Accepts connections without TLS.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Plain;
 
@@ -110,20 +109,20 @@ impl Accept for Plain {
     }
 }
 
-/// What is under way at shutdown is waited for this long.
+/// How long shutdown waits for commands in flight.
 const DRAIN: Duration = Duration::from_secs(5);
-/// A client that is turned away has so long to take the answer.
+/// How long a rejected client has to read the error before its connection is closed.
 const TURN_AWAY: Duration = Duration::from_secs(1);
-/// How often the node is asked whether it has failed.
+/// Interval at which the server checks whether the node's store has failed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Pause after the machine refused a connection (no more file descriptors): trying at once would only burn CPU.
+/// Pause after `accept` fails, typically for lack of file descriptors. An immediate retry would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves RESP on `listener` until `shutdown` turns true (or its sender is gone); then takes no more, answers what is under way and
-/// returns.
+/// Serves RESP on `listener` until `shutdown` becomes true or its sender is dropped. The server then stops accepting,
+/// answers the commands in flight and returns.
 ///
-/// Connections to a node that has failed are ended, and new ones hear why and are closed: clients that know the cluster look for another
-/// node when a connection ends, and not at an answer that they do not know.
+/// If the node's store fails, open connections are closed, and new connections get the error and are closed. Cluster
+/// clients look for another node when a connection closes, but not after an error code they do not know.
 pub async fn serve<A: Accept, D: Door>(
     listener: TcpListener,
     accept: A,
@@ -185,7 +184,7 @@ async fn serve_one<A: Accept, D: Door>(
         return turn_away(&server, stream, "ERR max number of clients reached").await;
     };
     let _leave = Leave { server: &server, id: client.id };
-    // Answers are written whole: waiting for more would only delay them.
+    // Replies are already batched, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
     match tokio::time::timeout(server.options.stranger_wait, accept.accept(stream)).await {
@@ -199,18 +198,19 @@ async fn turn_away(server: &session::Server, mut stream: TcpStream, why: &str) {
     let mut heard = [0; 1024];
     let told = tokio::time::timeout(TURN_AWAY, async {
         stream.write_all(format!("-{why}\r\n").as_bytes()).await?;
-        // Closing while bytes are unread resets the connection, which may take the answer along.
+        // Closing with unread input resets the connection, and the reset may discard the error before the client reads
+        // it.
         if let Ok(_place) = server.turned_away.try_acquire() {
             stream.shutdown().await?;
             while stream.read(&mut heard).await? > 0 {}
         }
         io::Result::Ok(())
     });
-    // Who does not listen hears nothing.
+    // A failure only means that the client does not see the error.
     let _ = told.await;
 }
 
-/// Takes a connection off the list however it ends.
+/// Unregisters a connection when dropped, however the connection ends.
 struct Leave<'a> {
     server: &'a session::Server,
     id: u64,

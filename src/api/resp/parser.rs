@@ -1,23 +1,25 @@
-//! Commands out of a byte buffer, sans-IO: multibulk and inline, with Redis's own words for what is malformed.
+//! Parses multibulk and inline commands from a byte buffer, with Redis's error texts. The module does no I/O.
 //!
-//! Arguments are slices of the buffer, not copies. A command that came in part is kept in part: nothing is read twice. An argument
-//! above the limit is counted and thrown away as it arrives, so that the command can be refused and the connection live on.
+//! Arguments are slices of the buffer, not copies. The parser keeps its position in an incomplete command, so no byte
+//! is scanned twice. An oversized argument is discarded as it arrives, so that the command can be rejected without
+//! closing the connection.
 
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
-/// Longest inline command, and longest line that holds a length. Redis's limit.
+/// Maximum length of an inline command or of a length line, as in Redis.
 const INLINE_MAX: usize = 64 * 1024;
-/// Most arguments of one command; Redis allows 2^31, which nobody can pay for.
+/// Maximum number of arguments of one command. Redis allows 2^31, which would exhaust memory.
 const ARGUMENTS_MAX: i64 = 1024 * 1024;
-/// Most bytes of a command, all its arguments together, before the client has given a password. Redis allows as many for each.
+/// Maximum total size of a command's arguments before authentication. Redis allows this size per argument.
 const STRANGER_BYTES_MAX: usize = 16 * 1024;
-/// Above this an announced length is not a value too large but nonsense. Redis's `proto-max-bulk-len`.
+/// An announced length above this is a protocol error and not merely an oversized value (Redis's `proto-max-bulk-len`).
 const BULK_MAX: i64 = 512 * 1024 * 1024;
-/// An argument above this is larger than what a connection reads at a time: its buffer has grown for it.
+/// An argument above this size exceeds one read, so the connection's buffer had to grow for it.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// What ends a connection: after it the stream's position is unknown. Texts are Redis's.
+/// Malformed input. The connection must be closed because the start of the next command is unknown. The texts match
+/// Redis.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ProtocolError {
     #[error("ERR Protocol error: too big inline request")]
@@ -38,7 +40,8 @@ pub enum ProtocolError {
     InvalidLength,
     #[error("ERR Protocol error: unauthenticated bulk length")]
     UnauthenticatedLength,
-    /// A browser can be made to send such lines to any port its user reaches, with commands in the body. Redis hangs up, too.
+    /// An HTTP request. A web page can make a browser send one to any port, with commands in the body. Redis also
+    /// disconnects.
     #[error("ERR Protocol error: this is HTTP, and this door speaks RESP")]
     Http,
 }
@@ -47,48 +50,48 @@ fn printable(byte: u8) -> char {
     if byte.is_ascii_graphic() { char::from(byte) } else { ' ' }
 }
 
-/// One command as it came: at least one argument, the first being its name.
+/// A parsed command. It has at least one argument, the command name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
     pub arguments: Vec<Bytes>,
-    /// An argument that was thrown away for its size; it stands empty in `arguments`.
+    /// Set if an argument was discarded because of its size. That argument is empty in `arguments`.
     pub oversize: Option<Oversize>,
 }
 
 impl Command {
-    /// About how many bytes its arguments hold in memory.
+    /// Returns the approximate memory used by the arguments, in bytes.
     pub fn weight(&self) -> usize {
         self.arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum()
     }
 }
 
-/// The first argument of a command that was above a limit.
+/// The first size limit that a command exceeded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Oversize {
-    /// The argument at this place had so many bytes.
+    /// The argument at index `at` had `size` bytes.
     Argument { at: usize, size: u64 },
-    /// The arguments together exceed the limit on one command.
+    /// The total size of the arguments exceeds `limit` bytes.
     Command { limit: u64 },
 }
 
-/// Bounds of one parser.
+/// Size limits above which the parser discards arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Largest argument that is kept, in bytes.
+    /// Maximum size of one argument in bytes.
     pub argument_bytes_max: usize,
-    /// Largest sum of the arguments of one command that is kept, in bytes.
+    /// Maximum total size of one command's arguments in bytes.
     pub command_bytes_max: usize,
 }
 
-/// What is known of a command that has not come whole.
+/// Parser state for a command that has not arrived completely.
 #[derive(Debug, Default)]
 struct Partial {
     arguments: Vec<Bytes>,
-    /// Arguments yet to come; 0: between commands.
+    /// Number of arguments still to be parsed; 0 between commands.
     left: usize,
-    /// Length of the argument under way.
+    /// Announced length of the current argument.
     length: Option<usize>,
-    /// Bytes (line end included) of the argument under way that are yet to be thrown away.
+    /// Bytes of the current argument, including its line ending, that remain to be discarded.
     skip: Option<usize>,
     bytes: usize,
     oversize: Option<Oversize>,
@@ -99,9 +102,9 @@ struct Partial {
 pub struct Parser {
     limits: Limits,
     partial: Partial,
-    /// How far the line at the buffer's start was searched for its end.
+    /// Number of bytes at the start of the buffer already searched for a line ending.
     searched: usize,
-    /// A large argument was taken out of the buffer since that was last used up.
+    /// True if a large argument was split off the buffer's current allocation.
     took_large: bool,
 }
 
@@ -110,7 +113,8 @@ impl Parser {
         Self { limits, partial: Partial::default(), searched: 0, took_large: false }
     }
 
-    /// Bytes missing of the argument under way, a hint for reading; 0 when unknown.
+    /// Returns how many bytes of the current argument are missing, or 0 if unknown. `buffered` is the length of the
+    /// input buffer.
     pub fn wanted(&self, buffered: usize) -> usize {
         match (self.partial.length, self.partial.skip) {
             (Some(length), None) => (length + 2).saturating_sub(buffered),
@@ -118,20 +122,22 @@ impl Parser {
         }
     }
 
-    /// Is a command under way?
+    /// Returns true unless a multibulk command is partly parsed.
     pub fn is_between_commands(&self) -> bool {
         self.partial.left == 0
     }
 
-    /// Takes the next whole command from `buffer`; `None` when more bytes are needed. With `authenticated` false a
-    /// command is bounded more narrowly (10 arguments, 16 KiB together), so that strangers cannot fill the memory. After an error the stream is lost.
+    /// Removes the next complete command from `buffer`, or returns `None` if more input is needed.
+    ///
+    /// If `authenticated` is false, a command is limited to 10 arguments and 16 KiB, so that unauthenticated clients
+    /// cannot exhaust memory. After an error the connection must be closed.
     pub fn next(&mut self, buffer: &mut BytesMut, authenticated: bool) -> Result<Option<Command>, ProtocolError> {
         let command = self.whole(buffer, authenticated)?;
         if command.is_none() && !authenticated && buffer.len() > STRANGER_BYTES_MAX + 2 {
             return Err(ProtocolError::UnauthenticatedLength);
         }
         if command.is_none() && std::mem::take(&mut self.took_large) {
-            // Even an empty rest would keep all the memory of that argument, for as long as the connection is idle.
+            // Even an empty remainder would keep the large allocation alive while the connection is idle.
             *buffer = BytesMut::from(&buffer[..]);
         }
         Ok(command)
@@ -155,7 +161,7 @@ impl Parser {
                     if count > 10 && !authenticated {
                         return Err(ProtocolError::UnauthenticatedCount);
                     }
-                    // An empty command is nothing, as in Redis.
+                    // An empty command is ignored, as in Redis.
                     if count > 0 {
                         self.partial.left = count as usize;
                         self.partial.arguments.reserve(self.partial.left.min(64));
@@ -170,7 +176,7 @@ impl Parser {
         }
     }
 
-    /// Goes on with the arguments of the command under way. True when it is whole.
+    /// Continues parsing the arguments of the current command. Returns true when all have arrived.
     fn arguments(&mut self, buffer: &mut BytesMut, authenticated: bool) -> Result<bool, ProtocolError> {
         while self.partial.left > 0 {
             if let Some(skip) = self.partial.skip {
@@ -219,7 +225,7 @@ impl Parser {
             if buffer.len() < length + 2 {
                 return Ok(false);
             }
-            // Redis does not look at the two bytes after an argument, and clients exist that rely on nothing here; nor do we.
+            // Like Redis, skip the two bytes after an argument without checking that they are CRLF.
             let argument = buffer.split_to(length).freeze();
             buffer.advance(2);
             self.take(argument);
@@ -234,7 +240,7 @@ impl Parser {
         self.partial.length = None;
     }
 
-    /// The line at the start of the buffer without its `\r\n`, taken out.
+    /// Removes the first line from the buffer and returns it without its `\r\n`, or `None` if it is incomplete.
     fn line(&mut self, buffer: &mut BytesMut, too_big: ProtocolError) -> Result<Option<BytesMut>, ProtocolError> {
         let end = buffer[self.searched..].iter().position(|byte| *byte == b'\r').map(|at| at + self.searched);
         match end {
@@ -256,7 +262,7 @@ impl Parser {
         }
     }
 
-    /// The inline command at the start of the buffer.
+    /// Removes an inline command from the buffer and returns its words, or `None` if the line is incomplete.
     fn inline(&mut self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         let end = buffer[self.searched..].iter().position(|byte| *byte == b'\n').map(|at| at + self.searched);
         let Some(end) = end else {
@@ -278,7 +284,7 @@ impl Parser {
     }
 }
 
-/// A length as Redis reads it: a 64-bit decimal number without plus, spaces or leading zeros.
+/// Parses a length as Redis does: a 64-bit decimal without a plus sign, spaces or leading zeros.
 fn integer(digits: &[u8]) -> Option<i64> {
     let unsigned = digits.strip_prefix(b"-").unwrap_or(digits);
     let canonical = match unsigned {
@@ -292,8 +298,8 @@ fn integer(digits: &[u8]) -> Option<i64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// Splits a line into words as Redis's `sdssplitargs`: double quotes know `\xHH \n \r \t \b \a \\ \"`, single quotes know `\'`. `None`
-/// when quotes do not close or do not end a word.
+/// Splits a line into words like Redis's `sdssplitargs`. Double quotes support the escapes `\xHH \n \r \t \b \a \\ \"`,
+/// single quotes only `\'`. Returns `None` if a quote is not closed or does not end its word.
 fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut at = 0;
@@ -325,7 +331,7 @@ fn words(line: &[u8]) -> Option<Vec<Bytes>> {
     }
 }
 
-/// Reads from the opening quote at `at`; returns the place after the closing one.
+/// Appends the quoted text that opens at `at` to `word` and returns the index after the closing quote.
 fn quoted(line: &[u8], mut at: usize, word: &mut Vec<u8>) -> Option<usize> {
     let quote = line[at];
     at += 1;
@@ -374,7 +380,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { argument_bytes_max: 100, command_bytes_max: 250 };
 
-    /// All commands in `bytes` as texts, then what stopped it.
+    /// Feeds `bytes` to a parser in chunks of `step` and returns the commands and the error, if any.
     fn parse(bytes: &[u8], step: usize) -> (Vec<Vec<String>>, Option<ProtocolError>) {
         let mut parser = Parser::new(LIMITS);
         let mut buffer = BytesMut::new();

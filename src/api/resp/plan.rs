@@ -1,5 +1,5 @@
-//! What a command turns into: requests for single keys and how their replies become one frame. Commands are pure functions to
-//! this; `execute.rs` carries it out.
+//! Execution plans: the single-key requests that a command needs, and how to combine their results into one reply.
+//! Command handlers build plans without I/O, and `execute` runs them.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::data::id::{OpId, hash64};
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
 use crate::wire::status::NodeStatus;
 
-/// How one reply becomes a frame.
+/// A function that converts the result of one request into a RESP reply.
 pub enum Shape {
     Plain(fn(Reply) -> Frame),
     With(Box<dyn FnOnce(Reply) -> Frame + Send>),
@@ -27,57 +27,60 @@ impl Shape {
     }
 }
 
-/// What became of one part of a command over several keys. An error that says that nothing was done says it of the whole command so far.
+/// The result of one request of a multi-request command. An error reports "not applied" only if no request of the
+/// command has changed data so far.
 pub type Part = Result<Reply, RequestError>;
 
-/// What remains to be done for a command.
+/// The work that remains for a command.
 pub enum Plan {
-    /// Answered.
+    /// No work remains; this is the reply.
     Now(Frame),
-    /// One request.
+    /// One request, and the function that converts its result.
     One(Key, Op, Shape),
-    /// Several requests, run at once, joined; the joining may ask for more.
+    /// Several concurrent requests whose results yield the next plan.
     Many(Box<Many>),
-    /// A walk over the keys of all partitions.
+    /// A scan over the keys of all partitions.
     Walk(Box<Walk>),
-    /// Needs the node's account of itself.
+    /// A reply built from the node's status report.
     Status(Box<dyn FnOnce(NodeStatus) -> Frame + Send>),
 }
 
-/// Several requests and what comes of their answers, which are in the order of the requests. Without any it is a step left out.
+/// Concurrent requests and a function that turns their results, in request order, into the next plan. An empty list of
+/// requests represents a skipped step.
 pub struct Many {
     pub parts: Vec<(Key, Op)>,
-    /// Keys that the plan made by `join` writes.
+    /// Keys that the next plan will write. They are declared up front so that later commands on them wait.
     pub later: Vec<Bytes>,
     pub join: Box<dyn FnOnce(Vec<Part>) -> Plan + Send>,
 }
 
-/// A walk over the keys of all partitions, in the order of partitions and key hashes.
+/// A scan over the keys of all partitions, ordered by partition and key hash.
 pub struct Walk {
     pub goal: Goal,
     pub pattern: Option<Bytes>,
     pub kind: Option<Kind>,
 }
 
-/// What a walk is for.
+/// The command that a key scan serves.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal {
-    /// `SCAN`: from a cursor, about so many keys.
+    /// `SCAN`: about `count` keys, starting at `cursor`.
     Page { cursor: u64, count: u32 },
-    /// `KEYS`: all of them, within a bound.
+    /// `KEYS`: all matching keys, up to a limit.
     All,
     /// `DBSIZE`.
     Count,
-    /// `RANDOMKEY`: the first after a random place.
+    /// `RANDOMKEY`: the first key after a random position.
     Any { seed: u64 },
 }
 
-/// Under which terms the requests of a command run.
+/// The consistency, timeout and operation ID that apply to all requests of one command.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
     pub consistency: Consistency,
     pub timeout_us: u64,
-    /// Given by the client: remembered, and asked for at the owners first.
+    /// The operation ID supplied by the client, if any. The owners are checked for an earlier attempt with this ID and
+    /// remember it.
     pub op_id: Option<OpId>,
 }
 
@@ -90,7 +93,8 @@ impl Plan {
         Plan::One(Key::new(key.clone()), op, Shape::With(Box::new(shape)))
     }
 
-    /// The same question of several keys; the first error is the answer when any part failed.
+    /// Plans one request per key and combines the results with `join`. If any request fails, the first error is the
+    /// reply.
     pub fn each(
         keys: &[Bytes],
         op: impl Fn(&Bytes) -> Op,
@@ -99,17 +103,20 @@ impl Plan {
         Plan::many(keys.iter().map(|key| (Key::new(key.clone()), op(key))).collect(), join)
     }
 
-    /// Several requests; the first error is the answer when any part failed.
+    /// Plans concurrent requests and combines the results with `join`. If any request fails, the first error is the
+    /// reply.
     pub fn many(parts: Vec<(Key, Op)>, join: impl FnOnce(Vec<Reply>) -> Frame + Send + 'static) -> Self {
         Plan::many_then(parts, |replies| Plan::Now(join(replies)))
     }
 
-    /// One request, and what is to be done once it was met. Its error is the answer.
+    /// Plans one request followed by the plan that `next` builds from its result. If the request fails, its error is
+    /// the reply.
     pub fn then(key: &Bytes, op: Op, next: impl FnOnce(Reply) -> Plan + Send + 'static) -> Self {
         Plan::many_then(vec![(Key::new(key.clone()), op)], |mut replies| next(replies.remove(0)))
     }
 
-    /// Several requests, and what is to be done once all were met. The first error is the answer when any part failed.
+    /// Plans concurrent requests followed by the plan that `next` builds from their results. If any request fails, the
+    /// first error is the reply.
     pub fn many_then(parts: Vec<(Key, Op)>, next: impl FnOnce(Vec<Reply>) -> Plan + Send + 'static) -> Self {
         let join = |parts: Vec<Part>| match parts.into_iter().collect::<Result<Vec<Reply>, RequestError>>() {
             Ok(replies) => next(replies),
@@ -122,7 +129,7 @@ impl Plan {
         Plan::Status(Box::new(shape))
     }
 
-    /// The keys this plan touches, for keeping their order.
+    /// Returns the keys that this plan reads or writes, which the pipeline queue uses for ordering.
     pub fn touched(&self) -> Touched {
         match self {
             Plan::One(key, op, _) => Touched::One(hash64(&key.bytes), !op.is_read()),
@@ -137,7 +144,7 @@ impl Plan {
         }
     }
 
-    /// Refuses keys and values above the limits before anything is sent.
+    /// Returns an error if a key or value in the plan exceeds its size limit.
     pub fn check(&self, key_size_max: usize, value_size_max: usize) -> Result<(), RequestError> {
         let check = |key: &Bytes, op: Option<&Op>| {
             if key.len() > key_size_max {
@@ -174,14 +181,14 @@ fn largest_value(op: &Op) -> usize {
     }
 }
 
-/// A reply of a kind that the request cannot have: a bug, told rather than hidden.
+/// Returns an internal-error reply for a result of the wrong type, which indicates a bug.
 pub fn unexpected(reply: &Reply) -> Frame {
     let kind = format!("{reply:?}");
     let kind = kind.split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or("nothing").to_string();
     Frame::error(format!("ERR internal error: the node answered with {kind}, which this command does not know"))
 }
 
-/// The common shapes.
+/// Common conversions from a request result to a RESP reply.
 pub mod shape {
     use super::*;
 
@@ -193,7 +200,7 @@ pub mod shape {
         }
     }
 
-    /// `OK`, or null when the condition did not hold.
+    /// Returns `OK`, or null if the write's condition did not hold.
     pub fn ok_or_null(reply: Reply) -> Frame {
         match reply {
             Reply::Bool(true) => Frame::OK,
@@ -209,7 +216,7 @@ pub mod shape {
         }
     }
 
-    /// A float as a bulk string, as Redis tells it.
+    /// Returns a number as a bulk string, as Redis does for floats.
     pub fn decimal(reply: Reply) -> Frame {
         match reply {
             Reply::Decimal(number) => Frame::text(number.to_string()),
@@ -232,7 +239,7 @@ pub mod shape {
         }
     }
 
-    /// The first member, or null.
+    /// Returns the first member, or null.
     pub fn first(reply: Reply) -> Frame {
         match reply {
             Reply::Members(members) => Frame::bulk(members.into_iter().next()),

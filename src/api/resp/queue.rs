@@ -1,12 +1,12 @@
-//! The commands of one connection that are under way: they overlap where their keys differ, keep their order where they share one,
-//! and are answered in order. Sans-IO: work and answers are whatever the caller says.
+//! Orders the pipelined commands of one connection. Commands run concurrently if their keys differ and in order if they
+//! share a key. Replies come out in command order. The module does no I/O.
 //!
-//! Two reads of one key may overlap (neither can change what the other sees); a write waits for every earlier command on its keys
-//! and holds up every later one. Keys are known by hash: a collision costs a needless wait, never a wrong order.
+//! Two reads of one key may run concurrently. A write waits for every earlier command on its keys and blocks every
+//! later one. Keys are compared by hash: a collision causes an unnecessary wait, never a wrong order.
 
 use std::collections::{HashMap, VecDeque};
 
-/// The keys of one command: hash, and whether it may write.
+/// The keys that one command accesses, each as a hash and a flag that is true if the command may write the key.
 #[derive(Debug)]
 pub enum Touched {
     One(u64, bool),
@@ -14,7 +14,7 @@ pub enum Touched {
 }
 
 impl Touched {
-    /// Each key once, as written when any mention writes.
+    /// Deduplicates `keys`. A key counts as written if any of its entries is a write.
     pub fn many(mut keys: Vec<(u64, bool)>) -> Self {
         keys.sort_unstable_by_key(|(hash, write)| (*hash, !*write));
         keys.dedup_by_key(|(hash, _)| *hash);
@@ -42,7 +42,7 @@ impl Iterator for Keys<'_> {
     }
 }
 
-/// Unfinished commands on one key: the last to write, and those that read since.
+/// The unfinished commands on one key: the latest writer and the readers queued after it.
 #[derive(Default)]
 struct Holders {
     writer: Option<u64>,
@@ -50,7 +50,7 @@ struct Holders {
 }
 
 enum State<W, A> {
-    /// Held up by so many earlier commands.
+    /// Not started; the number counts the earlier commands that block it.
     Waiting(W, u32),
     Running,
     Answered(A),
@@ -59,17 +59,19 @@ enum State<W, A> {
 struct Slot<W, A> {
     state: State<W, A>,
     touched: Touched,
-    /// Later commands that wait for this one.
+    /// Tickets of the later commands that wait for this one.
     dependents: Vec<u64>,
 }
 
-/// Commands in the order they came, from the first not yet answered.
+/// The commands of one connection in arrival order, from the oldest whose reply has not been removed. `W` is a
+/// command's work and `A` its reply. A command is identified by its ticket, a sequence number.
 pub struct Queue<W, A> {
     first: u64,
     slots: VecDeque<Slot<W, A>>,
     keys: HashMap<u64, Holders>,
     unfinished: usize,
-    /// The only unfinished command, whose keys are not in `keys` before there is another: without pipelining there never is.
+    /// Ticket of the only unfinished command. Its keys are added to `keys` only when a second command arrives, so a
+    /// client that does not pipeline never pays for the map.
     alone: Option<u64>,
 }
 
@@ -80,7 +82,7 @@ impl<W, A> Default for Queue<W, A> {
 }
 
 impl<W, A> Queue<W, A> {
-    /// Commands whose answers have not been taken.
+    /// Returns the number of commands whose replies have not been removed.
     pub fn len(&self) -> usize {
         self.slots.len()
     }
@@ -89,12 +91,12 @@ impl<W, A> Queue<W, A> {
         self.slots.is_empty()
     }
 
-    /// Commands that have no answer yet.
+    /// Returns the number of commands that have no reply yet.
     pub fn unfinished(&self) -> usize {
         self.unfinished
     }
 
-    /// A command that has its answer already.
+    /// Appends a command whose reply is already known.
     pub fn push_answer(&mut self, answer: A) {
         self.slots.push_back(Slot {
             state: State::Answered(answer),
@@ -103,8 +105,8 @@ impl<W, A> Queue<W, A> {
         });
     }
 
-    /// A command with work to do. Returned with its ticket when it may start at once; else it comes out of a later
-    /// [`Queue::finish`].
+    /// Appends a command that must be executed. Returns it with its ticket if it can start now; otherwise a later
+    /// [`Queue::finish`] releases it.
     pub fn push_work(&mut self, work: W, touched: Touched) -> Option<(u64, W)> {
         let ticket = self.first + self.slots.len() as u64;
         self.unfinished += 1;
@@ -128,7 +130,7 @@ impl<W, A> Queue<W, A> {
         start
     }
 
-    /// Enters a command among those that hold its keys; returns for how many earlier ones it must wait.
+    /// Registers a command on its keys and returns the number of earlier commands it must wait for.
     fn hold(&mut self, ticket: u64, touched: &Touched) -> u32 {
         let mut blockers = 0;
         for (hash, write) in touched.as_slice() {
@@ -149,7 +151,7 @@ impl<W, A> Queue<W, A> {
         blockers
     }
 
-    /// Takes note of the answer of `ticket`; the commands that only waited for it are handed to `start`.
+    /// Stores the reply of command `ticket` and calls `start` for each command that is now unblocked.
     pub fn finish(&mut self, ticket: u64, answer: A, mut start: impl FnMut(u64, W)) {
         let at = (ticket - self.first) as usize;
         let slot = &mut self.slots[at];
@@ -181,7 +183,7 @@ impl<W, A> Queue<W, A> {
         }
     }
 
-    /// The answer of the first command, once it is there.
+    /// Removes and returns the reply of the oldest command, if that command has finished.
     pub fn pop(&mut self) -> Option<A> {
         if !matches!(self.slots.front()?.state, State::Answered(_)) {
             return None;
@@ -189,7 +191,7 @@ impl<W, A> Queue<W, A> {
         let slot = self.slots.pop_front()?;
         self.first += 1;
         if self.slots.is_empty() && self.slots.capacity() > 64 {
-            // An idle connection keeps little.
+            // Free the memory of a deep pipeline while the connection is idle.
             self.slots = VecDeque::new();
             self.keys = HashMap::new();
         }
@@ -258,7 +260,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Whatever finishes first: conflicting commands never run at once, start in order, and everything ends.
+        /// In any completion order, conflicting commands run one at a time in arrival order, and every command
+        /// finishes.
         #[test]
         fn conflicting_commands_never_overlap(
             commands in proptest::collection::vec(proptest::collection::vec((0_u64..4, proptest::bool::ANY), 0..3), 1..40),

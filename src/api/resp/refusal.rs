@@ -1,28 +1,28 @@
-//! What clients are told when a command is not met: Redis's text where Redis has one, else a first word that programs can tell
-//! apart and a sentence that people can act on.
+//! Error replies. An error uses Redis's text where Redis has one, and otherwise an error code followed by an
+//! explanation.
 //!
-//! | first word | when |
+//! | Error code | Meaning |
 //! |---|---|
-//! | `ERR`, `WRONGTYPE`, `NOAUTH`, `WRONGPASS`, `NOPROTO` | as Redis |
-//! | `NOREPLICAS` | too few replicas can be reached for the level asked; nothing was written |
+//! | `ERR`, `WRONGTYPE`, `NOAUTH`, `WRONGPASS`, `NOPROTO` | as in Redis |
+//! | `NOREPLICAS` | too few replicas are reachable for the consistency level; nothing was written |
 //! | `TIMEOUT` | too few replicas answered by the deadline |
-//! | `OVERLOADED` | a bound was reached; nothing was written; retry after a pause |
-//! | `STOREFAILED` | a node's disk failed; it is fenced until repaired |
+//! | `OVERLOADED` | a limit was reached; nothing was written; retry after a pause |
+//! | `STOREFAILED` | a node's store failed and is stopped until it is repaired |
 //! | `CLOCKAHEAD` | the coordinator's clock is wrong |
-//! | `DISCONNECTED` | the link to the coordinator broke before the answer |
-//! | `STOPPING` | the node is shutting down: go to another |
-//! | `OUTOFSERVICE` | the node must be set right first, as where its layout is another: go to another |
-//! | `OPIDEXPIRED` | the operation id is older than what is remembered |
-//! | `BADCONTEXT`, `SIBLINGS` | `TW.PUT`: a context of another key; too many siblings |
+//! | `DISCONNECTED` | the link to the coordinator broke before the response arrived |
+//! | `STOPPING` | the node is shutting down; use another node |
+//! | `OUTOFSERVICE` | the node is misconfigured, for example with a different layout; use another node |
+//! | `OPIDEXPIRED` | the operation ID is older than the deduplication window |
+//! | `BADCONTEXT`, `SIBLINGS` | `TW.PUT` got the context of another key, or the key has too many siblings |
 //!
-//! A refused mutation that may nevertheless have happened says so in its last words, and so does a command of which a part was done.
+//! If a failed write may have been applied, fully or in part, the error ends with a note that says so.
 
 use std::borrow::Cow;
 
 use crate::api::resp::frame::Frame;
 use crate::data::op::{Outcome, RequestError};
 
-/// An error line.
+/// The text of an error reply, starting with its error code.
 pub type Refusal = Cow<'static, str>;
 
 pub const SYNTAX: &str = "ERR syntax error";
@@ -44,7 +44,7 @@ pub fn invalid_expire(command: &str) -> Refusal {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
-/// The error line for a request that was not met.
+/// Formats a request error as the text of an error reply.
 pub fn of(error: &RequestError) -> Refusal {
     let word = error.word();
     match error.outcome() {
@@ -59,7 +59,7 @@ impl From<RequestError> for Refusal {
     }
 }
 
-/// The error reply for a request that was not met.
+/// Converts a request error to an error reply.
 pub fn frame(error: &RequestError) -> Frame {
     Frame::Error(of(error))
 }

@@ -1,4 +1,4 @@
-//! What a connection is at a moment, and how a command that came in whole becomes a plan under terms.
+//! State of one connection and state shared by all connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, RequestError, Whereabouts};
 use crate::ring::layout::Layout;
 
-/// The parts of [`Door`] that answer at once, for commands, which must not know which door it is.
+/// The synchronous part of [`Door`], as an object-safe trait so that command handlers need not be generic.
 pub trait Facts {
     fn wall_ms(&self) -> u64;
     fn random_u64(&self) -> u64;
@@ -55,39 +55,40 @@ impl<D: Door> Facts for D {
     }
 }
 
-/// What all connections of one door share.
+/// State shared by all connections of one RESP server.
 pub struct Server {
     pub options: RespOptions,
-    /// Port that `INFO` tells.
+    /// The listening port, reported by `INFO`.
     pub port: u16,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     client_next: AtomicU64,
     pub connections_total: AtomicU64,
     pub rejected_total: AtomicU64,
     pub commands_total: AtomicU64,
-    /// What all connections keep unread of clients that take no answers: see [`Ahead`](crate::api::resp::ahead::Ahead).
+    /// Total bytes that all connections have read ahead (see [`Ahead`](crate::api::resp::ahead::Ahead)).
     pub ahead_bytes: AtomicUsize,
-    /// Places for clients that are turned away until they have heard why. Beyond these they are closed at once, and may hear nothing.
+    /// Permits for rejected connections that stay open until the client has read the error. Without a permit the
+    /// connection is closed immediately, and the client may not see the error.
     pub turned_away: Semaphore,
 }
 
-/// So many places are there.
+/// Number of permits in [`Server::turned_away`].
 const TURNED_AWAY_MAX: usize = 64;
 
-/// One connection as `CLIENT LIST` tells it.
+/// The details of one connection that `CLIENT LIST` reports.
 pub struct Client {
     pub id: u64,
-    /// `host:port` of the other end and of ours.
+    /// The client's `host:port`; `local` is the server's.
     pub peer: String,
     pub local: String,
     pub since_ms: u64,
     pub active_ms: AtomicU64,
-    /// Place of the last command in the command table; `usize::MAX`: none yet.
+    /// Index of the latest command in the command table, or `usize::MAX` before the first command.
     pub command: AtomicUsize,
     texts: Mutex<ClientTexts>,
 }
 
-/// What a client told about itself.
+/// The name, library and protocol version that a client has declared.
 #[derive(Clone, Default)]
 pub struct ClientTexts {
     pub name: String,
@@ -96,7 +97,7 @@ pub struct ClientTexts {
     pub three: bool,
 }
 
-/// A poisoned lock means that a holder panicked between two plain assignments: what it guards is still whole.
+/// Locks `mutex`, ignoring poisoning: holders only make plain assignments, so the data stays consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
@@ -126,7 +127,7 @@ impl Server {
         }
     }
 
-    /// Registers a connection; `None` when there are as many as allowed.
+    /// Registers a connection, or returns `None` if the connection limit is reached.
     pub fn enter(&self, peer: String, local: String, now_ms: u64) -> Option<Arc<Client>> {
         let mut clients = lock(&self.clients);
         if clients.len() >= self.options.max_connections {
@@ -156,27 +157,27 @@ impl Server {
         lock(&self.clients).values().cloned().collect()
     }
 
-    /// Limits of a connection's parser: an argument that no setting allows is not even kept.
+    /// Returns the parser limits: an argument too large to be either a key or a value is discarded.
     pub fn parser_limits(&self) -> parser::Limits {
         let argument_bytes_max = self.options.value_size_max.max(self.options.key_size_max);
         parser::Limits { argument_bytes_max, command_bytes_max: self.options.command_size_max }
     }
 }
 
-/// Which answers a client wants (`CLIENT REPLY`).
+/// Which replies the client wants, as set by `CLIENT REPLY`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReplyMode {
     #[default]
     On,
     Off,
-    /// Not for the next command.
+    /// Suppress the reply to the next command.
     SkipNext,
-    /// Not for the one that is being done.
+    /// Suppress the reply to the current command.
     Skipping,
 }
 
 impl ReplyMode {
-    /// A command has been done.
+    /// Ends a one-command skip after that command has been processed.
     pub fn skipped(&mut self) {
         if *self == Self::Skipping {
             *self = Self::On;
@@ -184,7 +185,7 @@ impl ReplyMode {
     }
 }
 
-/// How far the writes of a connection have come, for `WAIT`.
+/// The lowest acknowledgement count among a connection's recent writes, which `WAIT` reports.
 #[derive(Clone, Copy, Default)]
 pub struct Reached {
     least: Option<usize>,
@@ -192,13 +193,13 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// A write was answered when so many had it.
+    /// Records a write that `acks` replicas had acknowledged when it was answered.
     pub fn note(&mut self, acks: usize) {
         let before = self.least.filter(|_| !self.told);
         *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), told: false };
     }
 
-    /// The least number that had each of the writes. Told again until there is another write, which begins anew.
+    /// Returns the lowest count recorded. Later calls return the same count until the next write starts a new series.
     pub fn tell(&mut self) -> Option<usize> {
         self.told = true;
         self.least
@@ -213,12 +214,12 @@ pub struct Session {
     pub consistency: Consistency,
     pub timeout_ms: u64,
     pub reply_mode: ReplyMode,
-    /// Receipt of the last command that had one, and how many requests it stands for.
+    /// The receipt of the latest command that produced one, and the number of requests that command made.
     pub receipt: Option<(Receipt, usize)>,
     pub reached: Reached,
-    /// After `MULTI`: nothing is done before what it began has ended.
+    /// True between `MULTI` and `EXEC` or `DISCARD`, where all other commands are rejected.
     pub in_transaction: bool,
-    /// Ends the connection once everything is answered.
+    /// True if the connection is to be closed once all pending replies are sent.
     pub closing: bool,
 }
 
@@ -238,7 +239,7 @@ impl Session {
         }
     }
 
-    /// Back to how it began (`RESET`).
+    /// Restores the state of a new connection (`RESET`).
     pub fn reset(&mut self, options: &RespOptions) {
         *self = Self::new(self.client.clone(), options);
         self.client
@@ -246,44 +247,44 @@ impl Session {
     }
 }
 
-/// What a command has at hand.
+/// The arguments and context passed to a command handler.
 pub struct Call<'a> {
     /// The command's name in lower case.
     pub name: &'static str,
-    /// All arguments, the name first.
+    /// All arguments, starting with the command name.
     pub arguments: &'a [Bytes],
-    /// It was sent with an operation id, and perhaps before.
+    /// True if the client supplied an operation ID (`TW.ID`), so the command may be a retry.
     pub is_named: bool,
     pub session: &'a mut Session,
     pub server: &'a Server,
     pub facts: &'a dyn Facts,
 }
 
-/// A command ready to be carried out.
+/// A command's execution plan and the options for its requests.
 pub struct Prepared {
     pub plan: Plan,
     pub terms: Terms,
 }
 
-/// A command that was found, with what its wrappers said, before it has run.
+/// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
 pub struct Resolved {
     command: &'static Command,
     place: usize,
     arguments: Vec<Bytes>,
-    /// Arguments of wrappers before the command itself.
+    /// Number of leading arguments that belong to those prefixes.
     offset: usize,
     terms: Terms,
     oversize: Option<Oversize>,
 }
 
 impl Resolved {
-    /// Must this command wait until everything before it is answered, and hold up everything after it?
+    /// Returns true if the command must run alone: after all earlier commands and before all later ones.
     pub fn is_barrier(&self) -> bool {
         self.command.barrier
     }
 }
 
-/// Finds the command that was asked for. Wrappers (`TW.WITH`, `TW.ID`) are taken off and become terms.
+/// Looks up a command and checks its arity and authentication. `TW.WITH` and `TW.ID` prefixes become request options.
 pub fn resolve(command: parser::Command, session: &Session, facts: &dyn Facts) -> Result<Resolved, Refusal> {
     let parser::Command { arguments, oversize } = command;
     let mut terms =
@@ -306,7 +307,8 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn Facts) -
     }
 }
 
-/// Runs the deciding half of a command. State of the connection changes here, in the order of the commands.
+/// Runs the command's handler to build its plan. Handlers change session state here, so changes happen in command
+/// order.
 pub fn prepare(
     resolved: Resolved,
     session: &mut Session,
@@ -344,14 +346,14 @@ fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Serv
     }
 }
 
-/// The operation id a client wrote.
+/// Parses an operation ID supplied by a client.
 pub fn parse_op_id(text: &Bytes) -> Result<OpId, Refusal> {
     std::str::from_utf8(text).ok().and_then(OpId::parse).ok_or_else(|| {
         "ERR the operation id must be a UUID of version 7, such as 0190163d-8694-739b-aea5-966c26f8ad91".into()
     })
 }
 
-/// An error as a frame.
+/// Wraps an error text in a reply frame.
 pub fn refused(refusal: Refusal) -> Frame {
     Frame::Error(refusal)
 }

@@ -1,4 +1,4 @@
-//! Whole connections over a pipe, against a node that is a few maps and fails when a test says so.
+//! Tests of whole connections over an in-memory pipe, against a mock node with injectable failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,9 +27,9 @@ use crate::ring::layout::{Layout, Member};
 use crate::wire::status::NodeStatus;
 
 const MIB: usize = 1 << 20;
-/// What is under way to each side of a [`Talk`], at most.
+/// Capacity of the test pipe in each direction.
 const PIPE_BYTES: usize = 64 << 10;
-/// Entries in a page of a collection.
+/// Number of entries in one page of a mock collection.
 const PAGE: usize = 3;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -39,25 +39,25 @@ enum Held {
     Hash(BTreeMap<Bytes, Bytes>),
 }
 
-/// What the node is at the moment.
+/// The data, recorded requests and injected failures of the mock node.
 struct State {
     keys: BTreeMap<Bytes, Held>,
-    /// Keys with a deadline.
+    /// Keys that have a TTL.
     ending: BTreeSet<Bytes>,
-    /// What was asked, in turn.
+    /// All operations received, in order.
     asked: Vec<Op>,
-    /// The operation ids of all writes, in turn.
+    /// The operation IDs of all writes, in order.
     op_ids: Vec<OpId>,
-    /// Writes that are still done; all further ones fail.
+    /// Number of writes that still succeed; later ones time out.
     writes_left: usize,
-    /// What is refused before anything is done, and why.
+    /// Returns the error with which an operation is rejected before it is applied.
     refuses: fn(&Bytes, &Op) -> Option<RequestError>,
-    /// Operation ids of writes to sets are found to be known.
+    /// If true, set additions behave as duplicates of an earlier attempt.
     done_before: bool,
     failed: bool,
-    /// When there is such a list, requests wait in it for the test to answer them.
+    /// If set, requests are parked here until the test answers them.
     waiting: Option<Vec<(Request, reply::Reply)>>,
-    /// How many have hung up while something of theirs was under way.
+    /// Number of clients that disconnected with requests in flight.
     left: usize,
     last_away: Option<Absence>,
 }
@@ -211,7 +211,7 @@ impl Door for Node {
     }
 
     async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
-        // First comes a page of keys that were deleted.
+        // The first page covers only deleted keys.
         if scan.after != Some(0) {
             return Ok(ScanPage { keys: Vec::new(), next: Some(0) });
         }
@@ -280,7 +280,7 @@ impl Door for Node {
     }
 }
 
-/// One client and the task that serves it.
+/// A test client and the task that serves it.
 struct Talk {
     stream: DuplexStream,
     server: Arc<Server>,
@@ -302,7 +302,7 @@ impl Talk {
         Self { stream, server, served, _stop: stop }
     }
 
-    /// Sends all of it at once, and is told just this.
+    /// Sends all of `packet`, then asserts that the next bytes received are `answer`.
     #[track_caller]
     fn hears(&mut self, packet: impl AsRef<[u8]>, answer: impl AsRef<[u8]>) -> impl Future<Output = ()> {
         let at = std::panic::Location::caller();
@@ -324,7 +324,7 @@ impl Talk {
     }
 }
 
-/// Fails instead of hanging.
+/// Awaits a future and panics if it hangs.
 async fn within<F: Future>(what: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(20), what).await.expect("done in time")
 }
@@ -340,7 +340,7 @@ fn line(refusal: &Frame) -> String {
     }
 }
 
-/// A command of arguments that no line can hold.
+/// Encodes a multibulk command, for arguments that an inline command cannot hold.
 fn encode(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -355,7 +355,7 @@ fn all_off() -> String {
     format!("CLIENT REPLY OFF\r\n{}", "PING\r\n".repeat(64))
 }
 
-/// What waited for a command whose answer nobody wants was never begun, since nothing was written that would have woken the connection.
+/// A suppressed reply causes no write that would wake the connection, but the commands behind it must still start.
 #[tokio::test]
 async fn answers_that_are_not_wanted_hold_up_nothing() {
     let mut talk = Talk::with(&Node::new([]));
@@ -375,7 +375,7 @@ async fn who_hangs_up_without_wanting_answers_is_let_go() {
     }
 }
 
-/// They are all for one key, and the first takes long.
+/// All writes go to one key, and the first is slow.
 #[tokio::test]
 async fn writes_that_wait_are_no_longer_read_when_they_weigh_enough() {
     let node = Node::new([]);
@@ -383,7 +383,7 @@ async fn writes_that_wait_are_no_longer_read_when_they_weigh_enough() {
     let mut talk = Talk::with(&node);
     let server = talk.server.clone();
     let answer_late = async {
-        // Many times the turns that it takes to read them all.
+        // Yield far more often than reading all commands would take.
         for _ in 0..10_000 {
             tokio::task::yield_now().await;
         }
@@ -398,7 +398,7 @@ async fn writes_that_wait_are_no_longer_read_when_they_weigh_enough() {
     tokio::join!(talk.hears(writes, "+OK\r\n".repeat(40)), answer_late);
 }
 
-/// Sets a value of 10 kB and gets it, again and again: 5 MB each way.
+/// Returns a pipeline of `SET` and `GET` pairs with 10 kB values, and its replies: 5 MB in each direction.
 fn pipeline() -> (Vec<u8>, Vec<u8>) {
     let value = vec![b'v'; 10_000];
     let asked = [encode(&[b"SET", b"k", &value]), encode(&[b"GET", b"k"])].concat();
@@ -414,7 +414,7 @@ async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
         talk.hears(&asked, &told).await;
         assert_eq!(talk.server.ahead_bytes.load(Ordering::Relaxed), 0);
     }
-    // Who leaves without reading gives back what was kept.
+    // Disconnecting without reading releases the buffered input.
     let server = talk.server.clone();
     within(talk.stream.write_all(&asked)).await.unwrap();
     assert!(server.ahead_bytes.load(Ordering::Relaxed) > MIB);
@@ -429,7 +429,7 @@ async fn what_is_kept_for_all_clients_together_is_bounded() {
     let others = 1 << 40;
     server.ahead_bytes.fetch_add(others, Ordering::Relaxed);
     let leave_late = async {
-        // Many times the turns that it takes to read it all.
+        // Yield far more often than reading all input would take.
         for _ in 0..10_000 {
             tokio::task::yield_now().await;
         }
@@ -440,7 +440,7 @@ async fn what_is_kept_for_all_clients_together_is_bounded() {
     tokio::join!(talk.hears(asked, told), leave_late);
 }
 
-/// A door with a password, and clients that have little time to give it.
+/// Returns options with a password and the given authentication timeout.
 fn guarded(stranger_wait: Duration) -> RespOptions {
     RespOptions { passwords: vec!["secret".into()], stranger_wait, ..RespOptions::default() }
 }
@@ -448,7 +448,7 @@ fn guarded(stranger_wait: Duration) -> RespOptions {
 #[tokio::test]
 async fn who_has_not_given_the_password_costs_little() {
     let mut talk = Talk::under(guarded(Duration::from_secs(60)), &Node::new([]));
-    // It never reads. What it is told is many times longer than what it says.
+    // The client never reads, and each error is much longer than its command.
     let mut taken = 0;
     let noise = [&b"x\r\n"[..]; 1_000].concat();
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(300), talk.stream.write(&noise)).await {
@@ -469,7 +469,7 @@ async fn who_gives_no_password_in_time_is_let_go() {
         within(stranger.stream.write_all(said.as_bytes())).await.unwrap();
         within(stranger.served).await.unwrap();
     }
-    // One that never reads what it is told.
+    // This client never reads its replies.
     let mut stranger = Talk::under(options, &node);
     let noise = "x\r\n".repeat(100_000);
     within(stranger.stream.write_all(noise.as_bytes())).await.unwrap_err();
@@ -515,7 +515,7 @@ async fn fields_named_often_are_fetched_once_and_judged_as_they_are_told() {
     let mut talk = Talk::with(&node);
     talk.hears(format!("HMGET h{}\r\n", " large".repeat(1_000)), line(&budget::too_large())).await;
     assert_eq!(node.state().asked, [Op::HashGet { fields: vec!["large".into()] }]);
-    // They come in the order in which they were asked for.
+    // Values come back in request order.
     let names: String = (10..50).rev().map(|number| format!(" f{number}")).collect();
     let values: String = (10..50).rev().map(|number| format!("$2\r\n{number}\r\n")).collect();
     talk.hears(format!("HMGET h{names} none f10\r\n"), format!("*42\r\n{values}$-1\r\n$2\r\n10\r\n")).await;
@@ -536,7 +536,7 @@ async fn random_picks_are_judged_as_they_are_told() {
     }
 }
 
-/// Each of the sets is within the bound.
+/// Each set alone is within the reply limit.
 #[tokio::test]
 async fn sets_are_judged_together() {
     let large = Bytes::from(vec![0; 8 * MIB]);
@@ -564,7 +564,7 @@ async fn many_members_are_taken_step_by_step() {
     let counts: Vec<u32> =
         node.state().asked.iter().map(|op| if let Op::SetPick { count, .. } = op { *count } else { 0 }).collect();
     assert_eq!(counts, [1_000, 5_000, 2_000, 1_000, 5_000]);
-    // Long ones are fewer in a page.
+    // Longer members make the steps smaller.
     let long = (0..2_000).map(|number| format!("{number:01000}").into()).collect();
     let node = Node::new([("s", Held::Set(long))]);
     Talk::with(&node).hears("SPOP s 2000\r\n", "*2000\r\n").await;
@@ -579,7 +579,7 @@ async fn members_that_were_taken_are_told_whatever_follows() {
     talk.hears("SPOP s 8000\r\n", told(0..6_000)).await;
     talk.hears("SPOP s 2000\r\n", "-TIMEOUT ").await;
     assert_eq!(node.state().keys["s".as_bytes()], numbered(6_000..9_000));
-    // The answer has room for what is there, and not for whatever else may come.
+    // The reply has capacity for the members so far, but not for another step of the maximum size.
     let node = Node::new([("s", numbered(0..9_000))]);
     let options = RespOptions { message_size_max: budget::BYTES_MAX - 4_000, ..RespOptions::default() };
     Talk::under(options, &node).hears("SPOP s 9000\r\n", told(0..6_000)).await;
@@ -599,7 +599,7 @@ async fn nothing_more_is_taken_for_who_has_gone() {
     assert_eq!(node.state().keys["s".as_bytes()], set("b c"));
 }
 
-/// Half of a message holds about 1,000 members.
+/// With these options, one write holds about 1,000 members.
 #[tokio::test]
 async fn what_is_too_much_to_store_is_refused_before_the_first_step() {
     let options = RespOptions { message_size_max: 160_000, ..RespOptions::default() };
@@ -623,7 +623,7 @@ async fn what_is_too_much_to_store_is_refused_before_the_first_step() {
     }
 }
 
-/// Whichever step is the last that is done, what was to be kept of the destination is there.
+/// Wherever the command is interrupted, the destination keeps the members that belong in the result.
 #[tokio::test]
 async fn storing_into_a_source_loses_nothing() {
     for (command, result, writes) in
@@ -657,7 +657,7 @@ async fn storing_replaces_whatever_was_there() {
     assert_eq!([held("d"), held("text")], [Some(set("a b c")), Some(set("b"))]);
     talk.hears("SDIFFSTORE d s s\r\n", ":0\r\n").await;
     assert_eq!(held("d"), None);
-    // A source of another kind is an error, the destination too if it is one.
+    // A source of another type is an error, even if it is also the destination.
     node.state().keys.insert("text".into(), Held::Text("v".into()));
     talk.hears("SUNIONSTORE text text s\r\n", "-WRONGTYPE").await;
     assert_eq!(held("text"), Some(Held::Text("v".into())));
@@ -688,7 +688,7 @@ async fn a_refused_step_tells_whether_those_before_it_changed_anything() {
     talk.hears("SUNIONSTORE text s\r\nSUNIONSTORE ending s\r\n", part.repeat(2)).await;
 }
 
-/// What was done under an operation id is not done again under it, so no other step may go by it.
+/// A used operation ID is deduplicated, so a retry must not assign it to a different step.
 #[tokio::test]
 async fn steps_keep_their_operation_ids_when_an_earlier_one_is_not_needed_any_more() {
     let node = Node::new([("text", Held::Text("v".into())), ("s", set("a"))]);
@@ -733,7 +733,7 @@ async fn commands_over_several_keys_say_that_nothing_was_written_only_if_so() {
     }
 }
 
-/// A first try added `a b` and was broken off; then the source changed.
+/// The first attempt added `a b` and was interrupted; then the source changed.
 #[tokio::test]
 async fn storing_once_more_leaves_what_the_first_try_stored() {
     let node = Node::new([("d", set("a b old")), ("s", set("c"))]);
@@ -804,7 +804,7 @@ async fn clients_of_a_node_that_failed_are_sent_away() {
     served.await.unwrap().unwrap();
 }
 
-/// Its node stood still, and he has had it done elsewhere.
+/// The node was stalled, and the client retried on another node.
 #[tokio::test]
 async fn what_was_sent_to_a_node_that_was_away_and_given_up_is_not_done() {
     let node = Node::new([]);
@@ -834,7 +834,7 @@ async fn what_was_sent_to_a_node_that_was_away_and_given_up_is_not_done() {
     assert_eq!(node.state().asked.len(), 3);
 }
 
-/// Loads of many lines are sent so.
+/// Bulk loaders send their commands and disconnect without reading.
 #[tokio::test]
 async fn who_sends_and_hangs_up_at_once_has_it_done() {
     let node = Node::new([]);
@@ -844,7 +844,7 @@ async fn who_sends_and_hangs_up_at_once_has_it_done() {
     assert_eq!(node.state().asked.len(), 2);
 }
 
-/// Both are for one key, and the first takes long.
+/// Both writes go to one key, and the first is slow.
 #[tokio::test]
 async fn what_waits_behind_a_write_that_was_given_up_is_not_done() {
     for (waited, done) in [(Duration::ZERO, 2), (Duration::from_millis(150), 1)] {

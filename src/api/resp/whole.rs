@@ -1,7 +1,8 @@
-//! Commands that are answered from a whole set or hash, and those that delete one (see `host::large`): it is read page by page, so that no
-//! replica is busy with one of them for longer than a page takes. What is in there throughout is told once; what comes or goes meanwhile may be
-//! told or not, as in a walk.
-//! What fits in one page, 10,000 entries or 1 MiB of them as most do, is read at one moment.
+//! Reads a whole set or hash page by page, so that no replica is busy with it for longer than one page takes. Large
+//! deletes are paged in the same way.
+//!
+//! A collection that fits in one page (10,000 entries or 1 MiB) is read atomically. In a larger one, an entry that
+//! exists throughout the read is returned once; an entry added or removed during the read may or may not be returned.
 
 use bytes::Bytes;
 
@@ -12,17 +13,17 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::host::large;
 use crate::wire::message::PAGE_PLACES;
 
-/// Up to so many are told in the order of their names, more in that of their hashes: either way the same collection is told alike by all
+/// Results up to this many entries are sorted by name; larger ones stay in hash order. Either order is the same on all
 /// nodes.
 const SORTED_MAX: usize = 100_000;
 
-/// Is this about a whole collection, and so perhaps more than one request?
+/// Returns true if `op` covers a whole collection and so may need several requests.
 pub fn is_whole(op: &Op) -> bool {
     matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength | Op::Delete)
 }
 
-/// Runs one request and takes what it brings from the command's budget. Each page has the request's timeout: a large collection takes as
-/// long as it takes.
+/// Runs one request, in pages if necessary, and counts its result against the command's budget. The timeout applies to
+/// each page, so the total time is not limited.
 pub async fn submit<D: Door>(door: &D, request: Request, budget: &Budget) -> Response {
     if matches!(request.op, Op::Delete) {
         let response = door.submit(request.clone(), &budget.hung_up).await;
@@ -88,7 +89,7 @@ struct Gathered {
 }
 
 impl Gathered {
-    /// Takes a page and tells where the next begins.
+    /// Adds a page and returns the cursor of the next page, if any.
     fn add(&mut self, page: Reply, counts: bool, budget: &Budget) -> Result<Option<u64>, RequestError> {
         let (mut members, mut pairs, next) = match page {
             Reply::MemberPage { members, next } => (members, Vec::new(), next),

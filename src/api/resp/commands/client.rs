@@ -1,4 +1,4 @@
-//! `CLIENT`: a connection about itself and the others.
+//! `CLIENT`: connection names, reply modes and the list of connections.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -125,7 +125,7 @@ fn list(call: &Call<'_>, options: &[bytes::Bytes]) -> Result<Frame, Refusal> {
     Ok(Frame::Verbatim(wanted.map(|client| line(client, now) + "\n").collect()))
 }
 
-/// One connection in the format of Redis; what has no meaning here is told as Redis tells it when unused.
+/// Formats one line of `CLIENT LIST`. Fields that do not apply to Tidewater have Redis's default values.
 fn line(client: &Client, now_ms: u64) -> String {
     let texts = client.texts();
     let seconds = |since: u64| now_ms.saturating_sub(since) / 1_000;

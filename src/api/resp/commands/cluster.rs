@@ -1,8 +1,7 @@
-//! `CLUSTER`: the layout in the words of Redis Cluster, so that its clients route straight to an owner.
+//! `CLUSTER`: presents the layout as a Redis Cluster, so that cluster clients connect directly to an owner.
 //!
-//! Every owner takes reads and writes; to such clients the first owner that is up is the master of a slot and the others that are up
-//! its replicas. A slot all of whose owners are down is told with its first owner: any node would answer for it, but clients
-//! refuse a map with holes.
+//! Every owner accepts reads and writes. The first live owner of a slot is reported as its master and the other live
+//! owners as replicas. If all owners are down, the first owner is reported, because clients reject a map with gaps.
 
 use std::fmt::Write;
 
@@ -20,22 +19,22 @@ pub const COMMANDS: &[Command] =
 
 const SLOTS: u32 = 16_384;
 
-/// A node's id as Redis Cluster writes ids: 40 hexadecimal digits.
+/// Formats a node ID as Redis Cluster does, with 40 hexadecimal digits.
 pub fn node_id(id: NodeId) -> String {
     format!("{id}{:024}", 0)
 }
 
-/// Neighbouring slots with one master and the same replicas, both ends counted in.
+/// An inclusive range of slots with the same master and replicas. Nodes are indices into the layout's members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Range {
     from: u32,
     to: u32,
     master: usize,
-    /// In the order of the layout: which replica comes first means nothing, and equal lists make fewer ranges.
+    /// Sorted, because replica order has no meaning and equal lists let neighbouring ranges merge.
     replicas: Vec<usize>,
 }
 
-/// First slot of a partition: the least whose `slot * Q / 16384` is it.
+/// Returns the lowest slot of a partition. A slot belongs to partition `slot * partitions / 16384`.
 fn first_slot(partition: u32, partitions: u32) -> u32 {
     (partition * SLOTS).div_ceil(partitions)
 }
@@ -62,7 +61,8 @@ fn ranges(facts: &dyn Facts) -> Vec<Range> {
     ranges
 }
 
-/// Host and port of a member's RESP door. No host for an address that means "any of this machine": clients then use the one they came by.
+/// Returns the host and port of a member's RESP listener. For a wildcard address the host is empty, which makes clients
+/// reuse the host they connected to.
 fn address(member: &Member) -> (String, u16) {
     let (host, port) = member.resp.rsplit_once(':').unwrap_or((member.resp.as_str(), "0"));
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -145,7 +145,7 @@ fn slots(facts: &dyn Facts) -> Frame {
     Frame::Array(ranges(facts).into_iter().map(range).collect())
 }
 
-/// One shard per set of nodes with one master, with all its slots.
+/// Builds the `CLUSTER SHARDS` reply, with one shard per distinct combination of master and replicas.
 fn shards(facts: &dyn Facts) -> Frame {
     let (layout, up) = facts.layout();
     let mut shards: Vec<(usize, Vec<usize>, Vec<Frame>)> = Vec::new();
@@ -178,7 +178,7 @@ fn shards(facts: &dyn Facts) -> Frame {
     Frame::Array(shards.collect())
 }
 
-/// Every node is a master, of the slots it is first for.
+/// Builds the `CLUSTER NODES` reply, which lists every node as a master with its slots.
 fn nodes(facts: &dyn Facts) -> String {
     let (layout, up) = facts.layout();
     let ranges = ranges(facts);
@@ -213,7 +213,7 @@ fn info(facts: &dyn Facts) -> String {
     masters.dedup();
     let lines = [
         ("cluster_enabled", "1".to_string()),
-        // Stand-ins take writes for slots whose owners are all away, so the cluster as a whole is never "down".
+        // Fallback nodes accept writes for slots whose owners are all down, so the state is always "ok".
         ("cluster_state", "ok".to_string()),
         ("cluster_slots_assigned", assigned.to_string()),
         ("cluster_slots_ok", ok.to_string()),

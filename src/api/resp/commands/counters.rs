@@ -1,4 +1,4 @@
-//! Counters: exact sums through concurrent increments, seen as strings.
+//! Counter commands. Concurrent increments add up exactly, and a counter reads as a string.
 
 use super::{Command, DENYOOM, FAST, WRITE, decimal, integer, keyed};
 use crate::api::resp::plan::{Plan, shape};

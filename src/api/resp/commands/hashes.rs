@@ -1,4 +1,4 @@
-//! Hashes: each field a register and a counter seen as one.
+//! Hash commands. Each field behaves like a string: it can be both set and incremented.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
 
-/// Fields that one `HRANDFIELD` with repetition may ask for.
+/// Maximum count of `HRANDFIELD` with repetition.
 const REPEATED_MAX: i64 = 1_000_000;
 
 pub const COMMANDS: &[Command] = &[
@@ -41,7 +41,7 @@ fn hset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if !pairs.len().is_multiple_of(2) {
         return Err(refusal::wrong_arity(call.name));
     }
-    // Of a field named twice the last value stands.
+    // If a field is repeated, its last value wins.
     let mut seen = std::collections::HashSet::new();
     let mut fields: Vec<(Bytes, Bytes)> = pairs
         .chunks_exact(2)
@@ -74,7 +74,7 @@ fn hmget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if named.len() == asked.len() {
         return Ok(Plan::one(&call.arguments[1], Op::HashGet { fields: named }, shape::values));
     }
-    // A field may be named a hundred thousand times: it is read once, and the answer judged by what it becomes.
+    // A field can be repeated any number of times. Read it once, then check the size of the expanded reply.
     let asked = asked.to_vec();
     Ok(Plan::one_with(&call.arguments[1], Op::HashGet { fields: named.clone() }, move |reply| match reply {
         Reply::Values(values) => {

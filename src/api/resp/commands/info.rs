@@ -1,4 +1,4 @@
-//! `INFO` in the format of Redis, from the node's own account of itself.
+//! `INFO`: the node's status in Redis's format.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -17,7 +17,7 @@ pub const COMMANDS: &[Command] = &[plain("info", -1, LOADING | STALE, "server", 
 const SECTIONS: [&str; 8] =
     ["server", "clients", "memory", "persistence", "stats", "replication", "cluster", "keyspace"];
 
-/// What the door itself knows, taken before the node is asked.
+/// The RESP server's own figures, captured before the node's status is requested.
 struct Own {
     port: u16,
     clients: usize,
@@ -136,7 +136,7 @@ fn told(section: &str, own: &Own, status: &NodeStatus) -> String {
             line("nodes_up", &own.nodes_up);
             "# Cluster"
         }
-        // Keys are not counted as they come and go; `DBSIZE` walks them. Told when the node happens to know.
+        // The node keeps no running key count (`DBSIZE` scans), so this line appears only if the status has one.
         _ => {
             if let Some(keys) = status.counters.get("keys") {
                 line("db0", &format!("keys={keys},expires=0,avg_ttl=0"));
@@ -147,7 +147,7 @@ fn told(section: &str, own: &Own, status: &NodeStatus) -> String {
     format!("{title}\r\n{out}")
 }
 
-/// Resident memory of this process as the kernel tells it; 0 where it does not.
+/// Returns the resident memory of this process, or 0 if the kernel does not report it.
 fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
     let pages = pages.and_then(|text| text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()));

@@ -1,4 +1,4 @@
-//! Whole keys: deletion, existence, kind, expiry.
+//! Commands for keys of any type: deletion, existence, type and expiry.
 
 use super::{Command, FAST, READ, WRITE, distinct, integer, keyed, multi, plain, subcommand_arity, word};
 use crate::api::resp::frame::Frame;
@@ -25,7 +25,7 @@ pub const COMMANDS: &[Command] = &[
     Command { keys: (2, 2, 1), ..plain("object", -2, READ, "generic", "How a key is kept", object) },
 ];
 
-/// A name for each kind, as `TYPE` tells it and `SCAN TYPE` asks for it.
+/// Returns the type name that `TYPE` reports and `SCAN TYPE` accepts.
 pub fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::String => "string",
@@ -41,7 +41,7 @@ fn total(replies: Vec<Reply>) -> Frame {
 }
 
 fn del(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    // A key named twice is deleted and counted once.
+    // A repeated key is deleted and counted once.
     match distinct(&call.arguments[1..]).as_slice() {
         [key] => Ok(Plan::one(key, Op::Delete, shape::integer)),
         keys => Ok(Plan::each(keys, |_| Op::Delete, total)),
@@ -62,10 +62,10 @@ fn kind(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }))
 }
 
-/// What the options of `EXPIRE` ask of the deadline already there.
+/// The condition that the options of `EXPIRE` place on the key's current expiry.
 struct Wanted {
     condition: DeadlineCondition,
-    /// Both `XX` and `LT`: less than a deadline that must be there.
+    /// True for `XX` with `LT`: the key must have an expiry, and the new one must be earlier.
     less_and_present: bool,
 }
 
@@ -88,7 +88,7 @@ fn wanted(call: &Call<'_>) -> Result<Wanted, Refusal> {
     }
     let condition = match (none, some, greater, less) {
         (true, ..) => DeadlineCondition::None,
-        // Never is later than any deadline: GT holds only where there is one already.
+        // No expiry counts as infinitely late, so `GT` already implies `XX`.
         (_, _, true, _) => DeadlineCondition::Greater,
         (_, _, _, true) => DeadlineCondition::Less,
         (_, true, ..) => DeadlineCondition::Some,

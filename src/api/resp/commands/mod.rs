@@ -1,8 +1,8 @@
-//! The commands, one family a file: each turns arguments into a [`Plan`] and knows nothing of connections or the door.
+//! Command handlers, one family per file. A handler turns arguments into a [`Plan`] and does no I/O.
 //!
-//! A family's `COMMANDS` say what clients are told by `COMMAND` (arity, flags, key positions: what cluster-aware clients route by)
-//! beside the function that is run. Semantics and texts are those of Redis 7; where the cluster cannot keep them, the command is
-//! refused in `refused.rs` with the reason.
+//! Each family's `COMMANDS` table lists the handlers with the metadata that `COMMAND` reports (arity, flags and key
+//! positions, which cluster clients route by). Semantics and texts follow Redis 7. Commands that Tidewater cannot
+//! support are listed in `refused.rs` with the reason.
 
 pub mod client;
 pub mod cluster;
@@ -28,25 +28,25 @@ use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::id::mix64;
 
-/// What is run.
+/// A function that builds the plan for one command.
 pub type Handler = fn(&mut Call<'_>) -> Result<Plan, Refusal>;
 
-/// Flags, as bits.
+/// A bit set of command flags.
 pub type Flags = u16;
 pub const WRITE: Flags = 1;
 pub const READ: Flags = 1 << 1;
 pub const FAST: Flags = 1 << 2;
-/// Needs room: Redis refuses it when out of memory.
+/// The command may use more space; Redis rejects such commands when out of memory.
 pub const DENYOOM: Flags = 1 << 3;
 pub const ADMIN: Flags = 1 << 4;
 /// Allowed before `AUTH`.
 pub const NO_AUTH: Flags = 1 << 5;
-/// Its keys are where `COMMAND GETKEYS` says.
+/// The key positions depend on the arguments; clients find them with `COMMAND GETKEYS`.
 pub const MOVABLE: Flags = 1 << 6;
 pub const LOADING: Flags = 1 << 7;
 pub const STALE: Flags = 1 << 8;
 pub const NOSCRIPT: Flags = 1 << 9;
-/// Ends what `MULTI` began, and so is done where everything else is refused.
+/// The command ends a `MULTI` block, and so is allowed inside one.
 pub const ENDS_MULTI: Flags = 1 << 10;
 
 const FLAG_NAMES: [(Flags, &str); 10] = [
@@ -62,20 +62,21 @@ const FLAG_NAMES: [(Flags, &str); 10] = [
     (MOVABLE, "movablekeys"),
 ];
 
-/// One command as clients and the dispatcher know it.
+/// An entry of the command table: a command's metadata and handler.
 pub struct Command {
-    /// In lower case.
+    /// The command name in lower case.
     pub name: &'static str,
-    /// Number of arguments with the name; negative: at least so many.
+    /// Number of arguments including the name. A negative number `-n` means at least `n`.
     pub arity: i64,
     pub flags: Flags,
-    /// First and last key position and the step between; 0 0 0: no keys. A negative last counts from the end.
+    /// Positions of the first and last key and the step between keys, or zeros if there are no keys. A negative last
+    /// position counts from the end.
     pub keys: (i64, i64, i64),
-    /// Redis's name of the family: `string`, `set`, `hash`, `generic`, `connection`, `transactions`, `server`, `cluster`, `tidewater`.
+    /// The command's group in Redis's terms, such as `string`, `set` or `generic`; `tidewater` for `TW.*`.
     pub group: &'static str,
     pub summary: &'static str,
     pub handler: Handler,
-    /// Waits until everything before it is answered, and everything after it waits for it.
+    /// True if the command runs alone: after all earlier commands of its connection and before all later ones.
     pub barrier: bool,
 }
 
@@ -84,7 +85,7 @@ impl Command {
         self.flags & flag != 0
     }
 
-    /// Is the argument at this place a key?
+    /// Returns true if the argument at index `at` is a key.
     pub fn is_key(&self, at: usize) -> bool {
         let (first, last, step) = self.keys;
         let at = at as i64;
@@ -95,7 +96,7 @@ impl Command {
         FLAG_NAMES.into_iter().filter(|(flag, _)| self.has(*flag)).map(|(_, name)| name)
     }
 
-    /// Access control categories, in Redis's names.
+    /// Returns the command's Redis ACL categories.
     pub fn categories(&self) -> Vec<&'static str> {
         let family = match self.group {
             "string" => Some("@string"),
@@ -113,7 +114,7 @@ impl Command {
     }
 }
 
-/// A command without keys.
+/// Defines a command without keys.
 const fn plain(
     name: &'static str,
     arity: i64,
@@ -125,7 +126,7 @@ const fn plain(
     Command { name, arity, flags, keys: (0, 0, 0), group, summary, handler, barrier: false }
 }
 
-/// A command of one key, its first argument.
+/// Defines a command whose first argument is its only key.
 const fn keyed(
     name: &'static str,
     arity: i64,
@@ -137,7 +138,7 @@ const fn keyed(
     Command { name, arity, flags, keys: (1, 1, 1), group, summary, handler, barrier: false }
 }
 
-/// A command of several keys, from the first argument on.
+/// Defines a command with a key at every `step`-th argument, starting at the first.
 const fn multi(
     name: &'static str,
     arity: i64,
@@ -154,7 +155,7 @@ const fn barrier(command: Command) -> Command {
     Command { barrier: true, ..command }
 }
 
-/// All commands by name.
+/// All commands, sorted by name.
 static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
     let families: [&'static [Command]; 12] = [
         strings::COMMANDS,
@@ -180,7 +181,7 @@ pub fn all() -> &'static [&'static Command] {
     &ALL
 }
 
-/// The command called `name` in any case, and its place in [`all`].
+/// Looks up a command by name, ignoring case. Also returns its index in [`all`].
 pub fn find(name: &[u8]) -> Option<(usize, &'static Command)> {
     let mut lower = [0; 24];
     let lower = lower.get_mut(..name.len())?;
@@ -191,7 +192,8 @@ pub fn find(name: &[u8]) -> Option<(usize, &'static Command)> {
     Some((place, all[place]))
 }
 
-/// What is said to a command that is not there: why, when Redis has it; else Redis's words, which tell the first 128 bytes.
+/// Returns the error for a command that is not in the table: the reason if it is an unsupported Redis command,
+/// otherwise Redis's "unknown command" text with up to 128 bytes of the arguments.
 pub fn unknown(arguments: &[Bytes]) -> Refusal {
     if let Some(refusal) = refused::reason(&arguments[0]) {
         return refusal;
@@ -207,33 +209,34 @@ pub fn unknown(arguments: &[Bytes]) -> Refusal {
     format!("ERR unknown command '{}', with args beginning with: {rest}", shown(&arguments[0], 128)).into()
 }
 
-/// What is said to a subcommand that is not there.
+/// Returns Redis's error for an unknown subcommand.
 pub fn unknown_subcommand(call: &Call<'_>) -> Refusal {
     let asked = String::from_utf8_lossy(&call.arguments[1][..call.arguments[1].len().min(128)]).into_owned();
     format!("ERR unknown subcommand '{asked}'. Try {} HELP.", call.name.to_ascii_uppercase()).into()
 }
 
-/// Is `argument` this word, in any case?
+/// Returns true if `argument` equals `word`, ignoring ASCII case.
 pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
 
-/// The word in upper case, for matching; too long ones match nothing.
+/// Returns `argument` in upper case for keyword matching, truncated to 32 bytes (longer than any keyword).
 pub fn word(argument: &[u8]) -> String {
     String::from_utf8_lossy(&argument[..argument.len().min(32)]).to_ascii_uppercase()
 }
 
-/// A 64-bit integer as Redis reads it, or `refusal`.
+/// Parses a 64-bit integer by Redis's rules, or returns the error `refusal`.
 pub fn integer_or(argument: &[u8], refusal: &'static str) -> Result<i64, Refusal> {
     Decimal::parse_integer(argument).and_then(Decimal::to_integer).ok_or(Refusal::Borrowed(refusal))
 }
 
-/// A 64-bit integer as Redis reads it.
+/// Parses a 64-bit integer by Redis's rules.
 pub fn integer(argument: &[u8]) -> Result<i64, Refusal> {
     integer_or(argument, refusal::NOT_INTEGER)
 }
 
-/// A decimal number to add. Redis takes infinity for a number here and refuses what comes of it, in words of its own: `infinite`.
+/// Parses a decimal increment. Infinity returns the error `infinite`, because Redis parses it and then rejects the
+/// result with a command-specific text.
 pub fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal, Refusal> {
     let unsigned = argument.strip_prefix(b"-").or_else(|| argument.strip_prefix(b"+")).unwrap_or(argument);
     if is(unsigned, "inf") || is(unsigned, "infinity") {
@@ -242,7 +245,7 @@ pub fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal, Refus
     Decimal::parse(argument).ok_or(Refusal::Borrowed(refusal::NOT_FLOAT))
 }
 
-/// Refuses a subcommand with a wrong number of arguments, as `config|get`.
+/// Checks the argument count of a subcommand. The error names it as Redis does, for example `config|get`.
 pub fn subcommand_arity(call: &Call<'_>, allowed: impl std::ops::RangeBounds<usize>) -> Result<(), Refusal> {
     if allowed.contains(&call.arguments.len()) {
         return Ok(());
@@ -251,7 +254,7 @@ pub fn subcommand_arity(call: &Call<'_>, allowed: impl std::ops::RangeBounds<usi
     Err(refusal::wrong_arity(&format!("{}|{subcommand}", call.name)))
 }
 
-/// The values without repetitions, in the order of their first mention.
+/// Returns `values` without duplicates, in order of first occurrence.
 pub fn distinct(values: &[Bytes]) -> Vec<Bytes> {
     if values.len() == 1 {
         return values.to_vec();
@@ -260,7 +263,7 @@ pub fn distinct(values: &[Bytes]) -> Vec<Bytes> {
     values.iter().filter(|value| seen.insert(&***value)).cloned().collect()
 }
 
-/// `count` of them by chance: different ones, or with repetition when negative.
+/// Picks `count` distinct random items, or `-count` items with repetition if `count` is negative.
 pub fn pick<T: Clone>(mut from: Vec<T>, count: i64, seed: u64) -> Vec<T> {
     if from.is_empty() {
         return from;

@@ -1,14 +1,14 @@
-//! What Redis has and Tidewater refuses, and why: a sentence that says what to use instead is worth more than "unknown command".
+//! Redis commands that Tidewater does not support, each with the reason and an alternative.
 
 use super::{is, word};
 use crate::api::resp::refusal::Refusal;
 
-/// Why there are none.
+/// The explanation given for all transaction commands.
 pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys, which nodes that accept writes while \
      cut off from each other do not have: use counters, sets and hashes, which merge, or TW.PUT with a context for \
      read-change-write on one key";
 
-/// Names, what cannot be kept, what to use.
+/// Groups of unsupported commands, each with its explanation.
 const REFUSED: &[(&[&str], &str)] = &[
     (&["WATCH", "UNWATCH"], TRANSACTIONS),
     (
@@ -164,7 +164,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Why the command called `name` is refused, if it is one that Redis has.
+/// Returns the error for `name` if it is a Redis command that Tidewater does not support.
 pub fn reason(name: &[u8]) -> Option<Refusal> {
     let (_, why) = REFUSED.iter().find(|(names, _)| names.iter().any(|refused| is(name, refused)))?;
     Some(format!("ERR {} is not supported: {why}", word(name)).into())

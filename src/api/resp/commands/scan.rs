@@ -1,7 +1,8 @@
-//! Walks: over the keys of the cluster, and over the members of one key.
+//! Scans over the keys of the cluster, and helpers for scans over one set or hash.
 //!
-//! All walks are stateless: a cursor is a place in the order of hashes, in which keys, members and fields are stored. What is there
-//! throughout a walk is told at least once; what comes or goes meanwhile may be told or not; a key may be told twice.
+//! Scans are stateless: a cursor is a position in hash order, in which keys, members and fields are stored. An item
+//! that exists throughout a scan is returned at least once, and a key may be returned twice. An item added or removed
+//! during the scan may or may not be returned.
 
 use bytes::Bytes;
 
@@ -13,7 +14,7 @@ use crate::api::resp::refusal::{Refusal, SYNTAX};
 use crate::api::resp::session::Call;
 use crate::data::op::Kind;
 
-/// More than this per page is answered with this many.
+/// A larger `COUNT` is reduced to this value.
 const COUNT_MAX: i64 = 10_000;
 
 pub const COMMANDS: &[Command] = &[
@@ -23,22 +24,23 @@ pub const COMMANDS: &[Command] = &[
     barrier(plain("dbsize", 1, READ | FAST, "server", "Count the keys of the cluster; costs a walk over all", dbsize)),
 ];
 
-/// The options of a walk.
+/// The parsed cursor and options of `SCAN`, `SSCAN` or `HSCAN`.
 pub struct Asked {
     pub cursor: u64,
     pub count: u32,
     pub pattern: Option<Bytes>,
     kind: Option<Kind>,
-    /// A type that Redis has and no key here can be of.
+    /// True if `TYPE` names a Redis type that Tidewater does not have, so no key can match.
     of_no_kind: bool,
     pub without_values: bool,
 }
 
-/// Redis's types that are not kept here: clients ask for all types in turn, and are told that there is none of these.
+/// Redis types that Tidewater does not have. Some clients scan every type in turn, so these give an empty result and
+/// not an error.
 const NOT_KEPT: [&str; 3] = ["list", "zset", "stream"];
 
 impl Asked {
-    /// Reads the cursor at `at` and the options after it.
+    /// Parses the cursor at argument index `at` and the options after it.
     pub fn parse(call: &Call<'_>, at: usize) -> Result<Self, Refusal> {
         let cursor = std::str::from_utf8(&call.arguments[at]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or("ERR invalid cursor")?;
@@ -72,7 +74,7 @@ impl Asked {
     }
 }
 
-/// A page of a collection: the cursor to go on with, and what of it matches. A cursor is a place, so the walk needs no memory.
+/// Builds an `SSCAN` or `HSCAN` reply from the next cursor and the items that match the pattern.
 pub fn page<T>(
     items: Vec<T>,
     name: impl Fn(&T) -> &Bytes,

@@ -1,4 +1,4 @@
-//! The connection itself, and what a client asks about the server before it trusts it.
+//! Connection commands (`HELLO`, `AUTH`, `PING`) and server introspection (`COMMAND`, `CONFIG`, `TIME`).
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::api::resp::plan::Plan;
 use crate::api::resp::refusal::{self, Refusal, SYNTAX, WRONG_PASSWORD};
 use crate::api::resp::session::{Call, Client};
 
-/// The Redis whose commands these are: clients ask it to know what they may use.
+/// The Redis version reported to clients, which use it to detect features.
 pub const REDIS_VERSION: &str = "7.2.4";
 
 pub const COMMANDS: &[Command] = &[
@@ -36,7 +36,8 @@ pub const COMMANDS: &[Command] = &[
 ];
 
 const FREE: super::Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
-/// Commands that `COMMAND INFO` and `COMMAND DOCS` tell at once: each is a hundred times as long as its name.
+/// Maximum number of names in `COMMAND INFO` and `COMMAND DOCS`. Each description is about 100 times as long as the
+/// name.
 const DESCRIBED_MAX: usize = 1_000;
 
 fn now(frame: Frame) -> Result<Plan, Refusal> {
@@ -59,7 +60,7 @@ fn echo(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::Bulk(call.arguments[1].clone()))
 }
 
-/// Compares without telling by its time where the first difference is.
+/// Compares two passwords in a time that does not depend on the position of the first difference.
 fn equal(given: &[u8], wanted: &[u8]) -> bool {
     let mut difference = given.len() ^ wanted.len();
     for (at, byte) in given.iter().enumerate() {
@@ -68,10 +69,10 @@ fn equal(given: &[u8], wanted: &[u8]) -> bool {
     difference == 0
 }
 
-/// Lets the connection in when user and password are right.
+/// Marks the session as authenticated if the user and password are valid.
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Refusal> {
     let passwords = &call.server.options.passwords;
-    // All are compared, whichever fits.
+    // Compare with every password, so that the timing does not reveal which one matched.
     let fits = passwords.iter().fold(false, |fits, wanted| fits | equal(password, wanted.as_bytes()));
     if user != b"default" || !(fits || passwords.is_empty()) {
         return Err(WRONG_PASSWORD.into());
@@ -146,7 +147,7 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     ]))
 }
 
-/// Names the connection, as `CLIENT SETNAME` and `HELLO` do.
+/// Sets the connection's name, for `CLIENT SETNAME` and `HELLO`.
 pub fn set_name(client: &Client, name: &[u8]) -> Result<(), Refusal> {
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
@@ -172,8 +173,8 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
 }
 
-/// Waiting changes nothing here: a write is answered when as many replicas have it as was asked for, and what it then had is what is
-/// told, the coordinator not counted: see [`Reached`](crate::api::resp::session::Reached).
+/// Implements `WAIT` without waiting. It returns how many replicas other than the coordinator had acknowledged the
+/// connection's recent writes when they were answered (see [`Reached`](crate::api::resp::session::Reached)).
 fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     integer(&call.arguments[1])?;
     if integer_or(&call.arguments[2], "ERR timeout is not an integer or out of range")? < 0 {
@@ -194,7 +195,7 @@ fn lolwut(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::Verbatim(format!("{tide}Tidewater ver. {}\n", env!("CARGO_PKG_VERSION"))))
 }
 
-/// One command as `COMMAND` tells it. Its flags and key positions are what cluster-aware clients route by.
+/// Builds the `COMMAND` entry of one command. Cluster clients route by its flags and key positions.
 fn described(command: &Command) -> Frame {
     let (first, last, step) = command.keys;
     Frame::Array(vec![
@@ -217,7 +218,7 @@ fn key_specs(command: &Command) -> Vec<Frame> {
         return Vec::new();
     }
     let access = if command.has(super::WRITE) { "RW" } else { "RO" };
-    // Relative to the first key, negative ones to the end.
+    // A key spec gives the last key relative to the first, or relative to the end if negative.
     let last = if last < 0 { last } else { last - first };
     vec![Frame::map(vec![
         ("flags", Frame::Set(vec![Frame::Simple(access), Frame::Simple("access")])),
@@ -309,7 +310,7 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
 }
 
-/// The keys of a command line, wrappers (`TW.WITH ... -- GET a`) looked through.
+/// Implements `COMMAND GETKEYS`, skipping `TW.WITH` and `TW.ID` prefixes.
 fn keys_of(line: &[Bytes]) -> Result<Plan, Refusal> {
     let (_, found) = find(&line[0]).ok_or("ERR Invalid command specified")?;
     if found.has(super::MOVABLE) && found.group == "tidewater" {
@@ -340,8 +341,8 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         "GET" => {
             subcommand_arity(call, 3..)?;
             let options = &call.server.options;
-            // What tools ask: redis-benchmark, monitoring, client libraries. Settings of Redis that mean nothing here are told as
-            // Redis tells them when off.
+            // The settings that redis-benchmark, monitoring tools and client libraries query. Those that do not apply
+            // to Tidewater report Redis's value for "disabled".
             let settings = [
                 ("appendonly", "no".to_string()),
                 ("cluster-enabled", "yes".to_string()),

@@ -1,4 +1,4 @@
-//! Sets in which concurrent adds win.
+//! Set commands. An add wins over a concurrent remove.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,13 @@ use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};
 use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 
-/// Members that one `SRANDMEMBER` with repetition may ask for: each is one more copy.
+/// Maximum count of `SRANDMEMBER` with repetition, where the reply size does not depend on the set size.
 const REPEATED_MAX: i64 = 1_000_000;
-/// For more than so many random members a node reads the whole set at once.
+/// Maximum number of random members that a replica can pick without reading the whole set.
 const PICKED_MAX: u32 = PAGE_PLACES / 2;
-/// So many are taken at once before it is known how long they are.
+/// Number of members that the first step of `SPOP` removes, before their size is known.
 const TAKEN_FIRST: u32 = 1_000;
-/// What a member counts in a page besides its name.
+/// Bytes that a member takes in a page in addition to its name.
 const MEMBER_ROW_BYTES: usize = 32;
 
 pub const COMMANDS: &[Command] = &[
@@ -86,7 +86,7 @@ fn spop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 return Err("ERR value is out of range, must be positive".into());
             }
             if count == 0 {
-                // Nothing is to be removed, but a key of another kind is still an error.
+                // The read removes no member but still reports `WRONGTYPE` for a key of another type.
                 return Ok(Plan::one(key, Op::SetPage { from: 0, limit: 1 }, |_| Frame::Set(Vec::new())));
             }
             let wanted = u32::try_from(count).unwrap_or(u32::MAX);
@@ -100,21 +100,25 @@ fn spop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
 }
 
-/// An `SPOP` of many members. No step takes more than a node finds in a page: for more it would read the whole set.
+/// State of an `SPOP` that removes many members in steps. Each step fits in one page, because a larger one would make
+/// the replica read the whole set.
 struct Pop {
     key: Key,
     wanted: u32,
     seed: u64,
-    /// What one step may bring.
+    /// Maximum size of one step's result in bytes.
     step_bytes_max: usize,
     taken: Vec<Bytes>,
-    /// Of what was taken.
+    /// Total size of `taken` in bytes.
     bytes: usize,
 }
 
 impl Pop {
-    /// What was taken is nowhere else. So it is told even if a later step fails, and nothing is taken for which the answer may have no room.
-    /// What a step took whose end is not known is told to nobody, unless the command is repeated under its operation id.
+    /// Plans the next step, or the reply if enough members are removed.
+    ///
+    /// Removed members exist only in `taken`. They are therefore returned even if a later step fails, and no step
+    /// starts unless its result fits in the reply. Members removed by a step with an unknown outcome can be recovered
+    /// only by repeating the command with the same operation ID.
     fn go_on(mut self) -> Plan {
         let count = self.next_count();
         if count == 0 || self.taken.len() + count > ENTRIES_MAX || self.bytes + self.step_bytes_max > BYTES_MAX {
@@ -139,7 +143,7 @@ impl Pop {
         }))
     }
 
-    /// As many as fill half a page, if they are as long as those before.
+    /// Returns the size of the next step: enough members to fill half a page at the average size so far.
     fn next_count(&self) -> usize {
         let fitting = match self.taken.len() {
             0 => TAKEN_FIRST as usize,
@@ -170,8 +174,9 @@ fn srandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             if wanted as usize <= budget::values_that_fit(call.server.options.value_size_max) {
                 return Ok(Plan::one(key, picked(wanted, count < 0), shape::array));
             }
-            // More may be more than an answer holds. Nodes are asked for different members only, twice as many as are to be told with
-            // repetition, and those are repeated here, where the answer is judged; or for the set, which comes page by page.
+            // This many members could exceed the reply limit. Request distinct members only (twice the count, if
+            // repetition is allowed), then repeat them here and check the size. For larger counts, read the whole set
+            // in pages.
             let different = if count < 0 { (wanted * 2).min(PICKED_MAX).max(wanted) } else { wanted };
             let op = if different <= PICKED_MAX { picked(different, false) } else { Op::SetMembers };
             Ok(Plan::one_with(key, op, move |reply| match reply {
@@ -192,7 +197,7 @@ fn sscan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }))
 }
 
-/// How several sets become one.
+/// Computes the union, intersection or difference of `sets`, depending on the command `name`. The result is sorted.
 fn combined(name: &str, sets: Vec<Reply>) -> Result<Vec<Bytes>, Frame> {
     let mut members = Vec::with_capacity(sets.len());
     for reply in sets {
@@ -260,16 +265,16 @@ fn sintercard(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     ))
 }
 
-/// Gathers, then replaces what the destination holds.
+/// Implements `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`: reads the sets, then replaces the destination.
 fn store(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let name = call.name;
     let destination = call.arguments[1].clone();
-    // As a node judges what it is to write: it may have to be sent once more, with what was there.
+    // The coordinator applies the same limit, because it may have to resend a write together with the rows it replaces.
     let bytes_max = call.server.options.message_size_max / 2;
     let is_named = call.is_named;
     let mut keys = call.arguments[2..].to_vec();
     let sources = keys.len();
-    // It may be a source itself. If not, it is read as well.
+    // The destination's current members are needed too; it may already be one of the sources.
     let held_at = keys.iter().position(|key| *key == destination).unwrap_or(sources);
     if held_at == sources {
         keys.push(destination.clone());
@@ -297,16 +302,21 @@ fn store(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     })))
 }
 
-/// Makes `members`, which are sorted, all that a key holds. `held`: the members it had; `None`: it is of another kind.
-/// `is_named`: as in [`Call`].
+/// Plans the writes that replace the contents of `key` with the sorted `members`. `held` is the key's current members,
+/// or `None` if it has another type. `is_named` is true if the client supplied an operation ID.
 ///
-/// These are several steps, each of which may fail or be the last that is done, and the key may have been a source: then nothing else has
-/// what it held. So what is there loses its deadline first, or the result might end with it; then the result is added; and only then
-/// goes, by name, what is too much. Broken off, it leaves a set that holds too much or lives too long, never one that lacks anything.
-/// A reader may see it so in between. A key of another kind must be emptied before, since no set can be added to it: what is lost if it
-/// ends there was to be overwritten, and no source. Where concurrent writes left another kind beside a set, that stays beside it.
-/// What a node would refuse, since it writes over `bytes_max`, is refused before the first step. That step itself is refused where the disk
-/// has no room, as a deletion is not.
+/// The steps are not atomic, and the destination may also be a source whose members exist nowhere else. The order
+/// ensures that an interrupted command leaves a set with extra members or without its TTL, but never with members
+/// missing. Readers can see the intermediate states.
+///
+/// 1. Remove the TTL, so that the result does not expire with the old value. Unlike a delete, this step fails on a full
+///    disk, before any data is removed.
+/// 2. Delete the key if it has another type. Such a key cannot be a source, so only data meant to be overwritten is
+///    lost. A value of another type that concurrent writes left next to a set is kept.
+/// 3. Add the new members.
+/// 4. Remove the surplus members by name.
+///
+/// If a step would exceed `bytes_max`, the command is rejected before the first step.
 fn replace(key: Bytes, held: Option<Vec<Bytes>>, members: Vec<Bytes>, bytes_max: usize, is_named: bool) -> Plan {
     if members.is_empty() {
         return Plan::one(&key, Op::Delete, |_| Frame::Integer(0));
@@ -321,13 +331,13 @@ fn replace(key: Bytes, held: Option<Vec<Bytes>>, members: Vec<Bytes>, bytes_max:
         return Plan::Now(refusal::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max as u64 }));
     }
     let has_news = kept.len() < members.len();
-    // Always the same steps in the same order: under `TW.ID` each is known by its place.
+    // Always plan the same steps in the same order: with `TW.ID`, each step's ID is derived from its position.
     let unending = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
     Plan::then(&key.clone(), unending, move |_| {
         Plan::many_then(emptying.into_iter().collect(), move |_| {
             Plan::then(&key.clone(), Op::SetAdd { members }, move |added| {
-                // So answers one that was done before under the same operation id: then what the sources made at that time is there
-                // instead, and would be taken for surplus.
+                // This result means that an earlier attempt with the same operation ID already added its members. The
+                // sources may have changed since, so those members must not be removed as surplus.
                 let done_before = is_named && added == Reply::Integer(0) && has_news;
                 if surplus.is_empty() || done_before {
                     return Plan::Now(Frame::Integer(count));

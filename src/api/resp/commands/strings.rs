@@ -1,4 +1,4 @@
-//! Strings: registers and counters seen as one.
+//! String commands.
 
 use bytes::Bytes;
 
@@ -30,7 +30,7 @@ fn get(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::one(&call.arguments[1], Op::Get, shape::value))
 }
 
-/// The deadline, in milliseconds since 1970, that an expiry option and its number mean.
+/// Converts an expiry option (`EX`, `PX`, `EXAT` or `PXAT`) and its argument to milliseconds since the Unix epoch.
 pub fn deadline(call: &Call<'_>, option: &str, number: &[u8]) -> Result<u64, Refusal> {
     let invalid = || refusal::invalid_expire(call.name);
     let number = integer(number)?;
@@ -51,7 +51,7 @@ fn set(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let mut expiry = SetExpiry::Never;
     let mut condition = Condition::Always;
     let mut old = false;
-    // Redis tells a syntax error further on before it looks at the number, so the number is judged last.
+    // Redis reports a later syntax error before an invalid expiry, so the expiry is validated last.
     let mut expiry_at: Option<usize> = None;
     let mut at = 3;
     while let Some(argument) = call.arguments.get(at) {
@@ -135,7 +135,7 @@ fn getrange(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }))
 }
 
-/// Both ends counted in, from the end when negative.
+/// Returns the inclusive range of `GETRANGE`. Negative positions count from the end.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let length = value.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -146,7 +146,7 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     if start > end || length == 0 { Bytes::new() } else { value.slice(start as usize..=end as usize) }
 }
 
-/// A key of another kind is told as absent, as Redis does.
+/// Implements `MGET`. As in Redis, a key of another type reads as null.
 fn mget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let parts = call.arguments[1..].iter().map(|key| (Key::new(key.clone()), Op::Get)).collect();
     Ok(Plan::Many(Box::new(Many {
@@ -166,13 +166,13 @@ fn mget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     })))
 }
 
-/// Each key is set by itself: after an error some may be set.
+/// Implements `MSET`, which is not atomic: after an error some keys may have been set.
 fn mset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let pairs = &call.arguments[1..];
     if !pairs.len().is_multiple_of(2) {
         return Err(refusal::wrong_arity("mset"));
     }
-    // Of a key named twice the last value stands; the parts run at once, so it must be named once.
+    // If a key is repeated, its last value wins. The writes run concurrently, so each key must appear once.
     let mut seen = std::collections::HashSet::new();
     let mut parts: Vec<(Key, Op)> = pairs
         .chunks_exact(2)

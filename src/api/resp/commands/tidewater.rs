@@ -1,4 +1,4 @@
-//! `TW.*`: what Redis has no words for: consistency chosen per connection or command, receipts, siblings, operation ids, flags.
+//! The `TW.*` commands: consistency per connection or command, receipts, siblings, operation IDs and flags.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply};
 use crate::ring::layout::Layout;
 
-/// No deadline is further away than this, in milliseconds.
+/// Maximum timeout that a client can set, in milliseconds.
 const TIMEOUT_MAX_MS: i64 = 600_000;
 
 pub const COMMANDS: &[Command] = &[
@@ -56,13 +56,13 @@ const HELP: &[&str] = &[
     "    A flag; switching on wins over a concurrent switching off. Answers the former state.",
 ];
 
-/// Owners of a key in this cluster.
+/// Returns the number of owners of each key (N).
 fn replicas(facts: &dyn Facts) -> u8 {
     let (layout, _) = facts.layout();
     layout.replicas.min(u8::try_from(layout.members.len()).unwrap_or(u8::MAX))
 }
 
-/// Reads options into `consistency` and `timeout_ms`; nothing is changed when any is refused.
+/// Parses consistency options into `consistency` and `timeout_ms`. On error neither is changed.
 fn options(
     arguments: &[Bytes],
     consistency: &mut Consistency,
@@ -116,7 +116,8 @@ fn unknown_option(option: &str) -> Refusal {
     format!("ERR unknown option '{option}': use READ, WRITE, DURABLE, ZONES, OWNERS or TIMEOUT").into()
 }
 
-/// When `name` is a wrapper, takes its options into `terms` and tells how many arguments they were.
+/// If `name` is the prefix command `TW.WITH` or `TW.ID`, applies its options to `terms` and returns the number of
+/// arguments before the wrapped command.
 pub fn unwrap(
     name: &'static str,
     arguments: &[Bytes],
@@ -145,7 +146,7 @@ pub fn unwrap(
     Ok(Some(dashes + 1))
 }
 
-/// Never reached: [`unwrap`] takes wrappers off before a command runs.
+/// Placeholder for the command table. [`unwrap`] removes prefix commands before any handler runs.
 fn wrapper(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     Err(SYNTAX.into())
 }
@@ -167,7 +168,7 @@ fn consistency(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     ])))
 }
 
-/// Names of nodes, by a layout.
+/// Formats node IDs using the names and zones in a layout.
 struct Names<'a>(&'a Layout);
 
 impl Names<'_> {
@@ -228,7 +229,7 @@ fn receipt(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("unchanged", Frame::Boolean(*unchanged)),
         ("doubted", Frame::Integer(i64::from(*doubted))),
         ("took-us", Frame::Integer(i64::try_from(*took_us).unwrap_or(i64::MAX))),
-        // Of a command over several keys this is the weakest of so many receipts.
+        // For a multi-request command, the receipt shown is the weakest of this many.
         ("requests", Frame::Integer(*requests as i64)),
     ])))
 }
@@ -251,7 +252,7 @@ fn whereabouts(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     ])))
 }
 
-/// The values, then the context as hexadecimal text.
+/// Formats a sibling read as the values followed by the causal context in hexadecimal.
 fn siblings(reply: Reply) -> Frame {
     match reply {
         Reply::Siblings { values, context } => {
@@ -279,7 +280,7 @@ fn put(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::one(&call.arguments[1], Op::SiblingsPut { value, context }, siblings))
 }
 
-/// A context from its hexadecimal text.
+/// Decodes a causal context from hexadecimal.
 fn context(text: &[u8]) -> Option<Bytes> {
     if !text.len().is_multiple_of(2) {
         return None;

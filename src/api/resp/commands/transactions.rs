@@ -1,6 +1,8 @@
-//! `MULTI` and what ends it. A transaction is refused as Redis refuses a spoiled one: each of its commands is answered, none is done, and
-//! `EXEC` says why. Clients send all of it in one go. Some read no further than an error to `MULTI`, and leave the other answers to whoever
-//! uses the connection next.
+//! Rejects transactions the way Redis aborts one: `MULTI` succeeds, each following command gets an error, and `EXEC`
+//! returns `EXECABORT` with the reason.
+//!
+//! `MULTI` itself must not fail. Clients send the whole transaction at once, and some stop reading at an error to
+//! `MULTI`, which leaves the other replies for the next user of the connection.
 
 use super::refused::TRANSACTIONS;
 use super::{Command, ENDS_MULTI, FAST, LOADING, NOSCRIPT, STALE, plain};
@@ -15,7 +17,7 @@ pub const COMMANDS: &[Command] = &[
     plain("discard", 1, NOSCRIPT | LOADING | STALE | FAST | ENDS_MULTI, "transactions", "Forget about it", discard),
 ];
 
-/// The answer to every command between `MULTI` and its end.
+/// Returns the error for a command inside a `MULTI` block.
 pub fn refused() -> Refusal {
     format!("ERR {}", why()).into()
 }
