@@ -9,6 +9,12 @@
 //! A frontend relies on the backend to answer every request by its deadline. It holds no data and no cache, so the
 //! frontend of any node serves any key. The QUIC frontend for native clients is in `host`.
 
-pub mod door;
+pub mod backend;
 pub mod http;
 pub mod resp;
+
+// Module path used by the first release.
+#[doc(hidden)]
+pub mod door {
+    pub use super::backend::*;
+}

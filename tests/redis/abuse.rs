@@ -25,7 +25,7 @@ fn check_kept(cluster: &Cluster, prefix: &str) {
 fn broken_frames() {
     let cluster = Cluster::shared();
     keep(&cluster, "frames");
-    for (bytes, told) in [
+    for (bytes, actual) in [
         (&b"*x\r\n"[..], "invalid multibulk length"),
         (b"*99999999999999999999\r\n", "invalid multibulk length"),
         (b"*2147483648\r\n", "invalid multibulk length"),
@@ -41,10 +41,7 @@ fn broken_frames() {
         (b"*3\r\n$3\r\nSET\r\n$8\r\nframes:1\r\n\0\0\0\0", "expected '$', got ' '"),
         (b"GET \"frames:1\r\n", "unbalanced quotes in request"),
         (b"GET 'frames:1'x\r\n", "unbalanced quotes in request"),
-        (
-            b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET frames:1 stolen\r\n",
-            "this is HTTP, and this door speaks RESP",
-        ),
+        (b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET frames:1 stolen\r\n", "HTTP request sent to the RESP port"),
     ] {
         for number in 1..=3 {
             let mut resp = cluster.resp(number);
@@ -53,28 +50,28 @@ fn broken_frames() {
             resp.send(&[bytes, b"\r\nSET frames:1 after\r\n"].concat());
             assert!(resp.reply().starts_with(':'));
             let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);
-            assert_eq!(resp.reply(), format!("-ERR Protocol error: {told}"), "{shown:?}");
+            assert_eq!(resp.reply(), format!("-ERR Protocol error: {actual}"), "{shown:?}");
             assert_eq!(resp.reply(), "(end)", "{shown:?}");
         }
     }
     assert_eq!(cluster.resp(1).line("GET frames:count"), (3 * 16).to_string());
     // Lines that never end.
     let long_length = [b"*1\r\n$".to_vec(), vec![b'1'; 70_000]].concat();
-    for (bytes, told) in [
+    for (bytes, actual) in [
         (&[b'a'; 70_000][..], "too big inline request"),
         (&[b'*'; 70_000], "too big mbulk count string"),
         (&long_length, "too big bulk count string"),
     ] {
         let mut resp = cluster.resp(1);
         resp.send(bytes);
-        assert_eq!(resp.reply(), format!("-ERR Protocol error: {told}"));
+        assert_eq!(resp.reply(), format!("-ERR Protocol error: {actual}"));
         assert_eq!(resp.reply(), "(end)");
     }
     check_kept(&cluster, "frames");
 }
 
 #[test]
-fn what_is_no_command() {
+fn noise_gets_errors_and_harms_no_node() {
     let cluster = Cluster::shared();
     keep(&cluster, "noise");
     let mut resp = cluster.resp(2);
@@ -83,14 +80,14 @@ fn what_is_no_command() {
     assert_eq!(resp.reply(), "+PONG");
     for noise in [&b"\xff\xfe\xfd\r\n"[..], b"+OK\r\n", b"~2\r\n", b"*1\r\n$0\r\n\r\n", b"*1\r\n$3\r\n\x00\r\n\r\n"] {
         resp.send(noise);
-        let told = resp.reply();
-        assert!(told.starts_with("-ERR unknown command '"), "{told}");
-        assert_eq!(resp.line("PING"), "+PONG", "the connection lives on");
+        let actual = resp.reply();
+        assert!(actual.starts_with("-ERR unknown command '"), "{actual}");
+        assert_eq!(resp.line("PING"), "+PONG", "the connection stays open");
     }
     // Random bytes on many connections must not harm any node.
     let mut random = 1_u32;
     for at in 0..300 {
-        let mut stream = TcpStream::connect(cluster.address(at % 3 + 1)).expect("the door is open");
+        let mut stream = TcpStream::connect(cluster.address(at % 3 + 1)).expect("the node accepts connections");
         let bytes: Vec<u8> = (0..500)
             .map(|_| {
                 random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -114,7 +111,7 @@ fn sizes_over_the_limits() {
     let value_limit = 8 << 20;
     let key = "k".repeat(key_limit);
     let mut resp = cluster.resp(1);
-    assert_eq!(resp.ask(&["SET", &key, "v"]), "+OK", "as large as may be");
+    assert_eq!(resp.ask(&["SET", &key, "v"]), "+OK", "exactly at the limit");
     assert_eq!(cluster.resp(2).ask(&["GET", &key]), "v");
     let key = "k".repeat(key_limit + 1);
     for words in [
@@ -125,14 +122,14 @@ fn sizes_over_the_limits() {
         &["MSET", "sizes:1", "not", &key, "v"],
         &["TW.WITH", "--", "INCR", &key],
     ] {
-        let told = resp.ask(words);
-        assert!(told.starts_with("-ERR ") && told.contains("32769") && told.contains("32768"), "{told}");
+        let actual = resp.ask(words);
+        assert!(actual.starts_with("-ERR ") && actual.contains("32769") && actual.contains("32768"), "{actual}");
     }
     let value = "v".repeat(value_limit);
-    assert_eq!(resp.ask(&["SET", "sizes:large", &value]), "+OK", "as large as may be");
+    assert_eq!(resp.ask(&["SET", "sizes:large", &value]), "+OK", "exactly at the limit");
     assert_eq!(cluster.resp(3).line("STRLEN sizes:large"), format!(":{value_limit}"));
-    let told = resp.line("APPEND sizes:large x");
-    assert!(told.starts_with("-ERR ") && told.contains("8388608"), "{told}");
+    let actual = resp.line("APPEND sizes:large x");
+    assert!(actual.starts_with("-ERR ") && actual.contains("8388608"), "{actual}");
     let value = "v".repeat(value_limit + 1);
     for words in [
         &["SET", "sizes:1", &value][..],
@@ -143,16 +140,16 @@ fn sizes_over_the_limits() {
         &["TW.PUT", "sizes:p", &value],
         &["ECHO", &value],
     ] {
-        let told = resp.ask(words);
-        assert!(told.starts_with("-ERR ") && told.contains("8388609") && told.contains("8388608"), "{told}");
-        assert_eq!(resp.line("EXISTS sizes:s sizes:h sizes:p"), ":0", "nothing in part");
+        let actual = resp.ask(words);
+        assert!(actual.starts_with("-ERR ") && actual.contains("8388609") && actual.contains("8388608"), "{actual}");
+        assert_eq!(resp.line("EXISTS sizes:s sizes:h sizes:p"), ":0", "no partial write");
     }
     assert_eq!(resp.line("DEL sizes:large"), ":1");
     check_kept(&cluster, "sizes");
 }
 
 #[test]
-fn large_values_do_not_shut_out_the_rest() {
+fn large_values_do_not_starve_other_clients() {
     let cluster = Cluster::shared();
     keep(&cluster, "beside");
     let asked = encode(&["SET", "beside:large", &"v".repeat(8 << 20)]);
@@ -177,25 +174,25 @@ fn large_values_do_not_shut_out_the_rest() {
 
 /// The total size of a command's arguments is limited too.
 #[test]
-fn a_command_larger_than_any_may_be() {
+fn an_oversized_command_is_rejected() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(2);
     let value = vec![b'v'; 8 << 20];
     let mut words: Vec<&[u8]> = vec![b"SADD", b"bulky"];
     words.extend(std::iter::repeat_n(&value[..], 9));
-    let told = resp.ask(&words);
-    assert!(told.starts_with("-ERR the arguments of one command may have 67108864 bytes together"), "{told}");
+    let actual = resp.ask(&words);
+    assert!(actual.starts_with("-ERR the arguments of one command may have 67108864 bytes together"), "{actual}");
     assert_eq!(resp.line("EXISTS bulky"), ":0");
     cluster.check_alive();
 }
 
 #[test]
-fn connections_that_say_nothing_or_half() {
+fn idle_and_incomplete_connections_do_not_block_others() {
     let cluster = Cluster::shared();
     keep(&cluster, "half");
     let mut held = Vec::new();
     for at in 0..1_500_u32 {
-        let mut stream = TcpStream::connect(cluster.address(1)).expect("the door is open");
+        let mut stream = TcpStream::connect(cluster.address(1)).expect("the node accepts connections");
         let half: &[u8] = match at % 4 {
             0 => b"",
             1 => b"*3\r\n$3\r\nSET\r\n$6\r\nhalf:1\r\n$1000\r\nhalf of it",
@@ -219,7 +216,7 @@ fn connections_that_say_nothing_or_half() {
 }
 
 #[test]
-fn who_hangs_up_in_the_middle_loses_nothing_that_was_acknowledged() {
+fn a_disconnect_mid_pipeline_loses_no_acknowledged_write() {
     let cluster = Cluster::shared();
     for round in 0..20 {
         let mut resp = cluster.resp(round % 3 + 1);

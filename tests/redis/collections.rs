@@ -205,7 +205,7 @@ fn a_string_is_neither_set_nor_hash() {
 }
 
 #[test]
-fn walks_over_members() {
+fn scans_over_members() {
     let cluster = Cluster::shared();
     cluster.check_table(&[
         ("SADD %s a b ab", "(integer) 3"),
@@ -251,7 +251,7 @@ fn walks_over_members() {
 
 /// RESP3 has sets, maps, doubles and booleans of its own.
 #[test]
-fn types_of_their_own() {
+fn resp3_reply_types() {
     Cluster::shared().check_table_3(
         "three:",
         &[

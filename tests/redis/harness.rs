@@ -18,11 +18,11 @@ use tokio::process::Command;
 use tokio::runtime::{Builder, Runtime};
 
 /// Timeout for operations that take well under a second on an idle machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 const NODES: u16 = 3;
 /// The first command of a table. The reply to `INCR`, `SADD` or `HSET` depends on the coordinator's local copy, which
 /// is complete only if earlier writes waited for all owners.
-const ALL_HEAR: &str = "TW.CONSISTENCY WRITE all\n";
+const WRITE_ALL: &str = "TW.CONSISTENCY WRITE all\n";
 
 /// A three-node cluster with a temporary directory and free ports. Dropping it kills the nodes.
 pub struct Cluster {
@@ -65,7 +65,7 @@ impl Cluster {
         }
         let mut cluster = Self { local, folder, runtime };
         let Self { local, runtime, .. } = &mut cluster;
-        runtime.block_on(local.start_all(PATIENCE)).expect("all start");
+        runtime.block_on(local.start_all(TIMEOUT)).expect("all start");
         cluster
     }
 
@@ -133,7 +133,7 @@ impl Cluster {
                 let _ = stdin.write_all(input.as_bytes()).await;
             };
             let both = async { tokio::join!(feed, child.wait_with_output()).1 };
-            tokio::time::timeout(PATIENCE, both).await
+            tokio::time::timeout(TIMEOUT, both).await
         });
         let output = ended.unwrap_or_else(|_| panic!("{} not done in time", program.display())).expect("it ends");
         let text = [output.stdout, output.stderr].concat();
@@ -162,36 +162,36 @@ impl Cluster {
             let prefix = format!("t{}:", RUN.fetch_add(1, Ordering::Relaxed));
             // redis-cli in cluster mode prints the same, because no node redirects.
             let arguments: &[&str] = if number == 2 { &["--no-raw", "-c"] } else { &["--no-raw"] };
-            check(&self.told(number, arguments, ALL_HEAR, table, &prefix), table, &prefix);
+            check(&self.run_table(number, arguments, WRITE_ALL, table, &prefix), table, &prefix);
         }
     }
 
     /// Like [`check_table`](Self::check_table), but on one node and in RESP3.
     #[track_caller]
     pub fn check_table_3(&self, prefix: &str, table: &[(&str, &str)]) {
-        check(&self.told(1, &["--no-raw", "-3"], ALL_HEAR, table, prefix), table, prefix);
+        check(&self.run_table(1, &["--no-raw", "-3"], WRITE_ALL, table, prefix), table, prefix);
     }
 
     /// Like [`check_table`](Self::check_table), but on one node and with the default consistency.
     #[track_caller]
-    pub fn check_table_as_it_begins(&self, prefix: &str, table: &[(&str, &str)]) {
-        check(&self.told(1, &["--no-raw"], "", table, prefix), table, prefix);
+    pub fn check_table_at_default_level(&self, prefix: &str, table: &[(&str, &str)]) {
+        check(&self.run_table(1, &["--no-raw"], "", table, prefix), table, prefix);
     }
 
-    fn told(
+    fn run_table(
         &self,
         number: u16,
         arguments: &[&str],
-        all_hear: &str,
+        preamble: &str,
         table: &[(&str, &str)],
         prefix: &str,
     ) -> Vec<String> {
-        let mut input = all_hear.to_owned();
+        let mut input = preamble.to_owned();
         for (command, _) in table {
             writeln!(input, "{}\nECHO ----", command.replace('%', prefix)).expect("written");
         }
         let output = self.redis_cli(number, arguments, &input);
-        let output = output.strip_prefix("OK\n").filter(|_| !all_hear.is_empty()).unwrap_or(&output);
+        let output = output.strip_prefix("OK\n").filter(|_| !preamble.is_empty()).unwrap_or(&output);
         let mut answers: Vec<String> = output.split("\"----\"\n").map(|text| text.trim_end().to_owned()).collect();
         assert_eq!(answers.pop().as_deref(), Some(""), "the last answer is an echo:\n{output}");
         assert_eq!(answers.len(), table.len(), "{output}");
@@ -208,7 +208,7 @@ impl Drop for Cluster {
         }
         // The directory is removed next, so the nodes must have stopped writing to it.
         let began = Instant::now();
-        while self.local.is_running() && began.elapsed() < PATIENCE {
+        while self.local.is_running() && began.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
             self.local.poll();
         }
@@ -218,10 +218,10 @@ impl Drop for Cluster {
 #[track_caller]
 fn check(answers: &[String], table: &[(&str, &str)], prefix: &str) {
     let mut wrong = String::new();
-    for ((command, wanted), told) in table.iter().zip(answers) {
+    for ((command, wanted), actual) in table.iter().zip(answers) {
         let wanted = wanted.replace('%', prefix);
-        if !fits(&wanted, told) {
-            writeln!(wrong, "{command}\n  wanted {wanted}\n  told   {told}").expect("written");
+        if !fits(&wanted, actual) {
+            writeln!(wrong, "{command}\n  wanted {wanted}\n  got    {actual}").expect("written");
         }
     }
     assert!(wrong.is_empty(), "{wrong}");
@@ -234,25 +234,25 @@ fn check(answers: &[String], table: &[(&str, &str)], prefix: &str) {
 /// - `one of: a b`: one of these strings
 /// - `about 9`: an integer of at most 9 and more than three quarters of it
 /// - `starts: text`: any output with this prefix
-fn fits(wanted: &str, told: &str) -> bool {
+fn fits(wanted: &str, actual: &str) -> bool {
     let quoted = |text: &str| text.split(' ').filter(|word| !word.is_empty()).map(quote).collect::<Vec<_>>();
     if let Some(words) = wanted.strip_prefix("list:") {
-        elements(told) == quoted(words)
+        elements(actual) == quoted(words)
     } else if let Some(words) = wanted.strip_prefix("any:") {
-        let (mut wanted, mut told) = (quoted(words), elements(told));
+        let (mut wanted, mut actual) = (quoted(words), elements(actual));
         wanted.sort();
-        told.sort();
-        wanted == told
+        actual.sort();
+        wanted == actual
     } else if let Some(words) = wanted.strip_prefix("one of:") {
-        quoted(words).iter().any(|word| word == told)
+        quoted(words).iter().any(|word| word == actual)
     } else if let Some(number) = wanted.strip_prefix("about ") {
         let number: i64 = number.parse().expect("a number");
-        let told = told.strip_prefix("(integer) ").and_then(|told| told.parse::<i64>().ok());
-        told.is_some_and(|told| told <= number && told > number * 3 / 4)
+        let actual = actual.strip_prefix("(integer) ").and_then(|actual| actual.parse::<i64>().ok());
+        actual.is_some_and(|actual| actual <= number && actual > number * 3 / 4)
     } else if let Some(start) = wanted.strip_prefix("starts: ") {
-        told.starts_with(start)
+        actual.starts_with(start)
     } else {
-        wanted == told
+        wanted == actual
     }
 }
 
@@ -266,19 +266,19 @@ fn quote(word: &str) -> String {
 }
 
 /// Returns the elements of an array printed by redis-cli, without their numbers.
-fn elements(told: &str) -> Vec<String> {
-    if told.starts_with("(empty") {
+fn elements(actual: &str) -> Vec<String> {
+    if actual.starts_with("(empty") {
         return Vec::new();
     }
-    told.lines().map(|line| line.split_once(") ").map_or(line, |(_, rest)| rest).trim().to_owned()).collect()
+    actual.lines().map(|line| line.split_once(") ").map_or(line, |(_, rest)| rest).trim().to_owned()).collect()
 }
 
-/// Polls until the condition holds, and panics after [`PATIENCE`].
+/// Polls until the condition holds, and panics after [`TIMEOUT`].
 #[track_caller]
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "not so after {PATIENCE:?}: {what}");
+    while !condition() {
+        assert!(began.elapsed() < TIMEOUT, "condition not met after {TIMEOUT:?}: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -290,9 +290,9 @@ pub struct Resp {
 
 impl Resp {
     pub fn connect(address: &str) -> Self {
-        let stream = TcpStream::connect(address).expect("the door is open");
-        stream.set_read_timeout(Some(PATIENCE)).expect("set");
-        stream.set_write_timeout(Some(PATIENCE)).expect("set");
+        let stream = TcpStream::connect(address).expect("the node accepts connections");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("set");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("set");
         stream.set_nodelay(true).expect("set");
         Self { reader: BufReader::new(stream) }
     }

@@ -126,7 +126,7 @@ fn additions_do_not_outlive_their_collection() {
 }
 
 #[test]
-fn what_walks_refuse() {
+fn scans_reject_invalid_arguments() {
     Cluster::shared().check_table(&[
         ("SCAN x", "(error) ERR invalid cursor"),
         ("SCAN 0 COUNT 0", SYNTAX),
@@ -143,7 +143,7 @@ fn what_walks_refuse() {
 
 /// Uses its own cluster because it counts all keys.
 #[test]
-fn walks_over_all_keys() {
+fn scans_over_all_keys() {
     let cluster = Cluster::start("");
     let mut first = cluster.resp(1);
     assert_eq!(first.line("TW.CONSISTENCY WRITE all"), "+OK");
@@ -192,7 +192,7 @@ fn walk(nodes: &mut [Resp; 3], options: &str) -> BTreeSet<String> {
         if next == "0" {
             return found;
         }
-        assert!(pages < 2_000, "the walk ends");
+        assert!(pages < 2_000, "the scan ends");
         cursor = next.to_owned();
     }
 }

@@ -18,9 +18,9 @@
 #![cfg(feature = "rocks")]
 
 mod abuse;
+mod access;
 mod clients;
 mod collections;
-mod doors;
 mod harness;
 mod keys;
 mod pipelines;

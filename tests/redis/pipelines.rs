@@ -9,7 +9,7 @@ use crate::harness::{Cluster, Resp, encode};
 fn pipelined(resp: &mut Resp, bytes: Vec<u8>, answers: usize) -> Vec<String> {
     let mut sender = resp.sender();
     std::thread::scope(|scope| {
-        scope.spawn(move || sender.write_all(&bytes).expect("all is taken"));
+        scope.spawn(move || sender.write_all(&bytes).expect("the node reads all input"));
         (0..answers).map(|_| resp.reply()).collect()
     })
 }
@@ -49,9 +49,9 @@ fn ten_thousand_mixed_commands_are_answered_in_order() {
         bytes.extend(encode(&line.split(' ').collect::<Vec<_>>()));
         wanted.push(answer);
     }
-    let told = pipelined(&mut cluster.resp(1), bytes, wanted.len());
-    for (at, (told, wanted)) in told.iter().zip(&wanted).enumerate() {
-        assert_eq!(told, wanted, "answer {at}");
+    let actual = pipelined(&mut cluster.resp(1), bytes, wanted.len());
+    for (at, (actual, wanted)) in actual.iter().zip(&wanted).enumerate() {
+        assert_eq!(actual, wanted, "answer {at}");
     }
     let mut other = cluster.resp(2);
     for (key, count) in counters.iter().enumerate() {
@@ -68,8 +68,8 @@ fn increments_through_all_nodes_at_once_all_count() {
             let cluster = &cluster;
             scope.spawn(move || {
                 let bytes: Vec<u8> = (0..500).flat_map(|_| encode(&["INCR", "together"])).collect();
-                let told = pipelined(&mut cluster.resp(at % 3 + 1), bytes, 500);
-                assert!(told.iter().all(|answer| answer.starts_with(':')), "{told:?}");
+                let actual = pipelined(&mut cluster.resp(at % 3 + 1), bytes, 500);
+                assert!(actual.iter().all(|answer| answer.starts_with(':')), "{actual:?}");
             });
         }
     });
@@ -94,7 +94,7 @@ fn commands_over_several_keys_keep_their_place_too() {
 }
 
 #[test]
-fn what_looks_at_the_connection_waits_for_what_came_before() {
+fn barrier_commands_wait_for_earlier_commands() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(2);
     resp.send(b"SET before 1\r\nWAIT 1 0\r\nSET before 2\r\nTW.RECEIPT\r\nGET before\r\nQUIT\r\nSET before 3\r\n");
@@ -105,7 +105,7 @@ fn what_looks_at_the_connection_waits_for_what_came_before() {
     assert!(resp.reply().contains("needed, :2"));
     assert_eq!(resp.reply(), "2");
     assert_eq!(resp.reply(), "+OK");
-    assert_eq!(resp.reply(), "(end)", "what comes after QUIT is not read");
+    assert_eq!(resp.reply(), "(end)", "commands after QUIT are ignored");
     assert_eq!(cluster.resp(1).line("GET before"), "2");
 }
 
@@ -136,7 +136,7 @@ fn a_client_that_sends_everything_before_it_reads() {
     };
     // 20 MB in each direction is more than the socket buffers hold.
     let bytes: Vec<u8> = (0..2_000).flat_map(pair).collect();
-    resp.sender().write_all(&bytes).expect("all is taken");
+    resp.sender().write_all(&bytes).expect("the node reads all input");
     for at in 0..2_000 {
         assert_eq!(resp.reply(), "+OK", "{at}");
         assert!(resp.reply() == value, "{at}");
@@ -144,7 +144,7 @@ fn a_client_that_sends_everything_before_it_reads() {
 }
 
 #[test]
-fn commands_can_be_typed() {
+fn inline_commands() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(1);
     for (line, answer) in [

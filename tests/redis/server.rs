@@ -52,8 +52,8 @@ fn the_connection() {
 fn hello_chooses_the_protocol() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(1);
-    let told = resp.line("HELLO");
-    assert!(told.starts_with("[server, redis, version, 7.") && told.contains("proto, :2"), "{told}");
+    let actual = resp.line("HELLO");
+    assert!(actual.starts_with("[server, redis, version, 7.") && actual.contains("proto, :2"), "{actual}");
     assert_eq!(resp.line("HELLO 4"), "-NOPROTO unsupported protocol version");
     assert_eq!(resp.line("HELLO x"), "-ERR Protocol version is not an integer or out of range");
     assert_eq!(resp.line("HELLO 2 FOO"), "-ERR Syntax error in HELLO option 'FOO'");
@@ -84,7 +84,7 @@ fn answers_can_be_switched_off() {
 }
 
 #[test]
-fn commands_tell_where_their_keys_are() {
+fn command_reports_key_positions() {
     let cluster = Cluster::shared();
     cluster.check_table(&[
         ("COMMAND GETKEYS GET a", "list: a"),
@@ -108,7 +108,7 @@ fn commands_tell_where_their_keys_are() {
 }
 
 #[test]
-fn info_tells_what_tools_look_for() {
+fn info_has_the_fields_that_tools_read() {
     let cluster = Cluster::shared();
     let info = cluster.redis_cli(1, &["INFO"], "");
     for line in ["redis_version:7.", "redis_mode:cluster", "role:master", "cluster_enabled:1", "# Server", "# Clients"]
@@ -124,14 +124,17 @@ fn info_tells_what_tools_look_for() {
 }
 
 #[test]
-fn the_layout_in_the_words_of_redis_cluster() {
+fn cluster_commands_describe_the_layout() {
     let cluster = Cluster::shared();
     cluster.check_table(&[
         ("CLUSTER KEYSLOT foo", "(integer) 12182"),
         ("CLUSTER KEYSLOT {foo}bar", "(integer) 12182"),
         ("CLUSTER KEYSLOT", "(error) ERR wrong number of arguments for 'cluster|keyslot' command"),
         ("CLUSTER FOO", "(error) ERR unknown subcommand 'FOO'. Try CLUSTER HELP."),
-        ("CLUSTER MEET 127.0.0.1 1", "starts: (error) ERR CLUSTER MEET is not supported: who owns what is the layout"),
+        (
+            "CLUSTER MEET 127.0.0.1 1",
+            "starts: (error) ERR CLUSTER MEET is not supported: slot ownership is fixed by the layout",
+        ),
         ("CLUSTER COUNTKEYSINSLOT 1", "starts: (error) ERR keys are not indexed by slot"),
     ]);
     let mut ids = BTreeSet::new();
@@ -161,7 +164,7 @@ fn the_layout_in_the_words_of_redis_cluster() {
                 assert_eq!(lines.next(), Some("127.0.0.1"));
                 owners.push(lines.next().expect("a port").to_owned());
                 assert_eq!(lines.next().map(str::len), Some(40));
-                assert_eq!(lines.next(), Some(""), "no more is told of a node");
+                assert_eq!(lines.next(), Some(""), "a node entry has no further fields");
             }
         }
         assert_eq!(next, 16_384);
@@ -171,7 +174,7 @@ fn the_layout_in_the_words_of_redis_cluster() {
         assert_eq!(shards.lines().filter(|line| *line == "online").count(), 9);
     }
     assert_eq!(ids.len(), 3);
-    assert_eq!(masters.len(), 1, "all tell the same");
+    assert_eq!(masters.len(), 1, "all nodes report the same map");
 }
 
 #[test]
@@ -182,8 +185,8 @@ fn a_transaction_is_answered_to_its_end_and_nothing_of_it_is_done() {
     let reason = "MULTI is not supported: a transaction needs one order for all its keys";
     assert_eq!(resp.reply(), "+OK");
     for start in ["-ERR", "-ERR", "-EXECABORT Transaction discarded:"] {
-        let told = resp.reply();
-        assert!(told.starts_with(&format!("{start} {reason}")), "{told}");
+        let actual = resp.reply();
+        assert!(actual.starts_with(&format!("{start} {reason}")), "{actual}");
     }
     assert_eq!(resp.reply(), "(nil)");
     cluster.check_table(&[
@@ -194,7 +197,7 @@ fn a_transaction_is_answered_to_its_end_and_nothing_of_it_is_done() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_with_the_reason() {
+fn unsupported_commands_are_rejected_with_the_reason() {
     let mut table = Vec::new();
     for (commands, reason) in [
         (&["WATCH %k", "UNWATCH"][..], "a transaction needs one order for all its keys"),
@@ -218,7 +221,7 @@ fn what_cannot_be_kept_is_refused_with_the_reason() {
             table.push((*command, format!("starts: (error) ERR {name} is not supported: {reason}")));
         }
     }
-    let table: Vec<(&str, &str)> = table.iter().map(|(command, told)| (*command, told.as_str())).collect();
+    let table: Vec<(&str, &str)> = table.iter().map(|(command, actual)| (*command, actual.as_str())).collect();
     let cluster = Cluster::shared();
     cluster.check_table(&table);
     cluster.check_alive();

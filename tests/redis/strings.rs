@@ -93,7 +93,7 @@ fn set_with_expiry() {
 }
 
 #[test]
-fn what_expires_is_gone_at_every_node() {
+fn an_expired_key_is_gone_on_every_node() {
     let cluster = Cluster::shared();
     assert_eq!(cluster.resp(1).line("SET soon:a v PX 300"), "+OK");
     assert_eq!(cluster.resp(2).line("TW.WITH WRITE all -- SADD soon:b m"), ":1");

@@ -42,7 +42,7 @@ fn consistency_of_a_connection() {
             "list: read quorum write quorum durable none zones (integer)1 owners no timeout (integer)2000",
         ),
     ];
-    Cluster::shared().check_table_as_it_begins("chosen:", table);
+    Cluster::shared().check_table_at_default_level("chosen:", table);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn consistency_of_a_command() {
 }
 
 #[test]
-fn receipts_tell_what_was_achieved() {
+fn receipts_describe_the_last_command() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(2);
     assert_eq!(resp.line("TW.RECEIPT"), "(nil)");
@@ -90,10 +90,10 @@ fn receipts_tell_what_was_achieved() {
 #[test]
 fn every_node_knows_where_a_key_lives() {
     let cluster = Cluster::shared();
-    let told: Vec<String> = (1..=3).map(|number| cluster.resp(number).line("TW.WHERE foo")).collect();
-    assert!(told[0].starts_with("[slot, :12182, partition, :761, layout, :1, nodes, [[node, n"), "{}", told[0]);
-    assert_eq!(told[0].matches("kind, owner, up, :1").count(), 3, "{}", told[0]);
-    assert!(told.iter().all(|other| *other == told[0]), "{told:#?}");
+    let actual: Vec<String> = (1..=3).map(|number| cluster.resp(number).line("TW.WHERE foo")).collect();
+    assert!(actual[0].starts_with("[slot, :12182, partition, :761, layout, :1, nodes, [[node, n"), "{}", actual[0]);
+    assert_eq!(actual[0].matches("kind, owner, up, :1").count(), 3, "{}", actual[0]);
+    assert!(actual.iter().all(|other| *other == actual[0]), "{actual:#?}");
     cluster.check_table(&[("TW.WHERE", "(error) ERR wrong number of arguments for 'tw.where' command")]);
 }
 
@@ -105,17 +105,17 @@ fn siblings_appear_and_are_joined() {
     // Neither write has seen the other.
     nodes[0].line("TW.PUT cart apple");
     nodes[1].line("TW.PUT cart pear");
-    let told = nodes[2].line("TW.GET cart");
-    assert!(told.starts_with("[[apple, pear], ") || told.starts_with("[[pear, apple], "), "{told}");
+    let actual = nodes[2].line("TW.GET cart");
+    assert!(actual.starts_with("[[apple, pear], ") || actual.starts_with("[[pear, apple], "), "{actual}");
     // A write replaces only the siblings that its context covers.
-    let context = |told: &str| told.rsplit_once(", ").expect("a context").1.trim_end_matches(']').to_owned();
-    let seen = context(&told);
+    let context = |actual: &str| actual.rsplit_once(", ").expect("a context").1.trim_end_matches(']').to_owned();
+    let seen = context(&actual);
     nodes[1].line(&format!("TW.PUT cart fruit CONTEXT {seen}"));
     assert!(nodes[0].line("TW.GET cart").starts_with("[[fruit], "));
     nodes[2].line(&format!("TW.PUT cart salad CONTEXT {seen}"));
-    let told = nodes[0].line("TW.GET cart");
-    assert!(told.starts_with("[[fruit, salad], ") || told.starts_with("[[salad, fruit], "), "{told}");
-    nodes[2].line(&format!("TW.PUT cart meal CONTEXT {}", context(&told)));
+    let actual = nodes[0].line("TW.GET cart");
+    assert!(actual.starts_with("[[fruit, salad], ") || actual.starts_with("[[salad, fruit], "), "{actual}");
+    nodes[2].line(&format!("TW.PUT cart meal CONTEXT {}", context(&actual)));
     assert!(nodes[1].line("TW.GET cart").starts_with("[[meal], "));
     // A delete removes all siblings that it has seen.
     assert_eq!(nodes[1].line("DEL cart"), ":1");
@@ -139,14 +139,14 @@ fn siblings_appear_and_are_joined() {
 }
 
 #[test]
-fn the_same_id_counts_once_through_whatever_node() {
+fn an_operation_id_is_applied_once_through_any_node() {
     let cluster = Cluster::shared();
     let mut nodes = [cluster.resp(1), cluster.resp(2), cluster.resp(3)];
     for key in 0..20 {
         let id = op_id();
         for at in 0..4 {
-            let told = nodes[(key + at) % 3].line(&format!("TW.ID {id} -- INCRBY once:{key} 5"));
-            assert_eq!(told, ":5", "sent {} times", at + 1);
+            let actual = nodes[(key + at) % 3].line(&format!("TW.ID {id} -- INCRBY once:{key} 5"));
+            assert_eq!(actual, ":5", "sent {} times", at + 1);
         }
         assert_eq!(nodes[key % 3].line(&format!("GET once:{key}")), "5");
     }
@@ -155,7 +155,7 @@ fn the_same_id_counts_once_through_whatever_node() {
     assert_eq!(nodes[1].line("SREM once:s m"), ":1");
     assert_eq!(nodes[2].line(&format!("TW.ID {id} -- SADD once:s m")), ":0", "it was done once, and removed since");
     assert!(nodes[2].line("TW.RECEIPT").contains("duplicate, :1"));
-    // Another id is another increment, whatever wraps it.
+    // A different ID is a new increment, in any order of prefixes.
     assert_eq!(nodes[0].line(&format!("TW.WITH WRITE all -- TW.ID {} -- INCR once:w", op_id())), ":1");
     assert_eq!(nodes[1].line(&format!("TW.ID {} -- TW.WITH WRITE all -- INCR once:w", op_id())), ":2");
     // A multi-key command is deduplicated for each key.

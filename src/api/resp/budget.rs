@@ -95,14 +95,14 @@ pub fn values_that_fit(value_bytes_max: usize) -> usize {
 
 pub fn too_large() -> Frame {
     Frame::error(format!(
-        "ERR the answer would take over {ENTRIES_MAX} entries or {BYTES_MAX} bytes: ask for less at once, or page by page \
+        "ERR the reply would exceed {ENTRIES_MAX} entries or {BYTES_MAX} bytes: request less at once, or read in pages \
          (SSCAN, HSCAN)"
     ))
 }
 
 /// Returns `answer`, or an error if its encoding would exceed [`BYTES_MAX`]. Used for replies that repeat values: the
 /// copies share memory until they are encoded, so counting the bytes read underestimates the size.
-pub fn judged(answer: Frame) -> Frame {
+pub fn check_size(answer: Frame) -> Frame {
     if written_bytes(&answer) > BYTES_MAX { too_large() } else { answer }
 }
 
@@ -114,6 +114,10 @@ fn written_bytes(frame: &Frame) -> usize {
     }
 }
 
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::check_size as judged;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,13 +125,13 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn what_is_under_way_always_fits() {
+    fn responses_in_flight_always_fit_the_budget() {
         let budget = Budget::new(8 * MIB, Arc::default());
         assert_eq!(budget.room_for(&Op::Get), 32);
-        assert!(budget.room_for(&Op::Exists) > 1_000_000, "what brings next to nothing is not held up");
+        assert!(budget.room_for(&Op::Exists) > 1_000_000, "tiny responses are not throttled");
         budget.take_reply(&Reply::Value(Some(vec![0; 8 * MIB].into())));
         assert_eq!(budget.room_for(&Op::Get), 31);
-        assert!(budget.take(1, 248 * MIB), "just as much as may be");
+        assert!(budget.take(1, 248 * MIB), "exactly at the limit");
         assert_eq!(budget.room_for(&Op::Get), 0);
         assert!(!budget.take(1, 1) && budget.is_spent());
     }
@@ -141,11 +145,11 @@ mod tests {
         budget.take_reply(&small);
         assert!(budget.room_for(&Op::Get) > 4_000);
         budget.take_reply(&Reply::Value(Some(vec![0; 4 * MIB].into())));
-        assert_eq!(budget.room_for(&Op::Get), 31, "there are large ones among them");
+        assert_eq!(budget.room_for(&Op::Get), 31, "one large value raises the estimate");
     }
 
     #[test]
-    fn many_small_entries_are_too_many_too() {
+    fn the_entry_count_is_limited() {
         let budget = Budget::new(1, Arc::default());
         assert!(budget.take(ENTRIES_MAX, 0));
         budget.take_reply(&Reply::Values(vec![None]));
@@ -153,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_judged_by_what_it_becomes() {
+    fn a_reply_is_limited_by_its_encoded_size() {
         let value = Bytes::from(vec![0; MIB]);
         let answer = |count| Frame::Array(vec![Frame::Bulk(value.clone()); count]);
-        assert!(judged(answer(256)) == answer(256));
-        assert!(judged(answer(257)) == too_large());
-        assert!(judged(Frame::Array(vec![answer(200), answer(57)])) == too_large());
+        assert!(check_size(answer(256)) == answer(256));
+        assert!(check_size(answer(257)) == too_large());
+        assert!(check_size(Frame::Array(vec![answer(200), answer(57)])) == too_large());
     }
 }

@@ -26,17 +26,18 @@ use tokio::sync::watch;
 use tokio::task::unconstrained;
 use tokio::time::Sleep;
 
-use crate::api::door::Door;
-use crate::api::resp::ahead::Ahead;
+use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
+use crate::api::resp::dispatch::{self, Prepared, Resolved};
 use crate::api::resp::execute::{Done, execute, request};
 use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::letters::{Delivered, IDLE_LETTERS, Letter, Letters};
+use crate::api::resp::mailbox::{Delivered, IDLE_CAPACITY, Mailbox, PendingReply};
+use crate::api::resp::paged_read;
 use crate::api::resp::parser::Parser;
-use crate::api::resp::plan::{Plan, Terms};
+use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::queue::Queue;
-use crate::api::resp::session::{self, Client, ReplyMode, Resolved, Server, Session};
-use crate::api::resp::whole;
+use crate::api::resp::read_ahead::ReadAhead;
+use crate::api::resp::session::{Client, ReplyMode, Server, Session};
 use crate::data::consistency::Receipt;
 use crate::data::op::{RequestError, Response};
 use crate::host::clock;
@@ -46,49 +47,49 @@ use crate::host::reply::HungUp;
 const OUT_BYTES_HIGH: usize = 1 << 20;
 /// The unsent output limit before authentication. It is small because unauthenticated clients can open every
 /// connection.
-const STRANGER_OUT_BYTES_HIGH: usize = 4 << 10;
+const UNAUTHENTICATED_OUT_BYTES_HIGH: usize = 4 << 10;
 /// Maximum number of unanswered commands before authentication.
-const STRANGER_PIPELINE_MAX: usize = 8;
+const UNAUTHENTICATED_PIPELINE_MAX: usize = 8;
 /// Limit on the expected total size of the replies to commands in flight, estimated from recent replies.
-const UNDER_WAY_BYTES_MAX: usize = 64 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 /// Total size of queued commands above which no more are parsed. Writes to one key wait for each other while holding
 /// their values.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// How long a client's FIN can trail its last data after a partition: one round trip plus a delayed ACK.
-const HANGS_UP_WITHIN: Duration = Duration::from_millis(100);
+const FIN_DELAY_MAX: Duration = Duration::from_millis(100);
 /// An outage shorter than this is treated as a brief stall in which the network lost no packets.
-const CUT_OFF_US: u64 = 1_000_000;
+const PARTITION_MIN_US: u64 = 1_000_000;
 /// Time after an outage within which the node has accepted every connection that was opened during the outage.
-const LET_IN_US: u64 = 100_000;
+const BACKLOG_DRAINED_US: u64 = 100_000;
 const READ_BYTES_MIN: usize = 1 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 
 /// How to send the reply to one command, captured when the command is parsed.
 #[derive(Clone, Copy)]
-struct Style {
+struct ReplyStyle {
     version: Version,
     silent: bool,
     /// Bytes the command adds to the queue size: its arguments, or its reply if the reply was available immediately.
     queue_bytes: usize,
 }
 
-struct Answer {
+struct QueuedReply {
     frame: Frame,
-    style: Style,
+    style: ReplyStyle,
     receipt: Option<(Receipt, usize)>,
     mutation: bool,
 }
 
 struct Work {
     plan: Plan,
-    terms: Terms,
-    style: Style,
+    terms: RequestOptions,
+    style: ReplyStyle,
 }
 
 /// The result of a command together with how to send its reply.
 struct Finished {
     done: Done,
-    style: Style,
+    style: ReplyStyle,
 }
 
 struct Connection<S> {
@@ -98,13 +99,13 @@ struct Connection<S> {
     parser: Parser,
     buffer: BytesMut,
     /// Input that follows `buffer`. Empty unless dispatching stopped at a limit.
-    ahead: Ahead,
+    read_ahead: ReadAhead,
     out: BytesMut,
-    queue: Queue<Work, Answer>,
-    /// Sum of `Style::queue_bytes` over all queued commands.
+    queue: Queue<Work, QueuedReply>,
+    /// Sum of `ReplyStyle::queue_bytes` over all queued commands.
     queue_bytes: usize,
     /// A barrier command that is waiting for all earlier commands to be answered.
-    held: Option<(Resolved, Style)>,
+    held: Option<(Resolved, ReplyStyle)>,
     /// True while a barrier command is in flight; later commands wait for it.
     exclusive: bool,
     /// True if dispatching stopped at a limit and not for lack of input.
@@ -116,23 +117,23 @@ struct Connection<S> {
     /// Size of the next read. Grows while reads fill the buffer.
     read_bytes: usize,
     /// Estimated reply size: a decaying maximum of recent replies.
-    answer_bytes: usize,
+    reply_estimate: usize,
     /// Timer that disconnects a client that has not authenticated in time.
-    patience: Option<Pin<Box<Sleep>>>,
+    auth_deadline: Option<Pin<Box<Sleep>>>,
     /// True if input has arrived since the last check for commands abandoned during an outage.
-    heard: bool,
+    has_new_input: bool,
     /// Start time of the last node outage for which that check was made.
-    away_us: Option<u64>,
+    checked_outage_us: Option<u64>,
 }
 
 /// Serves one connection until it closes or fails, or until `stop` becomes true. On `stop`, commands in flight are
 /// still answered.
-pub async fn run<S, D>(stream: S, door: D, server: Arc<Server>, client: Arc<Client>, mut stop: watch::Receiver<bool>)
+pub async fn run<S, B>(stream: S, backend: B, server: Arc<Server>, client: Arc<Client>, mut stop: watch::Receiver<bool>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
-    D: Door,
+    B: Backend,
 {
-    let ahead = Ahead::new(server.clone(), client.clone());
+    let read_ahead = ReadAhead::new(server.clone(), client.clone());
     let session = Session::new(client, &server.options);
     let mut connection = Connection {
         stream,
@@ -140,7 +141,7 @@ where
         server,
         session,
         buffer: BytesMut::new(),
-        ahead,
+        read_ahead,
         out: BytesMut::new(),
         queue: Queue::default(),
         queue_bytes: 0,
@@ -150,81 +151,85 @@ where
         ended: false,
         unflushed: false,
         read_bytes: READ_BYTES_MIN,
-        answer_bytes: UNDER_WAY_BYTES_MAX / 64,
-        patience: None,
-        heard: false,
+        reply_estimate: IN_FLIGHT_BYTES_MAX / 64,
+        auth_deadline: None,
+        has_new_input: false,
         // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
-        away_us: door.last_away().filter(|away| away.over_us >= LET_IN_US).map(|away| away.since_us),
+        checked_outage_us: backend
+            .last_away()
+            .filter(|outage| outage.over_us >= BACKLOG_DRAINED_US)
+            .map(|outage| outage.since_us),
     };
-    let news = stop.clone();
+    let stop_changes = stop.clone();
     // A dropped sender also means stop. Polling this future takes a lock shared by all connections, so it is polled
     // once to register the waker and afterwards only when the channel has changed.
     let mut stopping = pin!(unconstrained(async move {
         let _ = stop.wait_for(|stop| *stop).await;
     }));
-    let (mut listens, mut stopped) = (false, false);
+    let (mut registered, mut stopped) = (false, false);
     let hung_up = Arc::<HungUp>::default();
-    let mut running = Running {
-        letters: Letters::new(hung_up.clone()),
+    let mut in_flight = InFlight {
+        mailbox: Mailbox::new(hung_up.clone()),
         futures: FuturesUnordered::new(),
         value_bytes_max: connection.server.options.value_size_max,
         hung_up,
         answered_us: 0,
-        door: &door,
+        backend: &backend,
     };
-    let (mut come, mut started) = (Vec::new(), Vec::new());
+    let (mut delivered, mut started) = (Vec::new(), Vec::new());
     let mut waited = false;
     loop {
-        if std::mem::take(&mut connection.heard) && connection.is_given_up(&door).await {
-            running.hung_up.give_up();
+        if std::mem::take(&mut connection.has_new_input) && connection.was_abandoned(&backend).await {
+            in_flight.hung_up.give_up();
         }
-        connection.dispatch(&door, &mut started);
-        started.drain(..).for_each(|(ticket, work)| running.start(ticket, work));
-        connection.settle();
-        if running.is_empty() && come.capacity().max(started.capacity()) > IDLE_LETTERS {
-            (come, started) = (Vec::new(), Vec::new());
+        connection.dispatch(&backend, &mut started);
+        started.drain(..).for_each(|(ticket, work)| in_flight.start(ticket, work));
+        connection.encode_replies();
+        if in_flight.is_empty() && delivered.capacity().max(started.capacity()) > IDLE_CAPACITY {
+            (delivered, started) = (Vec::new(), Vec::new());
         }
         if connection.is_over() {
             break;
         }
         if connection.ended {
-            running.give_up();
+            in_flight.give_up();
         }
-        if connection.can_go_on() {
+        if connection.can_resume() {
             tokio::task::yield_now().await;
             continue;
         }
         // More responses of the same batch are probably about to arrive. Yield once so that they share this write.
-        if !waited && !connection.out.is_empty() && connection.out.len() < OUT_BYTES_HIGH && !running.is_empty() {
+        if !waited && !connection.out.is_empty() && connection.out.len() < OUT_BYTES_HIGH && !in_flight.is_empty() {
             waited = true;
             tokio::task::yield_now().await;
         }
         let alive = poll_fn(|context| {
-            if connection.poll_patience(context).is_ready() {
+            if connection.poll_auth_deadline(context).is_ready() {
                 return Poll::Ready(false);
             }
             let mut progress = false;
-            running.letters.take(context, &mut come);
-            for delivered in come.drain(..) {
-                connection.finish(answered(delivered, &door), &mut started);
+            in_flight.mailbox.take(context, &mut delivered);
+            for response in delivered.drain(..) {
+                connection.finish(answered(response, &backend), &mut started);
                 progress = true;
             }
-            while !running.futures.is_empty()
-                && let Poll::Ready(Some(finished)) = running.futures.poll_next_unpin(context)
+            while !in_flight.futures.is_empty()
+                && let Poll::Ready(Some(finished)) = in_flight.futures.poll_next_unpin(context)
             {
                 connection.finish(finished, &mut started);
                 progress = true;
             }
             // Reading the clock has a cost, and the time is needed only while commands are in flight.
-            if progress && !running.is_empty() {
-                running.answered_us = clock::mono_us();
+            if progress && !in_flight.is_empty() {
+                in_flight.answered_us = clock::mono_us();
             }
-            started.drain(..).for_each(|(ticket, work)| running.start(ticket, work));
+            started.drain(..).for_each(|(ticket, work)| in_flight.start(ticket, work));
             if progress {
                 return Poll::Ready(true);
             }
-            let has_news = !std::mem::replace(&mut listens, true) || !matches!(news.has_changed(), Ok(false));
-            if !stopped && has_news && stopping.as_mut().poll(context).is_ready() {
+            let has_changed =
+                !std::mem::replace(&mut registered, true) || !matches!(stop_changes.has_changed(), Ok(false));
+            if !stopped && has_changed && stopping.as_mut().poll(context).is_ready() {
                 stopped = true;
                 connection.session.closing = true;
                 return Poll::Ready(true);
@@ -247,9 +252,9 @@ where
 }
 
 /// The commands that one connection has in flight.
-struct Running<'a, F, D: Door> {
+struct InFlight<'a, F, B: Backend> {
     /// Receives the responses to single-request commands.
-    letters: Letters<Style>,
+    mailbox: Mailbox<ReplyStyle>,
     futures: FuturesUnordered<F>,
     /// Maximum size of a stored value.
     value_bytes_max: usize,
@@ -258,57 +263,57 @@ struct Running<'a, F, D: Door> {
     /// Monotonic time at which the client began its current wait: the last response, or the first command after an idle
     /// period.
     answered_us: u64,
-    door: &'a D,
+    backend: &'a B,
 }
 
-impl<F, D: Door> Running<'_, F, D> {
+impl<F, B: Backend> InFlight<'_, F, B> {
     fn is_empty(&self) -> bool {
-        self.letters.is_empty() && self.futures.is_empty()
+        self.mailbox.is_empty() && self.futures.is_empty()
     }
 
     fn give_up(&self) {
         let since_us = (!self.is_empty()).then_some(self.answered_us);
         if self.hung_up.begin(since_us) && since_us.is_some() {
-            self.door.left();
+            self.backend.left();
         }
     }
 }
 
-impl<F, D: Door> Drop for Running<'_, F, D> {
+impl<F, B: Backend> Drop for InFlight<'_, F, B> {
     fn drop(&mut self) {
         self.give_up();
     }
 }
 
-impl<D: Door> Running<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, D> {
+impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B> {
     fn start(&mut self, ticket: u64, work: Work) {
         if self.is_empty() {
             self.answered_us = clock::mono_us();
         }
-        let door = self.door;
+        let backend = self.backend;
         let Work { plan, terms, style } = work;
         match plan {
-            Plan::One(key, op, shape) if !whole::is_whole(&op) => {
+            Plan::One(key, op, shape) if !paged_read::is_whole(&op) => {
                 let mutation = !op.is_read();
-                let reply = self.letters.send(Letter { ticket, shape, style, mutation });
+                let reply = self.mailbox.send(PendingReply { ticket, shape, style, mutation });
                 if mutation && terms.op_id.is_none() && self.hung_up.has_given_up() {
                     let result = Err(RequestError::given_up());
                     return reply.answer(Response { result, receipt: Receipt::default() });
                 }
-                door.submit_with(request(door, key, op, &terms, 0), reply);
+                backend.submit_with(request(backend, key, op, &terms, 0), reply);
             }
             plan => {
-                let (door, budget) = (door.clone(), Budget::new(self.value_bytes_max, self.hung_up.clone()));
-                let done = async move { Finished { done: execute(door, ticket, plan, terms, budget).await, style } };
+                let (backend, budget) = (backend.clone(), Budget::new(self.value_bytes_max, self.hung_up.clone()));
+                let done = async move { Finished { done: execute(backend, ticket, plan, terms, budget).await, style } };
                 self.futures.push(Box::pin(done));
             }
         }
     }
 }
 
-fn answered<D: Door>((letter, response): Delivered<Style>, door: &D) -> Finished {
-    let Letter { ticket, shape, style, mutation } = letter;
-    let response = response.unwrap_or_else(|| door.lost(mutation));
+fn answered<B: Backend>((pending, response): Delivered<ReplyStyle>, backend: &B) -> Finished {
+    let PendingReply { ticket, shape, style, mutation } = pending;
+    let response = response.unwrap_or_else(|| backend.lost(mutation));
     let receipt = Some((response.receipt, 1));
     Finished { done: Done { ticket, frame: shape.frame(response.result), receipt, mutation }, style }
 }
@@ -317,16 +322,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if the latest input was sent during an outage of this node by a client that has since disconnected.
     ///
     /// That client may have retried on another node and written again; executing the old command now would overwrite
-    /// the newer write. A client that is still connected is delayed by at most [`HANGS_UP_WITHIN`], once per outage.
-    async fn is_given_up<D: Door>(&mut self, door: &D) -> bool {
-        let Some(away) = door.last_away() else { return false };
-        let since_us = Some(away.since_us);
-        if self.away_us.replace(away.since_us) == since_us {
+    /// the newer write. A client that is still connected is delayed by at most [`FIN_DELAY_MAX`], once per outage.
+    async fn was_abandoned<B: Backend>(&mut self, backend: &B) -> bool {
+        let Some(outage) = backend.last_away() else { return false };
+        let since_us = Some(outage.since_us);
+        if self.checked_outage_us.replace(outage.since_us) == since_us {
             return false;
         }
         // After a partition the retransmitted data arrives first, and the FIN follows only once that data is
         // acknowledged.
-        let wait = if away.lasted_us >= CUT_OFF_US { HANGS_UP_WITHIN } else { Duration::ZERO };
+        let wait = if outage.lasted_us >= PARTITION_MIN_US { FIN_DELAY_MAX } else { Duration::ZERO };
         let ends = unconstrained(poll_fn(|context| {
             while self.buffer.len() < READ_BYTES_MAX {
                 match ready!(self.poll_read(context)) {
@@ -340,7 +345,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Starts the complete commands in the buffer until a limit is reached.
-    fn dispatch<D: Door>(&mut self, door: &D, started: &mut Vec<(u64, Work)>) {
+    fn dispatch<B: Backend>(&mut self, backend: &B, started: &mut Vec<(u64, Work)>) {
         self.blocked = false;
         let mut count = 0;
         while !self.session.closing {
@@ -349,35 +354,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 break;
             }
             if let Some((resolved, style)) = self.held.take() {
-                self.run_command(resolved, style, door, started);
+                self.run_command(resolved, style, backend, started);
                 count += 1;
                 continue;
             }
             match self.parser.next(&mut self.buffer, self.session.authenticated) {
                 Ok(Some(command)) => {
                     let queue_bytes = command.weight();
-                    let style = Style { version: self.session.version, silent: self.is_silent(), queue_bytes };
-                    match session::resolve(command, &self.session, door) {
+                    let style = ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes };
+                    match dispatch::resolve(command, &self.session, backend) {
                         Ok(resolved) if resolved.is_barrier() && !self.queue.is_empty() => {
                             self.held = Some((resolved, style));
                         }
                         Ok(resolved) => {
-                            self.run_command(resolved, style, door, started);
+                            self.run_command(resolved, style, backend, started);
                             count += 1;
                         }
                         Err(refusal) => {
                             self.session.reply_mode.skipped();
-                            self.answer(session::refused(refusal), style);
+                            self.answer(Frame::Error(refusal), style);
                         }
                     }
                 }
                 Ok(None) => {
-                    if !self.ahead.give(&mut self.buffer) {
+                    if !self.read_ahead.give(&mut self.buffer) {
                         break;
                     }
                 }
                 Err(error) => {
-                    let style = Style { version: self.session.version, silent: false, queue_bytes: 0 };
+                    let style = ReplyStyle { version: self.session.version, silent: false, queue_bytes: 0 };
                     self.answer(Frame::error(error.to_string()), style);
                     self.session.closing = true;
                 }
@@ -385,35 +390,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if count > 0 {
             self.server.commands_total.fetch_add(count, Ordering::Relaxed);
-            self.session.client.active_ms.store(door.wall_ms(), Ordering::Relaxed);
+            self.session.client.active_ms.store(backend.wall_ms(), Ordering::Relaxed);
         }
         if self.session.closing {
             self.buffer = BytesMut::new();
-            self.ahead.clear();
+            self.read_ahead.clear();
         }
     }
 
     fn is_full(&self) -> bool {
         let pipeline_max = self.server.options.pipeline_max.max(1);
         let pipeline_max =
-            if self.session.authenticated { pipeline_max } else { pipeline_max.min(STRANGER_PIPELINE_MAX) };
+            if self.session.authenticated { pipeline_max } else { pipeline_max.min(UNAUTHENTICATED_PIPELINE_MAX) };
         self.exclusive
             || (self.held.is_some() && !self.queue.is_empty())
             || self.queue.len() >= pipeline_max
             || self.out.len() >= self.out_bytes_high()
             || self.queue_bytes >= QUEUE_BYTES_MAX
-            || (!self.queue.is_empty() && self.queue.len().saturating_mul(self.answer_bytes) >= UNDER_WAY_BYTES_MAX)
+            || (!self.queue.is_empty() && self.queue.len().saturating_mul(self.reply_estimate) >= IN_FLIGHT_BYTES_MAX)
     }
 
     fn out_bytes_high(&self) -> usize {
-        if self.session.authenticated { OUT_BYTES_HIGH } else { STRANGER_OUT_BYTES_HIGH }
+        if self.session.authenticated { OUT_BYTES_HIGH } else { UNAUTHENTICATED_OUT_BYTES_HIGH }
     }
 
     /// Returns true if dispatching can resume although there is no output to write.
     ///
     /// This happens when suppressed replies (`CLIENT REPLY`) leave the queue. No event would wake the task then: no
     /// response is due, and the stream is not read while commands are waiting.
-    fn can_go_on(&self) -> bool {
+    fn can_resume(&self) -> bool {
         self.blocked && self.out.is_empty() && !self.is_full()
     }
 
@@ -428,9 +433,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn run_command<D: Door>(&mut self, resolved: Resolved, mut style: Style, door: &D, started: &mut Vec<(u64, Work)>) {
+    fn run_command<B: Backend>(
+        &mut self,
+        resolved: Resolved,
+        mut style: ReplyStyle,
+        backend: &B,
+        started: &mut Vec<(u64, Work)>,
+    ) {
         let barrier = resolved.is_barrier();
-        let prepared = session::prepare(resolved, &mut self.session, &self.server, door);
+        let prepared = dispatch::prepare(resolved, &mut self.session, &self.server, backend);
         // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {
@@ -440,9 +451,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ReplyMode::Skipping => self.session.reply_mode.skipped(),
         }
         match prepared {
-            Err(refusal) => self.answer(session::refused(refusal), style),
-            Ok(session::Prepared { plan: Plan::Now(frame), .. }) => self.answer(frame, style),
-            Ok(session::Prepared { plan, terms }) => {
+            Err(refusal) => self.answer(Frame::Error(refusal), style),
+            Ok(Prepared { plan: Plan::Now(frame), .. }) => self.answer(frame, style),
+            Ok(Prepared { plan, terms }) => {
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;
@@ -451,25 +462,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn answer(&mut self, frame: Frame, mut style: Style) {
+    fn answer(&mut self, frame: Frame, mut style: ReplyStyle) {
         style.queue_bytes = frame.weight();
         self.queue_bytes += style.queue_bytes;
-        self.queue.push_answer(Answer { frame, style, receipt: None, mutation: false });
+        self.queue.push_answer(QueuedReply { frame, style, receipt: None, mutation: false });
     }
 
     /// Records a finished command and appends the commands that it unblocks to `started`.
     fn finish(&mut self, finished: Finished, started: &mut Vec<(u64, Work)>) {
         let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
         let weight = frame.weight();
-        self.answer_bytes = weight.max(self.answer_bytes - self.answer_bytes / 8);
-        let answer = Answer { frame, style, receipt, mutation };
+        self.reply_estimate = weight.max(self.reply_estimate - self.reply_estimate / 8);
+        let answer = QueuedReply { frame, style, receipt, mutation };
         self.queue.finish(ticket, answer, |ticket, work| started.push((ticket, work)));
         // A barrier command is alone in the queue, so any finished command ends the barrier.
         self.exclusive = false;
     }
 
     /// Encodes the finished replies at the front of the queue into the output buffer.
-    fn settle(&mut self) {
+    fn encode_replies(&mut self) {
         while self.out.len() < self.out_bytes_high() {
             let Some(answer) = self.queue.pop() else { break };
             self.queue_bytes -= answer.style.queue_bytes;
@@ -491,15 +502,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Returns `Ready` when the authentication deadline has passed. The deadline restarts after `RESET`.
-    fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_auth_deadline(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.session.authenticated {
-            self.patience = None;
+            self.auth_deadline = None;
             return Poll::Pending;
         }
         let wait = self.server.options.stranger_wait;
-        let patience = self.patience.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait)));
-        ready!(patience.as_mut().poll(context));
-        tracing::debug!(peer = self.session.client.peer, "a RESP client gave no password in time");
+        let auth_deadline = self.auth_deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait)));
+        ready!(auth_deadline.as_mut().poll(context));
+        tracing::debug!(peer = self.session.client.peer, "closing a RESP connection that did not authenticate in time");
         Poll::Ready(())
     }
 
@@ -514,7 +525,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(count) => {
                     self.out.advance(count);
                     self.unflushed = true;
-                    self.ahead.moved();
+                    self.read_ahead.moved();
                     progress = true;
                 }
                 Poll::Pending => break,
@@ -536,7 +547,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.ended = true;
                     progress = true;
                 }
-                Poll::Ready(_) => (self.heard, progress) = (true, true),
+                Poll::Ready(_) => (self.has_new_input, progress) = (true, true),
                 Poll::Pending => {}
             }
         }
@@ -544,7 +555,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // buffer.
         let stuck = self.blocked && !self.out.is_empty() && !progress;
         if stuck && self.session.authenticated && !self.session.closing {
-            progress = self.ahead.poll_read(&mut self.stream, context)?.is_ready();
+            progress = self.read_ahead.poll_read(&mut self.stream, context)?.is_ready();
         }
         if progress { Poll::Ready(Ok(wrote)) } else { Poll::Pending }
     }
@@ -553,17 +564,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A large argument is read into one allocation that grows with the bytes received, not with the announced
         // length.
         let wanted = self.parser.wanted(self.buffer.len()).min(self.buffer.len().max(READ_BYTES_MAX));
-        let room = self.buffer.capacity() - self.buffer.len();
-        if room < wanted || room < self.read_bytes / 2 {
+        let spare = self.buffer.capacity() - self.buffer.len();
+        if spare < wanted || spare < self.read_bytes / 2 {
             self.buffer.reserve(wanted.max(self.read_bytes));
         }
-        let room = self.buffer.capacity() - self.buffer.len();
+        let spare = self.buffer.capacity() - self.buffer.len();
         let count = {
             let read = pin!(self.stream.read_buf(&mut self.buffer));
             ready!(read.poll(context))?
         };
         // Commands before authentication are short, so the read size does not grow for them.
-        if count >= room && self.read_bytes < READ_BYTES_MAX && self.session.authenticated {
+        if count >= spare && self.read_bytes < READ_BYTES_MAX && self.session.authenticated {
             self.read_bytes *= 4;
         } else if count < self.read_bytes / 8 && self.read_bytes > READ_BYTES_MIN {
             self.read_bytes /= 2;

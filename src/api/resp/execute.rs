@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::api::resp::budget::{self, Budget};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::glob::Effort;
-use crate::api::resp::plan::{Goal, Many, Part, Plan, Terms, Walk};
-use crate::api::resp::refusal::Refusal;
-use crate::api::resp::whole;
+use crate::api::resp::glob::Matcher;
+use crate::api::resp::paged_read;
+use crate::api::resp::plan::{Goal, KeyScan, Many, Part, Plan, RequestOptions};
 use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, Partition, hash64, mix64};
 use crate::data::op::{Key, Kind, Op, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
@@ -39,7 +39,13 @@ pub struct Done {
 }
 
 /// Runs a plan to completion. Most single-request plans bypass this function and use the connection's mailbox.
-pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms, budget: Budget) -> Done {
+pub async fn execute<B: Backend>(
+    backend: B,
+    ticket: u64,
+    mut plan: Plan,
+    terms: RequestOptions,
+    budget: Budget,
+) -> Done {
     let mut receipt: Option<(Receipt, usize)> = None;
     let mut mutation = false;
     let mut has_changed = false;
@@ -49,10 +55,10 @@ pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms
             Plan::Now(frame) => return Done { ticket, frame, receipt, mutation },
             Plan::One(key, op, shape) => {
                 mutation |= !op.is_read();
-                let response = submit(&door, (key, op), &terms, number, &budget).await;
+                let response = submit(&backend, (key, op), &terms, number, &budget).await;
                 number += 1;
-                weaken(&mut receipt, response.receipt);
-                Plan::Now(shape.frame(told(response.result, has_changed)))
+                keep_weaker(&mut receipt, response.receipt);
+                Plan::Now(shape.frame(with_command_outcome(response.result, has_changed)))
             }
             Plan::Many(many) => {
                 let Many { parts, join, .. } = *many;
@@ -63,20 +69,22 @@ pub async fn execute<D: Door>(door: D, ticket: u64, mut plan: Plan, terms: Terms
                 number += parts.len().max(1) as u64;
                 let mut results: Vec<Option<Part>> = Vec::new();
                 results.resize_with(parts.len(), || None);
-                for (at, response) in submit_all(&door, parts, &terms, first, &budget).await {
+                for (at, response) in submit_all(&backend, parts, &terms, first, &budget).await {
                     has_changed |= mutates[at] && may_have_changed(&response);
-                    weaken(&mut receipt, response.receipt);
+                    keep_weaker(&mut receipt, response.receipt);
                     results[at] = Some(response.result);
                 }
                 if budget.is_spent() {
                     Plan::Now(budget::too_large())
                 } else {
                     let parts = results.into_iter().map(|part| part.expect("submit_all answers every part"));
-                    join(parts.map(|part| told(part, has_changed)).collect())
+                    join(parts.map(|part| with_command_outcome(part, has_changed)).collect())
                 }
             }
-            Plan::Walk(walk) => Plan::Now(run_walk(&door, &walk, &terms, &budget).await.unwrap_or_else(Frame::Error)),
-            Plan::Status(shape) => Plan::Now(shape(door.status().await)),
+            Plan::Walk(key_scan) => {
+                Plan::Now(run_scan(&backend, &key_scan, &terms, &budget).await.unwrap_or_else(Frame::Error))
+            }
+            Plan::Status(shape) => Plan::Now(shape(backend.status().await)),
         };
     }
 }
@@ -90,13 +98,19 @@ fn may_have_changed(response: &Response) -> bool {
 }
 
 /// Changes a "not applied" error to "outcome unknown" if `has_changed` says that part of the command was applied.
-fn told(part: Part, has_changed: bool) -> Part {
+fn with_command_outcome(part: Part, has_changed: bool) -> Part {
     part.map_err(|error| if has_changed { error.in_part() } else { error })
 }
 
 /// Runs request `number` of a command. After the client disconnects, further `SPOP` steps are not started, because the
 /// removed members would be lost.
-async fn submit<D: Door>(door: &D, (key, op): (Key, Op), terms: &Terms, number: u64, budget: &Budget) -> Response {
+async fn submit<B: Backend>(
+    backend: &B,
+    (key, op): (Key, Op),
+    terms: &RequestOptions,
+    number: u64,
+    budget: &Budget,
+) -> Response {
     if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() {
         return Response { result: Err(RequestError::given_up()), receipt: Receipt::default() };
     }
@@ -105,15 +119,15 @@ async fn submit<D: Door>(door: &D, (key, op): (Key, Op), terms: &Terms, number: 
         let error = RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false };
         return Response { result: Err(error), receipt: Receipt::default() };
     }
-    whole::submit(door, request(door, key, op, terms, number), budget).await
+    paged_read::submit(backend, request(backend, key, op, terms, number), budget).await
 }
 
 /// Runs all requests, as many concurrently as the reply budget allows, and returns each response with its request's
 /// index. Returns early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
-async fn submit_all<D: Door>(
-    door: &D,
+async fn submit_all<B: Backend>(
+    backend: &B,
     parts: Vec<(Key, Op)>,
-    terms: &Terms,
+    terms: &RequestOptions,
     first: u64,
     budget: &Budget,
 ) -> Vec<(usize, Response)> {
@@ -127,7 +141,7 @@ async fn submit_all<D: Door>(
         if budget.is_spent() {
             return answers;
         }
-        running.push(async move { (at, submit(door, part, terms, first + at as u64, budget).await) });
+        running.push(async move { (at, submit(backend, part, terms, first + at as u64, budget).await) });
     }
     while let Some(answer) = running.next().await {
         answers.push(answer);
@@ -140,10 +154,10 @@ async fn submit_all<D: Door>(
 
 /// Builds request `number` of a command. Every write gets an operation ID: a new one, or one derived from the client's
 /// ID and `number`, so that a retried command uses the same IDs.
-pub fn request<D: Door>(door: &D, key: Key, op: Op, terms: &Terms, number: u64) -> Request {
+pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions, number: u64) -> Request {
     let (op_id, fresh, remember) = match (op.is_read(), terms.op_id) {
         (true, _) => (None, true, false),
-        (false, None) => (Some(door.op_id()), true, false),
+        (false, None) => (Some(backend.op_id()), true, false),
         (false, Some(given)) => (Some(if number == 0 { given } else { derived(given, number) }), false, true),
     };
     // A client that supplies an ID does not say whether this is its first attempt.
@@ -164,19 +178,24 @@ fn derived(id: OpId, number: u64) -> OpId {
 }
 
 /// Keeps the weaker of the two receipts and increments the request count.
-fn weaken(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
+fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     *kept = Some(match kept.take() {
         Some((receipt, count)) => (receipt.weaker(new), count + 1),
         None => (new, 1),
     });
 }
 
-async fn run_walk<D: Door>(door: &D, walk: &Walk, terms: &Terms, budget: &Budget) -> Result<Frame, Refusal> {
-    let partitions = door.layout().0.partitions;
-    match walk.goal {
-        Goal::Page { cursor, count } => page(door, walk, terms, partitions, cursor, count).await,
-        Goal::Any { seed } => any(door, terms, partitions, seed).await,
-        Goal::All | Goal::Count => everything(door, walk, terms, partitions, budget).await,
+async fn run_scan<B: Backend>(
+    backend: &B,
+    key_scan: &KeyScan,
+    terms: &RequestOptions,
+    budget: &Budget,
+) -> Result<Frame, Refusal> {
+    let partitions = backend.layout().0.partitions;
+    match key_scan.goal {
+        Goal::Page { cursor, count } => page(backend, key_scan, terms, partitions, cursor, count).await,
+        Goal::Any { seed } => any(backend, terms, partitions, seed).await,
+        Goal::All | Goal::Count => scan_everything(backend, key_scan, terms, partitions, budget).await,
     }
 }
 
@@ -193,22 +212,22 @@ fn resume(cursor: u64) -> (u64, Option<u64>) {
     (cursor >> CURSOR_HASH_BITS, (prefix << (64 - CURSOR_HASH_BITS)).checked_sub(1))
 }
 
-async fn page<D: Door>(
-    door: &D,
-    walk: &Walk,
-    terms: &Terms,
+async fn page<B: Backend>(
+    backend: &B,
+    key_scan: &KeyScan,
+    terms: &RequestOptions,
     partitions: u16,
     cursor: u64,
     count: u32,
 ) -> Result<Frame, Refusal> {
     let (start, mut after) = resume(cursor);
     let mut partition = u16::try_from(start).unwrap_or(u16::MAX);
-    let (mut found, mut effort) = (Vec::new(), Effort::default());
+    let (mut found, mut matcher) = (Vec::new(), Matcher::default());
     let mut seen = 0;
     let mut visited = 0;
     let mut width = 1;
     let mut next = 0;
-    'walk: while partition < partitions {
+    'partitions: while partition < partitions {
         if seen >= count as usize || visited >= PARTITIONS_PER_PAGE {
             next = cursor_of(partition, 0);
             break;
@@ -216,27 +235,27 @@ async fn page<D: Door>(
         // Only the first partition of a round can be partly scanned. Each round queries more partitions than the last.
         let until = partitions.min(partition.saturating_add(width));
         let limit = count - (seen as u32).min(count - 1);
-        let pages = scan_all(door, terms, partition..until, after.take(), limit).await?;
+        let pages = scan_all(backend, terms, partition..until, after.take(), limit).await?;
         for mut page in pages {
             seen += page.keys.len();
-            found.extend(matching(walk, page.keys, &mut effort)?);
+            found.extend(matching(key_scan, page.keys, &mut matcher)?);
             while let Some(hash) = page.next {
                 let here = cursor_of(partition, hash);
                 // If the cursor would not advance (many keys share their high hash bits), read the next page now.
                 if here != cursor && here != 0 {
                     next = here;
-                    break 'walk;
+                    break 'partitions;
                 }
                 let scan = scan_request(partition, Some(hash), limit, terms);
-                page = door.scan(scan).await?;
+                page = backend.scan(scan).await?;
                 seen += page.keys.len();
-                found.extend(matching(walk, page.keys, &mut effort)?);
+                found.extend(matching(key_scan, page.keys, &mut matcher)?);
             }
             partition += 1;
             visited += 1;
             if seen >= count as usize {
                 next = if partition < partitions { cursor_of(partition, 0) } else { 0 };
-                break 'walk;
+                break 'partitions;
             }
         }
         width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
@@ -245,19 +264,19 @@ async fn page<D: Door>(
 }
 
 /// Returns the names of the keys that match the scan's type and pattern.
-fn matching(walk: &Walk, keys: Vec<(Key, Kind)>, effort: &mut Effort) -> Result<Vec<Bytes>, Refusal> {
-    let of_kind = keys.into_iter().filter(|(_, kind)| walk.kind.is_none_or(|wanted| wanted == *kind));
-    effort.filter(walk.pattern.as_ref(), of_kind.map(|(key, _)| key.bytes), |name| name)
+fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<Bytes>, Refusal> {
+    let of_kind = keys.into_iter().filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
+    matcher.filter(key_scan.pattern.as_ref(), of_kind.map(|(key, _)| key.bytes), |name| name)
 }
 
-fn scan_request(partition: u16, after: Option<u64>, limit: u32, terms: &Terms) -> ScanRequest {
+fn scan_request(partition: u16, after: Option<u64>, limit: u32, terms: &RequestOptions) -> ScanRequest {
     ScanRequest { partition: Partition(partition), after, limit, timeout_us: terms.timeout_us, majority: false }
 }
 
 /// Fetches one page from each of `partitions`, in partition order. `after` applies only to the first partition.
-async fn scan_all<D: Door>(
-    door: &D,
-    terms: &Terms,
+async fn scan_all<B: Backend>(
+    backend: &B,
+    terms: &RequestOptions,
     partitions: std::ops::Range<u16>,
     after: Option<u64>,
     limit: u32,
@@ -266,7 +285,7 @@ async fn scan_all<D: Door>(
     let mut running: FuturesUnordered<_> = partitions
         .map(|partition| {
             let scan = scan_request(partition, after.filter(|_| partition == first), limit, terms);
-            async move { (partition, door.scan(scan).await) }
+            async move { (partition, backend.scan(scan).await) }
         })
         .collect();
     let mut pages = Vec::with_capacity(running.len());
@@ -278,10 +297,10 @@ async fn scan_all<D: Door>(
 }
 
 /// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
-async fn everything<D: Door>(
-    door: &D,
-    walk: &Walk,
-    terms: &Terms,
+async fn scan_everything<B: Backend>(
+    backend: &B,
+    key_scan: &KeyScan,
+    terms: &RequestOptions,
     partitions: u16,
     budget: &Budget,
 ) -> Result<Frame, Refusal> {
@@ -290,47 +309,47 @@ async fn everything<D: Door>(
     let mut from = 0;
     while from < partitions {
         let until = partitions.min(from + PARTITIONS_AT_ONCE as u16);
-        let pages = scan_all(door, terms, from..until, None, PAGE_KEYS).await?;
+        let pages = scan_all(backend, terms, from..until, None, PAGE_KEYS).await?;
         // The matching limit applies per round, because other tasks can run between rounds.
-        let mut effort = Effort::default();
+        let mut matcher = Matcher::default();
         for (partition, mut page) in (from..until).zip(pages) {
             loop {
                 total += page.keys.len() as i64;
-                if matches!(walk.goal, Goal::All) {
-                    let names = matching(walk, page.keys, &mut effort)?;
+                if matches!(key_scan.goal, Goal::All) {
+                    let names = matching(key_scan, page.keys, &mut matcher)?;
                     let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
                     found.extend(names);
                     if found.len() > KEYS_MAX || !fits {
                         let bytes = budget::BYTES_MAX;
                         return Err(
-                            format!("ERR over {KEYS_MAX} keys match, or over {bytes} bytes of them: use SCAN").into()
+                            format!("ERR the matching keys exceed {KEYS_MAX} keys or {bytes} bytes: use SCAN").into()
                         );
                     }
                 }
                 match page.next {
                     None => break,
-                    next => page = door.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?,
+                    next => page = backend.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?,
                 }
             }
         }
         from = until;
     }
-    Ok(if matches!(walk.goal, Goal::All) { Frame::Array(Frame::bulks(found)) } else { Frame::Integer(total) })
+    Ok(if matches!(key_scan.goal, Goal::All) { Frame::Array(Frame::bulks(found)) } else { Frame::Integer(total) })
 }
 
 /// Implements `RANDOMKEY`: returns the first key after a random position, wrapping around once. The choice is not
 /// uniform, because a key after a large hash gap is more likely.
-async fn any<D: Door>(door: &D, terms: &Terms, partitions: u16, seed: u64) -> Result<Frame, Refusal> {
+async fn any<B: Backend>(backend: &B, terms: &RequestOptions, partitions: u16, seed: u64) -> Result<Frame, Refusal> {
     let start = (seed % u64::from(partitions.max(1))) as u16;
     let after = Some(mix64(seed));
-    let late_ms = door.wall_ms().saturating_add(terms.timeout_us / 1_000);
+    let late_ms = backend.wall_ms().saturating_add(terms.timeout_us / 1_000);
     let mut width = 1;
     let mut offset = 0;
     // Visit the first partition again at the end, for its keys below the random hash.
     while offset <= u32::from(partitions) {
         let from = ((u32::from(start) + offset) % u32::from(partitions.max(1))) as u16;
         let until = partitions.min(from.saturating_add(width));
-        let pages = scan_all(door, terms, from..until, after.filter(|_| offset == 0), 1).await?;
+        let pages = scan_all(backend, terms, from..until, after.filter(|_| offset == 0), 1).await?;
         let rests: Vec<_> = (from..until).zip(pages.iter().map(|page| page.next)).collect();
         if let Some((key, _)) = pages.into_iter().flat_map(|page| page.keys).next() {
             return Ok(Frame::Bulk(key.bytes));
@@ -338,10 +357,10 @@ async fn any<D: Door>(door: &D, terms: &Terms, partitions: u16, seed: u64) -> Re
         // A page that covers only deleted keys is empty, but live keys may follow it.
         for (partition, mut next) in rests {
             while next.is_some() {
-                if door.wall_ms() > late_ms {
-                    return Err("TIMEOUT only deleted keys were met by the deadline: ask again".into());
+                if backend.wall_ms() > late_ms {
+                    return Err("TIMEOUT only deleted keys were found before the deadline: retry".into());
                 }
-                let page = door.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?;
+                let page = backend.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?;
                 if let Some((key, _)) = page.keys.into_iter().next() {
                     return Ok(Frame::Bulk(key.bytes));
                 }
@@ -365,7 +384,7 @@ mod tests {
         for hash in [0, 1, 1 << 24, (1 << 25) - 1, 1 << 25, u64::MAX] {
             let (partition, after) = resume(cursor_of(7, hash));
             assert_eq!(partition, 7);
-            assert!(after.is_none_or(|after| after < hash), "goes on at or before {hash:x}");
+            assert!(after.is_none_or(|after| after < hash), "resumes at or before {hash:x}");
             assert!(hash - after.map_or(0, |after| after + 1) < 1 << 25, "and not much before");
         }
     }

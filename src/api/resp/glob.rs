@@ -6,25 +6,25 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::refusal::{COSTLY_PATTERN, Refusal};
+use crate::api::resp::error::{COSTLY_PATTERN, Refusal};
 
 /// Matching steps allowed per byte of text.
 const STEPS_PER_BYTE: usize = 8;
-/// Extra steps shared by all texts matched with one [`Effort`]; they take some tens of milliseconds.
+/// Extra steps shared by all texts matched with one [`Matcher`]; they take some tens of milliseconds.
 const STEPS_MAX: usize = 32 << 20;
 
 /// A glob matcher with a work limit, which keeps an expensive pattern from blocking its thread.
-pub struct Effort {
+pub struct Matcher {
     steps_left: usize,
 }
 
-impl Default for Effort {
+impl Default for Matcher {
     fn default() -> Self {
         Self { steps_left: STEPS_MAX }
     }
 }
 
-impl Effort {
+impl Matcher {
     /// Returns whether `text` matches `pattern`, or an error if the work limit is exceeded.
     pub fn matches(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Refusal> {
         let mut left = self.steps_left.saturating_add(text.len().saturating_mul(STEPS_PER_BYTE));
@@ -125,16 +125,20 @@ fn class(pattern: &[u8], mut at: usize, byte: u8) -> (bool, usize) {
     (found != negated, at)
 }
 
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::Matcher as Effort;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn matches(pattern: &[u8], text: &[u8]) -> bool {
-        Effort::default().matches(pattern, text).expect("little work")
+        Matcher::default().matches(pattern, text).expect("little work")
     }
 
     #[test]
-    fn patterns_mean_what_redis_means() {
+    fn patterns_match_as_in_redis() {
         for (pattern, text, expected) in [
             ("*", "", true),
             ("*", "anything", true),
@@ -172,36 +176,36 @@ mod tests {
     }
 
     #[test]
-    fn what_would_take_hours_is_refused() {
+    fn quadratic_matches_are_rejected() {
         let text = vec![b'a'; 8 << 20];
         let half = vec![b'a'; 4 << 20];
         for pattern in [[b"*", &half[..], b"b"].concat(), [b"*[", &half[..], b"]b"].concat()] {
-            assert_eq!(Effort::default().matches(&pattern, &text), Err(COSTLY_PATTERN.into()));
+            assert_eq!(Matcher::default().matches(&pattern, &text), Err(COSTLY_PATTERN.into()));
         }
         // The limit also applies across many short texts.
-        let mut effort = Effort::default();
+        let mut matcher = Matcher::default();
         let stars = vec![b'*'; 4 << 20];
-        let matched = (0..1_000).take_while(|_| effort.matches(&stars, b"a").is_ok()).count();
+        let matched = (0..1_000).take_while(|_| matcher.matches(&stars, b"a").is_ok()).count();
         assert!((1..20).contains(&matched), "{matched}");
     }
 
     #[test]
-    fn what_takes_as_long_as_reading_is_never_refused() {
+    fn linear_matches_are_never_rejected() {
         let text = Bytes::from(vec![b'a'; 8 << 20]);
-        let mut effort = Effort::default();
+        let mut matcher = Matcher::default();
         for pattern in ["*b*", "*ab", "*[bc]*", "a*"] {
             for _ in 0..3 {
-                let found = effort.filter(Some(&pattern.into()), [text.clone()], |text| text).expect("not refused");
+                let found = matcher.filter(Some(&pattern.into()), [text.clone()], |text| text).expect("not refused");
                 assert_eq!(found.len(), usize::from(pattern == "a*"), "{pattern}");
             }
         }
-        assert_eq!(effort.steps_left, STEPS_MAX);
+        assert_eq!(matcher.steps_left, STEPS_MAX);
     }
 
     proptest::proptest! {
         #[test]
         fn any_bytes_are_fine(pattern: Vec<u8>, text: Vec<u8>) {
-            let _ = Effort::default().matches(&pattern, &text);
+            let _ = Matcher::default().matches(&pattern, &text);
         }
     }
 }

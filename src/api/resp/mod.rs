@@ -13,22 +13,41 @@
 //! scripts) are rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts,
 //! siblings and operation IDs.
 
-pub mod ahead;
 pub mod budget;
 pub mod commands;
 pub mod connection;
+pub(crate) mod dispatch;
+pub mod error;
 pub mod execute;
 pub mod frame;
 pub mod glob;
-pub mod letters;
+pub mod mailbox;
+pub mod paged_read;
 pub mod parser;
 pub mod plan;
 pub mod queue;
-pub mod refusal;
+pub mod read_ahead;
 pub mod session;
 #[cfg(test)]
 mod tests;
-pub mod whole;
+
+// Module paths used by the first release.
+#[doc(hidden)]
+pub mod ahead {
+    pub use super::read_ahead::*;
+}
+#[doc(hidden)]
+pub mod letters {
+    pub use super::mailbox::*;
+}
+#[doc(hidden)]
+pub mod refusal {
+    pub use super::error::*;
+}
+#[doc(hidden)]
+pub mod whole {
+    pub use super::paged_read::*;
+}
 
 use std::future::Future;
 use std::io;
@@ -40,7 +59,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::data::consistency::Consistency;
 use crate::net::socket::keep_alive;
 
@@ -112,9 +131,9 @@ impl Accept for Plain {
 /// How long shutdown waits for commands in flight.
 const DRAIN: Duration = Duration::from_secs(5);
 /// How long a rejected client has to read the error before its connection is closed.
-const TURN_AWAY: Duration = Duration::from_secs(1);
+const REJECT_LINGER: Duration = Duration::from_secs(1);
 /// Interval at which the server checks whether the node's store has failed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after `accept` fails, typically for lack of file descriptors. An immediate retry would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -123,10 +142,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 ///
 /// If the node's store fails, open connections are closed, and new connections get the error and are closed. Cluster
 /// clients look for another node when a connection closes, but not after an error code they do not know.
-pub async fn serve<A: Accept, D: Door>(
+pub async fn serve<A: Accept, B: Backend>(
     listener: TcpListener,
     accept: A,
-    door: D,
+    backend: B,
     options: RespOptions,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
@@ -134,14 +153,14 @@ pub async fn serve<A: Accept, D: Door>(
     let server = Arc::new(session::Server::new(options, port));
     let mut connections = JoinSet::new();
     let (leave, stop) = watch::channel(false);
-    let mut look = tokio::time::interval(LOOK_EVERY);
+    let mut failure_check = tokio::time::interval(FAILURE_CHECK_INTERVAL);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = shutdown.wait_for(|stop| *stop) => break,
-            _ = look.tick() => {
-                if !*leave.borrow() && door.failure().is_some() {
-                    tracing::warn!(connections = connections.len(), "this node has failed: its Redis clients are sent away");
+            _ = failure_check.tick() => {
+                if !*leave.borrow() && backend.failure().is_some() {
+                    tracing::warn!(connections = connections.len(), "the store has failed; closing all RESP connections");
                     leave.send_replace(true);
                 }
                 continue;
@@ -150,7 +169,7 @@ pub async fn serve<A: Accept, D: Door>(
         };
         match accepted {
             Ok((stream, _)) => {
-                connections.spawn(serve_one(stream, accept.clone(), door.clone(), server.clone(), stop.clone()));
+                connections.spawn(serve_one(stream, accept.clone(), backend.clone(), server.clone(), stop.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "a RESP connection could not be accepted");
@@ -162,61 +181,64 @@ pub async fn serve<A: Accept, D: Door>(
     leave.send_replace(true);
     let drained = tokio::time::timeout(DRAIN, async { while connections.join_next().await.is_some() {} }).await;
     if drained.is_err() {
-        tracing::warn!(connections = connections.len(), "RESP connections were cut off at shutdown");
+        tracing::warn!(
+            connections = connections.len(),
+            "RESP connections were closed at shutdown with commands in flight"
+        );
     }
     Ok(())
 }
 
-async fn serve_one<A: Accept, D: Door>(
+async fn serve_one<A: Accept, B: Backend>(
     stream: TcpStream,
     accept: A,
-    door: D,
+    backend: B,
     server: Arc<session::Server>,
     stop: watch::Receiver<bool>,
 ) {
     let address =
         |found: io::Result<std::net::SocketAddr>| found.map_or_else(|_| "?".into(), |found| found.to_string());
     let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
-    if let Some(error) = door.failure() {
-        return turn_away(&server, stream, &refusal::of(&error)).await;
+    if let Some(error) = backend.failure() {
+        return reject(&server, stream, &error::of(&error)).await;
     }
-    let Some(client) = server.enter(peer, local, door.wall_ms()) else {
-        return turn_away(&server, stream, "ERR max number of clients reached").await;
+    let Some(client) = server.enter(peer, local, backend.wall_ms()) else {
+        return reject(&server, stream, "ERR max number of clients reached").await;
     };
-    let _leave = Leave { server: &server, id: client.id };
+    let _registration = Registration { server: &server, id: client.id };
     // Replies are already batched, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
     match tokio::time::timeout(server.options.stranger_wait, accept.accept(stream)).await {
-        Ok(Ok(stream)) => connection::run(stream, door, server.clone(), client.clone(), stop).await,
-        Ok(Err(error)) => tracing::debug!(%error, peer = client.peer, "a RESP client failed to shake hands"),
-        Err(_) => tracing::debug!(peer = client.peer, "a RESP client was too slow to shake hands"),
+        Ok(Ok(stream)) => connection::run(stream, backend, server.clone(), client.clone(), stop).await,
+        Ok(Err(error)) => tracing::debug!(%error, peer = client.peer, "TLS handshake with a RESP client failed"),
+        Err(_) => tracing::debug!(peer = client.peer, "TLS handshake with a RESP client timed out"),
     }
 }
 
-async fn turn_away(server: &session::Server, mut stream: TcpStream, why: &str) {
-    let mut heard = [0; 1024];
-    let told = tokio::time::timeout(TURN_AWAY, async {
+async fn reject(server: &session::Server, mut stream: TcpStream, why: &str) {
+    let mut discarded = [0; 1024];
+    let sent = tokio::time::timeout(REJECT_LINGER, async {
         stream.write_all(format!("-{why}\r\n").as_bytes()).await?;
         // Closing with unread input resets the connection, and the reset may discard the error before the client reads
         // it.
-        if let Ok(_place) = server.turned_away.try_acquire() {
+        if let Ok(_permit) = server.turned_away.try_acquire() {
             stream.shutdown().await?;
-            while stream.read(&mut heard).await? > 0 {}
+            while stream.read(&mut discarded).await? > 0 {}
         }
         io::Result::Ok(())
     });
     // A failure only means that the client does not see the error.
-    let _ = told.await;
+    let _ = sent.await;
 }
 
 /// Unregisters a connection when dropped, however the connection ends.
-struct Leave<'a> {
+struct Registration<'a> {
     server: &'a session::Server,
     id: u64,
 }
 
-impl Drop for Leave<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         self.server.leave(self.id);
     }

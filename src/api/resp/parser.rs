@@ -12,7 +12,7 @@ const INLINE_MAX: usize = 64 * 1024;
 /// Maximum number of arguments of one command. Redis allows 2^31, which would exhaust memory.
 const ARGUMENTS_MAX: i64 = 1024 * 1024;
 /// Maximum total size of a command's arguments before authentication. Redis allows this size per argument.
-const STRANGER_BYTES_MAX: usize = 16 * 1024;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 * 1024;
 /// An announced length above this is a protocol error and not merely an oversized value (Redis's `proto-max-bulk-len`).
 const BULK_MAX: i64 = 512 * 1024 * 1024;
 /// An argument above this size exceeds one read, so the connection's buffer had to grow for it.
@@ -42,7 +42,7 @@ pub enum ProtocolError {
     UnauthenticatedLength,
     /// An HTTP request. A web page can make a browser send one to any port, with commands in the body. Redis also
     /// disconnects.
-    #[error("ERR Protocol error: this is HTTP, and this door speaks RESP")]
+    #[error("ERR Protocol error: HTTP request sent to the RESP port")]
     Http,
 }
 
@@ -132,8 +132,8 @@ impl Parser {
     /// If `authenticated` is false, a command is limited to 10 arguments and 16 KiB, so that unauthenticated clients
     /// cannot exhaust memory. After an error the connection must be closed.
     pub fn next(&mut self, buffer: &mut BytesMut, authenticated: bool) -> Result<Option<Command>, ProtocolError> {
-        let command = self.whole(buffer, authenticated)?;
-        if command.is_none() && !authenticated && buffer.len() > STRANGER_BYTES_MAX + 2 {
+        let command = self.parse_command(buffer, authenticated)?;
+        if command.is_none() && !authenticated && buffer.len() > UNAUTHENTICATED_BYTES_MAX + 2 {
             return Err(ProtocolError::UnauthenticatedLength);
         }
         if command.is_none() && std::mem::take(&mut self.took_large) {
@@ -143,7 +143,7 @@ impl Parser {
         Ok(command)
     }
 
-    fn whole(&mut self, buffer: &mut BytesMut, authenticated: bool) -> Result<Option<Command>, ProtocolError> {
+    fn parse_command(&mut self, buffer: &mut BytesMut, authenticated: bool) -> Result<Option<Command>, ProtocolError> {
         loop {
             if self.partial.left > 0 {
                 if !self.arguments(buffer, authenticated)? {
@@ -203,7 +203,7 @@ impl Parser {
                     let length = length.ok_or(ProtocolError::InvalidLength)? as usize;
                     self.partial.length = Some(length);
                     self.partial.bytes = self.partial.bytes.saturating_add(length);
-                    if self.partial.bytes > STRANGER_BYTES_MAX && !authenticated {
+                    if self.partial.bytes > UNAUTHENTICATED_BYTES_MAX && !authenticated {
                         return Err(ProtocolError::UnauthenticatedLength);
                     }
                     let at = self.partial.arguments.len();
@@ -404,20 +404,20 @@ mod tests {
     fn commands_come_out_the_same_however_the_bytes_arrive() {
         let bytes =
             b"*2\r\n$3\r\nGET\r\n$1\r\na\r\nPING\r\n*0\r\n*-1\r\n\r\nset x \"a\\x41\\n\"\n*1\r\n$3\r\nfooXXPING\r\n";
-        let whole = parse(bytes, bytes.len());
+        let unsplit = parse(bytes, bytes.len());
         let expected: Vec<Vec<String>> =
             [vec!["GET", "a"], vec!["PING"], vec!["set", "x", "aA\n"], vec!["foo"], vec!["PING"]]
                 .into_iter()
                 .map(|words| words.into_iter().map(String::from).collect())
                 .collect();
-        assert_eq!(whole, (expected, None));
+        assert_eq!(unsplit, (expected, None));
         for step in 1..bytes.len() {
-            assert_eq!(parse(bytes, step), whole, "in steps of {step}");
+            assert_eq!(parse(bytes, step), unsplit, "in steps of {step}");
         }
     }
 
     #[test]
-    fn malformed_bytes_get_the_words_of_redis() {
+    fn malformed_input_gets_the_redis_error_text() {
         for (bytes, text) in [
             (&b"*1\r\nx5\r\n"[..], "expected '$', got 'x'"),
             (b"*1\r\n\r\n", "expected '$', got ' '"),
@@ -432,8 +432,8 @@ mod tests {
             (b"set a \"b\r\n", "unbalanced quotes in request"),
             (b"set a \"b\"d\r\n", "unbalanced quotes in request"),
             (b"set a 'b\r\n", "unbalanced quotes in request"),
-            (b"POST / HTTP/1.1\r\nfoo: bar\r\n\r\nset a b\r\n", "this is HTTP, and this door speaks RESP"),
-            (b"get / HTTP/1.1\r\nHost: a\r\n\r\nset a b\r\n", "this is HTTP, and this door speaks RESP"),
+            (b"POST / HTTP/1.1\r\nfoo: bar\r\n\r\nset a b\r\n", "HTTP request sent to the RESP port"),
+            (b"get / HTTP/1.1\r\nHost: a\r\n\r\nset a b\r\n", "HTTP request sent to the RESP port"),
             (&[b'a'; 70_000], "too big inline request"),
             (&[b'*'; 70_000], "too big mbulk count string"),
         ] {
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_argument_is_skipped_and_the_next_command_stands() {
+    fn an_oversized_argument_is_skipped_and_the_next_command_is_parsed() {
         let mut bytes = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5000\r\n".to_vec();
         bytes.extend([b'v'; 5000]);
         bytes.extend(b"\r\n*1\r\n$4\r\nPING\r\n");
@@ -459,7 +459,7 @@ mod tests {
                 while let Some(command) = parser.next(&mut buffer, true).expect("well-formed") {
                     found.push(command);
                 }
-                assert!(buffer.len() < 10_000 && (step > 10 || buffer.len() < 20), "nothing piles up");
+                assert!(buffer.len() < 10_000 && (step > 10 || buffer.len() < 20), "discarded bytes are not buffered");
             }
             assert_eq!(found.len(), 2);
             assert_eq!(found[0].oversize, Some(Oversize::Argument { at: 2, size: 5000 }));
@@ -469,26 +469,26 @@ mod tests {
     }
 
     #[test]
-    fn a_large_argument_that_was_taken_costs_the_buffer_no_memory() {
+    fn the_buffer_releases_the_allocation_of_a_large_argument() {
         let limits = Limits { argument_bytes_max: 2 * LARGE_BYTES, command_bytes_max: 2 * LARGE_BYTES };
         let mut parser = Parser::new(limits);
         let mut buffer = BytesMut::with_capacity(4 * LARGE_BYTES);
         buffer.extend_from_slice(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", LARGE_BYTES + 1).as_bytes());
         buffer.extend_from_slice(&[b'v'; LARGE_BYTES + 1]);
         buffer.extend_from_slice(b"\r\nPING\r");
-        let mut command = parser.next(&mut buffer, true).expect("well-formed").expect("whole");
+        let mut command = parser.next(&mut buffer, true).expect("well-formed").expect("complete");
         let value = command.arguments.pop().expect("two arguments");
         drop(command);
         assert_eq!(parser.next(&mut buffer, true), Ok(None));
-        assert!(value.is_unique(), "nobody else holds its memory");
+        assert!(value.is_unique(), "the buffer no longer shares the allocation");
         assert_eq!(value.len(), LARGE_BYTES + 1);
         buffer.extend_from_slice(b"\n");
-        let command = parser.next(&mut buffer, true).expect("well-formed").expect("whole");
+        let command = parser.next(&mut buffer, true).expect("well-formed").expect("complete");
         assert_eq!(command.arguments, vec![Bytes::from_static(b"PING")]);
     }
 
     #[test]
-    fn strangers_are_held_short() {
+    fn unauthenticated_commands_have_small_limits() {
         let mut parser = Parser::new(LIMITS);
         let error = parser.next(&mut BytesMut::from(&b"*11\r\n"[..]), false);
         assert_eq!(error, Err(ProtocolError::UnauthenticatedCount));

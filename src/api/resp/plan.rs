@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
+use crate::api::resp::error;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::queue::Touched;
-use crate::api::resp::refusal;
 use crate::data::consistency::Consistency;
 use crate::data::id::{OpId, hash64};
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
@@ -22,7 +22,7 @@ impl Shape {
         match (result, self) {
             (Ok(reply), Shape::Plain(shape)) => shape(reply),
             (Ok(reply), Shape::With(shape)) => shape(reply),
-            (Err(error), _) => refusal::frame(&error),
+            (Err(error), _) => error::frame(&error),
         }
     }
 }
@@ -40,7 +40,7 @@ pub enum Plan {
     /// Several concurrent requests whose results yield the next plan.
     Many(Box<Many>),
     /// A scan over the keys of all partitions.
-    Walk(Box<Walk>),
+    Walk(Box<KeyScan>),
     /// A reply built from the node's status report.
     Status(Box<dyn FnOnce(NodeStatus) -> Frame + Send>),
 }
@@ -55,7 +55,7 @@ pub struct Many {
 }
 
 /// A scan over the keys of all partitions, ordered by partition and key hash.
-pub struct Walk {
+pub struct KeyScan {
     pub goal: Goal,
     pub pattern: Option<Bytes>,
     pub kind: Option<Kind>,
@@ -76,7 +76,7 @@ pub enum Goal {
 
 /// The consistency, timeout and operation ID that apply to all requests of one command.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct RequestOptions {
     pub consistency: Consistency,
     pub timeout_us: u64,
     /// The operation ID supplied by the client, if any. The owners are checked for an earlier attempt with this ID and
@@ -120,7 +120,7 @@ impl Plan {
     pub fn many_then(parts: Vec<(Key, Op)>, next: impl FnOnce(Vec<Reply>) -> Plan + Send + 'static) -> Self {
         let join = |parts: Vec<Part>| match parts.into_iter().collect::<Result<Vec<Reply>, RequestError>>() {
             Ok(replies) => next(replies),
-            Err(error) => Plan::Now(refusal::frame(&error)),
+            Err(error) => Plan::Now(error::frame(&error)),
         };
         Plan::Many(Box::new(Many { parts, later: Vec::new(), join: Box::new(join) }))
     }
@@ -185,7 +185,7 @@ fn largest_value(op: &Op) -> usize {
 pub fn unexpected(reply: &Reply) -> Frame {
     let kind = format!("{reply:?}");
     let kind = kind.split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or("nothing").to_string();
-    Frame::error(format!("ERR internal error: the node answered with {kind}, which this command does not know"))
+    Frame::error(format!("ERR internal error: unexpected result type {kind} for this command"))
 }
 
 /// Common conversions from a request result to a RESP reply.
@@ -282,3 +282,9 @@ pub mod shape {
         }
     }
 }
+
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::KeyScan as Walk;
+#[doc(hidden)]
+pub use self::RequestOptions as Terms;

@@ -253,7 +253,7 @@ mod tests {
         push(&mut queue, 'b', &[(2, true)]);
         assert_eq!(push(&mut queue, 'm', &[(1, false), (2, true), (2, false), (3, true)]), None);
         assert_eq!(push(&mut queue, 'c', &[(3, false)]), None);
-        assert_eq!(push(&mut queue, 'd', &[(1, false)]), None, "a's write is still under way");
+        assert_eq!(push(&mut queue, 'd', &[(1, false)]), None, "a's write is still in flight");
         assert_eq!(finish(&mut queue, 0, 'a'), vec![(4, 'd')]);
         assert_eq!(finish(&mut queue, 1, 'b'), vec![(2, 'm')]);
         assert_eq!(finish(&mut queue, 2, 'm'), vec![(3, 'c')]);

@@ -7,20 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::api::resp::RespOptions;
-use crate::api::resp::commands::{self, Command, tidewater, transactions};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::parser::{self, Oversize};
-use crate::api::resp::plan::{Plan, Terms};
-use crate::api::resp::refusal::{self, Refusal};
+use crate::api::resp::parser;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, RequestError, Whereabouts};
+use crate::data::op::{Key, Whereabouts};
 use crate::ring::layout::Layout;
 
-/// The synchronous part of [`Door`], as an object-safe trait so that command handlers need not be generic.
-pub trait Facts {
+/// The synchronous part of [`Backend`], as an object-safe trait so that command handlers need not be generic.
+pub trait NodeInfo {
     fn wall_ms(&self) -> u64;
     fn random_u64(&self) -> u64;
     fn whereabouts(&self, key: &Key) -> Whereabouts;
@@ -29,29 +27,29 @@ pub trait Facts {
     fn me(&self) -> NodeId;
 }
 
-impl<D: Door> Facts for D {
+impl<B: Backend> NodeInfo for B {
     fn wall_ms(&self) -> u64 {
-        Door::wall_ms(self)
+        Backend::wall_ms(self)
     }
 
     fn random_u64(&self) -> u64 {
-        Door::random_u64(self)
+        Backend::random_u64(self)
     }
 
     fn whereabouts(&self, key: &Key) -> Whereabouts {
-        Door::whereabouts(self, key)
+        Backend::whereabouts(self, key)
     }
 
     fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
-        Door::layout(self)
+        Backend::layout(self)
     }
 
     fn owners(&self, partition: Partition) -> Vec<usize> {
-        Door::owners(self, partition)
+        Backend::owners(self, partition)
     }
 
     fn me(&self) -> NodeId {
-        Door::me(self)
+        Backend::me(self)
     }
 }
 
@@ -65,7 +63,7 @@ pub struct Server {
     pub connections_total: AtomicU64,
     pub rejected_total: AtomicU64,
     pub commands_total: AtomicU64,
-    /// Total bytes that all connections have read ahead (see [`Ahead`](crate::api::resp::ahead::Ahead)).
+    /// Total bytes that all connections have read ahead (see [`ReadAhead`](crate::api::resp::read_ahead::ReadAhead)).
     pub ahead_bytes: AtomicUsize,
     /// Permits for rejected connections that stay open until the client has read the error. Without a permit the
     /// connection is closed immediately, and the client may not see the error.
@@ -107,8 +105,13 @@ impl Client {
         lock(&self.texts).clone()
     }
 
-    pub fn tell(&self, change: impl FnOnce(&mut ClientTexts)) {
+    pub(crate) fn update_texts(&self, change: impl FnOnce(&mut ClientTexts)) {
         change(&mut lock(&self.texts));
+    }
+
+    #[doc(hidden)]
+    pub fn tell(&self, change: impl FnOnce(&mut ClientTexts)) {
+        self.update_texts(change);
     }
 }
 
@@ -187,22 +190,27 @@ impl ReplyMode {
 
 /// The lowest acknowledgement count among a connection's recent writes, which `WAIT` reports.
 #[derive(Clone, Copy, Default)]
-pub struct Reached {
+pub struct WriteAcks {
     least: Option<usize>,
-    told: bool,
+    reported: bool,
 }
 
-impl Reached {
+impl WriteAcks {
     /// Records a write that `acks` replicas had acknowledged when it was answered.
     pub fn note(&mut self, acks: usize) {
-        let before = self.least.filter(|_| !self.told);
-        *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), told: false };
+        let before = self.least.filter(|_| !self.reported);
+        *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), reported: false };
     }
 
     /// Returns the lowest count recorded. Later calls return the same count until the next write starts a new series.
-    pub fn tell(&mut self) -> Option<usize> {
-        self.told = true;
+    pub(crate) fn report(&mut self) -> Option<usize> {
+        self.reported = true;
         self.least
+    }
+
+    #[doc(hidden)]
+    pub fn tell(&mut self) -> Option<usize> {
+        self.report()
     }
 }
 
@@ -216,7 +224,7 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// The receipt of the latest command that produced one, and the number of requests that command made.
     pub receipt: Option<(Receipt, usize)>,
-    pub reached: Reached,
+    pub reached: WriteAcks,
     /// True between `MULTI` and `EXEC` or `DISCARD`, where all other commands are rejected.
     pub in_transaction: bool,
     /// True if the connection is to be closed once all pending replies are sent.
@@ -233,7 +241,7 @@ impl Session {
             timeout_ms: options.timeout_ms,
             reply_mode: ReplyMode::On,
             receipt: None,
-            reached: Reached::default(),
+            reached: WriteAcks::default(),
             in_transaction: false,
             closing: false,
         }
@@ -242,8 +250,9 @@ impl Session {
     /// Restores the state of a new connection (`RESET`).
     pub fn reset(&mut self, options: &RespOptions) {
         *self = Self::new(self.client.clone(), options);
-        self.client
-            .tell(|texts| *texts = ClientTexts { library: std::mem::take(&mut texts.library), ..Default::default() });
+        self.client.update_texts(|texts| {
+            *texts = ClientTexts { library: std::mem::take(&mut texts.library), ..Default::default() }
+        });
     }
 }
 
@@ -257,93 +266,7 @@ pub struct Call<'a> {
     pub is_named: bool,
     pub session: &'a mut Session,
     pub server: &'a Server,
-    pub facts: &'a dyn Facts,
-}
-
-/// A command's execution plan and the options for its requests.
-pub struct Prepared {
-    pub plan: Plan,
-    pub terms: Terms,
-}
-
-/// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
-pub struct Resolved {
-    command: &'static Command,
-    place: usize,
-    arguments: Vec<Bytes>,
-    /// Number of leading arguments that belong to those prefixes.
-    offset: usize,
-    terms: Terms,
-    oversize: Option<Oversize>,
-}
-
-impl Resolved {
-    /// Returns true if the command must run alone: after all earlier commands and before all later ones.
-    pub fn is_barrier(&self) -> bool {
-        self.command.barrier
-    }
-}
-
-/// Looks up a command and checks its arity and authentication. `TW.WITH` and `TW.ID` prefixes become request options.
-pub fn resolve(command: parser::Command, session: &Session, facts: &dyn Facts) -> Result<Resolved, Refusal> {
-    let parser::Command { arguments, oversize } = command;
-    let mut terms =
-        Terms { consistency: session.consistency, timeout_us: session.timeout_ms.saturating_mul(1_000), op_id: None };
-    let mut offset = 0;
-    loop {
-        let rest = &arguments[offset..];
-        let Some((place, found)) = commands::find(&rest[0]) else { return Err(commands::unknown(rest)) };
-        let count = rest.len() as i64;
-        if (found.arity > 0 && count != found.arity) || count < -found.arity {
-            return Err(refusal::wrong_arity(found.name));
-        }
-        if !session.authenticated && !found.has(commands::NO_AUTH) {
-            return Err(refusal::NO_AUTH.into());
-        }
-        match tidewater::unwrap(found.name, rest, &mut terms, facts)? {
-            Some(taken) => offset += taken,
-            None => return Ok(Resolved { command: found, place, arguments, offset, terms, oversize }),
-        }
-    }
-}
-
-/// Runs the command's handler to build its plan. Handlers change session state here, so changes happen in command
-/// order.
-pub fn prepare(
-    resolved: Resolved,
-    session: &mut Session,
-    server: &Server,
-    facts: &dyn Facts,
-) -> Result<Prepared, Refusal> {
-    let Resolved { command, place, arguments, offset, terms, oversize } = resolved;
-    session.client.command.store(place, Ordering::Relaxed);
-    if session.in_transaction && !command.has(commands::ENDS_MULTI) {
-        return Err(transactions::refused());
-    }
-    if let Some(oversize) = oversize {
-        return Err(too_large(oversize, offset, command, server));
-    }
-    let arguments = &arguments[offset..];
-    let is_named = terms.op_id.is_some();
-    let plan = (command.handler)(&mut Call { name: command.name, arguments, is_named, session, server, facts })?;
-    plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| refusal::of(&error))?;
-    Ok(Prepared { plan, terms })
-}
-
-fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Server) -> Refusal {
-    match oversize {
-        Oversize::Argument { at, size } => {
-            let is_key = command.is_key(at.saturating_sub(offset));
-            refusal::of(&if is_key {
-                RequestError::KeyTooLarge { size, limit: server.options.key_size_max as u64 }
-            } else {
-                RequestError::ValueTooLarge { size, limit: server.options.value_size_max as u64 }
-            })
-        }
-        Oversize::Command { limit } => {
-            format!("ERR the arguments of one command may have {limit} bytes together: send it in parts").into()
-        }
-    }
+    pub facts: &'a dyn NodeInfo,
 }
 
 /// Parses an operation ID supplied by a client.
@@ -358,19 +281,27 @@ pub fn refused(refusal: Refusal) -> Frame {
     Frame::Error(refusal)
 }
 
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::NodeInfo as Facts;
+#[doc(hidden)]
+pub use self::WriteAcks as Reached;
+#[doc(hidden)]
+pub use super::dispatch::{Prepared, Resolved, prepare, resolve};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_writes_reached_is_told_until_the_next_write() {
-        let mut reached = Reached::default();
-        assert_eq!(reached.tell(), None);
+    fn ack_count_is_reported_until_the_next_write() {
+        let mut reached = WriteAcks::default();
+        assert_eq!(reached.report(), None);
         reached.note(3);
         reached.note(2);
         reached.note(3);
-        assert_eq!([reached.tell(), reached.tell()], [Some(2), Some(2)]);
+        assert_eq!([reached.report(), reached.report()], [Some(2), Some(2)]);
         reached.note(3);
-        assert_eq!(reached.tell(), Some(3));
+        assert_eq!(reached.report(), Some(3));
     }
 }

@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 
 use super::commands::transactions;
 use super::session::Server;
-use super::{Plain, RespOptions, ahead, budget, connection, execute, refusal, serve};
-use crate::api::door::Door;
+use super::{Plain, RespOptions, budget, connection, error, execute, read_ahead, serve};
+use crate::api::backend::Backend;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Plan, Terms, shape};
+use crate::api::resp::plan::{Plan, RequestOptions, shape};
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Kind, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
@@ -33,7 +33,7 @@ const PIPE_BYTES: usize = 64 << 10;
 const PAGE: usize = 3;
 
 #[derive(Clone, PartialEq, Debug)]
-enum Held {
+enum Value {
     Text(Bytes),
     Set(BTreeSet<Bytes>),
     Hash(BTreeMap<Bytes, Bytes>),
@@ -41,11 +41,11 @@ enum Held {
 
 /// The data, recorded requests and injected failures of the mock node.
 struct State {
-    keys: BTreeMap<Bytes, Held>,
+    keys: BTreeMap<Bytes, Value>,
     /// Keys that have a TTL.
-    ending: BTreeSet<Bytes>,
+    with_ttl: BTreeSet<Bytes>,
     /// All operations received, in order.
-    asked: Vec<Op>,
+    requests: Vec<Op>,
     /// The operation IDs of all writes, in order.
     op_ids: Vec<OpId>,
     /// Number of writes that still succeed; later ones time out.
@@ -66,12 +66,12 @@ struct State {
 struct Node(Arc<Mutex<State>>);
 
 impl Node {
-    fn new<const N: usize>(keys: [(&str, Held); N]) -> Self {
+    fn new<const N: usize>(keys: [(&str, Value); N]) -> Self {
         let keys = keys.into_iter().map(|(key, held)| (Bytes::copy_from_slice(key.as_bytes()), held)).collect();
         let state = State {
             keys,
-            ending: BTreeSet::new(),
-            asked: Vec::new(),
+            with_ttl: BTreeSet::new(),
+            requests: Vec::new(),
             op_ids: Vec::new(),
             writes_left: usize::MAX,
             refuses: |_, _| None,
@@ -88,11 +88,11 @@ impl Node {
         self.0.lock().unwrap()
     }
 
-    fn meet(&self, request: Request) -> Response {
+    fn apply(&self, request: Request) -> Response {
         let ack = Ack { node: self.me(), zone: 0, stand_in_for: None, fsynced: false };
         let mut state = self.state();
         state.op_ids.extend(request.op_id);
-        let result = state.meet(request.key.bytes, request.op);
+        let result = state.apply(request.key.bytes, request.op);
         let unchanged = result == Ok(Reply::Bool(false));
         let receipt = Receipt { acks: vec![ack; 3], needed: 2, unchanged, ..Receipt::default() };
         Response { result, receipt }
@@ -100,8 +100,8 @@ impl Node {
 }
 
 impl State {
-    fn meet(&mut self, key: Bytes, op: Op) -> Result<Reply, RequestError> {
-        self.asked.push(op.clone());
+    fn apply(&mut self, key: Bytes, op: Op) -> Result<Reply, RequestError> {
+        self.requests.push(op.clone());
         if let Some(error) = (self.refuses)(&key, &op) {
             return Err(error);
         }
@@ -113,27 +113,27 @@ impl State {
         Ok(match op {
             Op::Get => match held {
                 None => Reply::Value(None),
-                Some(Held::Text(value)) => Reply::Value(Some(value)),
+                Some(Value::Text(value)) => Reply::Value(Some(value)),
                 Some(_) => return Err(RequestError::WrongType),
             },
             Op::Set { value, .. } => {
-                self.keys.insert(key, Held::Text(value));
+                self.keys.insert(key, Value::Text(value));
                 Reply::Bool(true)
             }
             Op::Delete => Reply::Bool(self.keys.remove(&key).is_some()),
-            Op::SetDeadline { at_ms: None, .. } => Reply::Bool(self.ending.remove(&key)),
+            Op::SetDeadline { at_ms: None, .. } => Reply::Bool(self.with_ttl.remove(&key)),
             Op::SetAdd { members: added } => {
                 let mut members = members(held)?;
                 let before = members.len();
                 members.extend(added.into_iter().filter(|_| !self.done_before));
                 let count = members.len() - before;
-                self.keys.insert(key, Held::Set(members));
+                self.keys.insert(key, Value::Set(members));
                 Reply::Integer(count as i64)
             }
             Op::SetRemove { members: named } => {
                 let (gone, kept): (BTreeSet<Bytes>, _) =
                     members(held)?.into_iter().partition(|member| named.contains(member));
-                self.keys.insert(key, Held::Set(kept));
+                self.keys.insert(key, Value::Set(kept));
                 Reply::Integer(gone.len() as i64)
             }
             Op::SetPage { from, .. } => {
@@ -147,7 +147,7 @@ impl State {
                 let mut kept = members(held)?.into_iter();
                 let picked = kept.by_ref().take(count as usize).collect();
                 if remove {
-                    self.keys.insert(key, Held::Set(kept.collect()));
+                    self.keys.insert(key, Value::Set(kept.collect()));
                 }
                 Reply::Members(picked)
             }
@@ -164,18 +164,18 @@ impl State {
     }
 }
 
-fn members(held: Option<Held>) -> Result<BTreeSet<Bytes>, RequestError> {
+fn members(held: Option<Value>) -> Result<BTreeSet<Bytes>, RequestError> {
     match held {
         None => Ok(BTreeSet::new()),
-        Some(Held::Set(members)) => Ok(members),
+        Some(Value::Set(members)) => Ok(members),
         Some(_) => Err(RequestError::WrongType),
     }
 }
 
-fn pairs(held: Option<Held>) -> Result<BTreeMap<Bytes, Bytes>, RequestError> {
+fn pairs(held: Option<Value>) -> Result<BTreeMap<Bytes, Bytes>, RequestError> {
     match held {
         None => Ok(BTreeMap::new()),
-        Some(Held::Hash(pairs)) => Ok(pairs),
+        Some(Value::Hash(pairs)) => Ok(pairs),
         Some(_) => Err(RequestError::WrongType),
     }
 }
@@ -186,16 +186,16 @@ fn page<T>(all: impl IntoIterator<Item = T>, from: u64) -> (Vec<T>, Option<u64>)
     (page, rest.next().map(|_| from + PAGE as u64))
 }
 
-impl Door for Node {
+impl Backend for Node {
     async fn submit(&self, request: Request, _: &Arc<HungUp>) -> Response {
-        self.meet(request)
+        self.apply(request)
     }
 
     fn submit_with(&self, request: Request, reply: reply::Reply) {
         if let Some(waiting) = &mut self.state().waiting {
             return waiting.push((request, reply));
         }
-        reply.answer(self.meet(request));
+        reply.answer(self.apply(request));
     }
 
     fn left(&self) {
@@ -215,17 +215,17 @@ impl Door for Node {
         if scan.after != Some(0) {
             return Ok(ScanPage { keys: Vec::new(), next: Some(0) });
         }
-        let kind = |held: &Held| match held {
-            Held::Text(_) => Kind::String,
-            Held::Set(_) => Kind::Set,
-            Held::Hash(_) => Kind::Hash,
+        let kind = |held: &Value| match held {
+            Value::Text(_) => Kind::String,
+            Value::Set(_) => Kind::Set,
+            Value::Hash(_) => Kind::Hash,
         };
         let keys = self.state().keys.iter().map(|(key, held)| (Key::new(key.clone()), kind(held))).collect();
         Ok(ScanPage { keys, next: None })
     }
 
     fn whereabouts(&self, _: &Key) -> Whereabouts {
-        unreachable!("no test asks where a key is")
+        unreachable!("no test locates a key")
     }
 
     fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
@@ -247,7 +247,7 @@ impl Door for Node {
     }
 
     async fn status(&self) -> NodeStatus {
-        unreachable!("no test asks how the node is")
+        unreachable!("no test reads the status")
     }
 
     fn failure(&self) -> Option<RequestError> {
@@ -281,14 +281,14 @@ impl Door for Node {
 }
 
 /// A test client and the task that serves it.
-struct Talk {
+struct TestClient {
     stream: DuplexStream,
     server: Arc<Server>,
     served: JoinHandle<()>,
     _stop: watch::Sender<bool>,
 }
 
-impl Talk {
+impl TestClient {
     fn with(node: &Node) -> Self {
         Self::under(RespOptions::default(), node)
     }
@@ -304,17 +304,17 @@ impl Talk {
 
     /// Sends all of `packet`, then asserts that the next bytes received are `answer`.
     #[track_caller]
-    fn hears(&mut self, packet: impl AsRef<[u8]>, answer: impl AsRef<[u8]>) -> impl Future<Output = ()> {
+    fn expect(&mut self, packet: impl AsRef<[u8]>, answer: impl AsRef<[u8]>) -> impl Future<Output = ()> {
         let at = std::panic::Location::caller();
         async move {
             let answer = answer.as_ref();
-            let mut told = vec![0; answer.len()];
-            let talk = async {
+            let mut replies = vec![0; answer.len()];
+            let exchange = async {
                 self.stream.write_all(packet.as_ref()).await.unwrap();
-                self.stream.read_exact(&mut told).await.unwrap();
+                self.stream.read_exact(&mut replies).await.unwrap();
             };
-            within(talk).await;
-            assert_eq!(String::from_utf8_lossy(&told), String::from_utf8_lossy(answer), "{at}");
+            within(exchange).await;
+            assert_eq!(String::from_utf8_lossy(&replies), String::from_utf8_lossy(answer), "{at}");
         }
     }
 
@@ -329,14 +329,14 @@ async fn within<F: Future>(what: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(20), what).await.expect("done in time")
 }
 
-fn set(members: &str) -> Held {
-    Held::Set(members.split_whitespace().map(|member| Bytes::copy_from_slice(member.as_bytes())).collect())
+fn set(members: &str) -> Value {
+    Value::Set(members.split_whitespace().map(|member| Bytes::copy_from_slice(member.as_bytes())).collect())
 }
 
-fn line(refusal: &Frame) -> String {
-    match refusal {
+fn line(error: &Frame) -> String {
+    match error {
         Frame::Error(text) => format!("-{text}\r\n"),
-        other => panic!("{other:?} is no refusal"),
+        other => panic!("{other:?} is not an error"),
     }
 }
 
@@ -357,31 +357,31 @@ fn all_off() -> String {
 
 /// A suppressed reply causes no write that would wake the connection, but the commands behind it must still start.
 #[tokio::test]
-async fn answers_that_are_not_wanted_hold_up_nothing() {
-    let mut talk = Talk::with(&Node::new([]));
-    talk.hears(ONE_SKIPPED, ":1\r\n").await;
-    talk.hears(all_off(), "").await;
-    talk.hears("CLIENT REPLY ON\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
-    talk.hears("CLIENT REPLY SKIP\r\nCLIENT REPLY ON\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
-    talk.hears("CLIENT REPLY SKIP\r\nNONSENSE\r\nPING\r\n", "+PONG\r\n").await;
+async fn suppressed_replies_do_not_block_later_commands() {
+    let mut client = TestClient::with(&Node::new([]));
+    client.expect(ONE_SKIPPED, ":1\r\n").await;
+    client.expect(all_off(), "").await;
+    client.expect("CLIENT REPLY ON\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
+    client.expect("CLIENT REPLY SKIP\r\nCLIENT REPLY ON\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
+    client.expect("CLIENT REPLY SKIP\r\nNONSENSE\r\nPING\r\n", "+PONG\r\n").await;
 }
 
 #[tokio::test]
-async fn who_hangs_up_without_wanting_answers_is_let_go() {
+async fn a_disconnect_with_replies_suppressed_ends_the_task() {
     for packet in [ONE_SKIPPED.to_owned(), all_off()] {
-        let mut talk = Talk::with(&Node::new([]));
-        talk.hears(packet, "").await;
-        talk.hang_up().await;
+        let mut client = TestClient::with(&Node::new([]));
+        client.expect(packet, "").await;
+        client.hang_up().await;
     }
 }
 
 /// All writes go to one key, and the first is slow.
 #[tokio::test]
-async fn writes_that_wait_are_no_longer_read_when_they_weigh_enough() {
+async fn queued_writes_stop_parsing_at_the_size_limit() {
     let node = Node::new([]);
     node.state().waiting = Some(Vec::new());
-    let mut talk = Talk::with(&node);
-    let server = talk.server.clone();
+    let mut client = TestClient::with(&node);
+    let server = client.server.clone();
     let answer_late = async {
         // Yield far more often than reading all commands would take.
         for _ in 0..10_000 {
@@ -390,42 +390,42 @@ async fn writes_that_wait_are_no_longer_read_when_they_weigh_enough() {
         assert_eq!(server.commands_total.load(Ordering::Relaxed), 32, "of 1 MiB each");
         let waiting = node.state().waiting.take();
         for (request, reply) in waiting.into_iter().flatten() {
-            reply.answer(node.meet(request));
+            reply.answer(node.apply(request));
         }
     };
     let value = vec![0; MIB];
     let writes = encode(&[b"SET", b"k", &value]).repeat(40);
-    tokio::join!(talk.hears(writes, "+OK\r\n".repeat(40)), answer_late);
+    tokio::join!(client.expect(writes, "+OK\r\n".repeat(40)), answer_late);
 }
 
 /// Returns a pipeline of `SET` and `GET` pairs with 10 kB values, and its replies: 5 MB in each direction.
 fn pipeline() -> (Vec<u8>, Vec<u8>) {
     let value = vec![b'v'; 10_000];
-    let asked = [encode(&[b"SET", b"k", &value]), encode(&[b"GET", b"k"])].concat();
-    let told = [&b"+OK\r\n$10000\r\n"[..], &value, b"\r\n"].concat();
-    (asked.repeat(500), told.repeat(500))
+    let requests = [encode(&[b"SET", b"k", &value]), encode(&[b"GET", b"k"])].concat();
+    let replies = [&b"+OK\r\n$10000\r\n"[..], &value, b"\r\n"].concat();
+    (requests.repeat(500), replies.repeat(500))
 }
 
 #[tokio::test]
 async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
-    let mut talk = Talk::with(&Node::new([]));
-    let (asked, told) = pipeline();
+    let mut client = TestClient::with(&Node::new([]));
+    let (requests, replies) = pipeline();
     for _ in 0..2 {
-        talk.hears(&asked, &told).await;
-        assert_eq!(talk.server.ahead_bytes.load(Ordering::Relaxed), 0);
+        client.expect(&requests, &replies).await;
+        assert_eq!(client.server.ahead_bytes.load(Ordering::Relaxed), 0);
     }
     // Disconnecting without reading releases the buffered input.
-    let server = talk.server.clone();
-    within(talk.stream.write_all(&asked)).await.unwrap();
+    let server = client.server.clone();
+    within(client.stream.write_all(&requests)).await.unwrap();
     assert!(server.ahead_bytes.load(Ordering::Relaxed) > MIB);
-    talk.hang_up().await;
+    client.hang_up().await;
     assert_eq!(server.ahead_bytes.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]
-async fn what_is_kept_for_all_clients_together_is_bounded() {
-    let mut talk = Talk::with(&Node::new([]));
-    let server = talk.server.clone();
+async fn read_ahead_is_limited_across_clients() {
+    let mut client = TestClient::with(&Node::new([]));
+    let server = client.server.clone();
     let others = 1 << 40;
     server.ahead_bytes.fetch_add(others, Ordering::Relaxed);
     let leave_late = async {
@@ -434,164 +434,165 @@ async fn what_is_kept_for_all_clients_together_is_bounded() {
             tokio::task::yield_now().await;
         }
         let own = server.ahead_bytes.fetch_sub(others, Ordering::Relaxed) - others;
-        assert_eq!(own, ahead::PIECE_BYTES, "one piece is always taken");
+        assert_eq!(own, read_ahead::PIECE_BYTES, "one piece is always taken");
     };
-    let (asked, told) = pipeline();
-    tokio::join!(talk.hears(asked, told), leave_late);
+    let (requests, replies) = pipeline();
+    tokio::join!(client.expect(requests, replies), leave_late);
 }
 
 /// Returns options with a password and the given authentication timeout.
-fn guarded(stranger_wait: Duration) -> RespOptions {
+fn with_password(stranger_wait: Duration) -> RespOptions {
     RespOptions { passwords: vec!["secret".into()], stranger_wait, ..RespOptions::default() }
 }
 
 #[tokio::test]
-async fn who_has_not_given_the_password_costs_little() {
-    let mut talk = Talk::under(guarded(Duration::from_secs(60)), &Node::new([]));
+async fn an_unauthenticated_client_gets_small_buffers() {
+    let mut client = TestClient::under(with_password(Duration::from_secs(60)), &Node::new([]));
     // The client never reads, and each error is much longer than its command.
     let mut taken = 0;
     let noise = [&b"x\r\n"[..]; 1_000].concat();
-    while let Ok(count) = tokio::time::timeout(Duration::from_millis(300), talk.stream.write(&noise)).await {
+    while let Ok(count) = tokio::time::timeout(Duration::from_millis(300), client.stream.write(&noise)).await {
         taken += count.unwrap();
     }
     assert!(taken < PIPE_BYTES + (8 << 10), "{taken} bytes were taken, and the pipe holds {PIPE_BYTES}");
-    talk.hang_up().await;
+    client.hang_up().await;
 }
 
 #[tokio::test]
-async fn who_gives_no_password_in_time_is_let_go() {
-    let options = guarded(Duration::from_millis(300));
+async fn a_client_that_does_not_authenticate_in_time_is_disconnected() {
+    let options = with_password(Duration::from_millis(300));
     let node = Node::new([]);
-    let mut friend = Talk::under(options.clone(), &node);
-    friend.hears("AUTH secret\r\n", "+OK\r\n").await;
+    let mut trusted = TestClient::under(options.clone(), &node);
+    trusted.expect("AUTH secret\r\n", "+OK\r\n").await;
     for said in ["", "PING\r\n", "AUTH wrong\r\n"] {
-        let mut stranger = Talk::under(options.clone(), &node);
-        within(stranger.stream.write_all(said.as_bytes())).await.unwrap();
-        within(stranger.served).await.unwrap();
+        let mut anonymous = TestClient::under(options.clone(), &node);
+        within(anonymous.stream.write_all(said.as_bytes())).await.unwrap();
+        within(anonymous.served).await.unwrap();
     }
     // This client never reads its replies.
-    let mut stranger = Talk::under(options, &node);
+    let mut anonymous = TestClient::under(options, &node);
     let noise = "x\r\n".repeat(100_000);
-    within(stranger.stream.write_all(noise.as_bytes())).await.unwrap_err();
-    within(stranger.served).await.unwrap();
-    friend.hears("RESET\r\n", "+RESET\r\n").await;
-    friend.hears("AUTH secret\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
-    friend.hears("RESET\r\n", "+RESET\r\n").await;
-    within(friend.served).await.unwrap();
+    within(anonymous.stream.write_all(noise.as_bytes())).await.unwrap_err();
+    within(anonymous.served).await.unwrap();
+    trusted.expect("RESET\r\n", "+RESET\r\n").await;
+    trusted.expect("AUTH secret\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
+    trusted.expect("RESET\r\n", "+RESET\r\n").await;
+    within(trusted.served).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_transaction_is_refused_as_if_it_were_spoiled() {
-    let mut talk = Talk::with(&Node::new([]));
+async fn a_transaction_is_aborted_at_exec() {
+    let mut client = TestClient::with(&Node::new([]));
     let refused = transactions::refused();
     let why = refused.strip_prefix("ERR ").unwrap();
     let aborted = format!("-EXECABORT Transaction discarded: {why}\r\n");
     let refused = format!("-{refused}\r\n");
     let three = refused.repeat(3);
-    talk.hears("MULTI\r\nSET a 1\r\nMULTI\r\nHELLO 3\r\nEXEC\r\n", format!("+OK\r\n{three}{aborted}")).await;
-    talk.hears("MULTI\r\nSET a 1\r\nDISCARD\r\n", format!("+OK\r\n{refused}+OK\r\n")).await;
-    talk.hears("MULTI\r\nSET a 1\r\nRESET\r\n", format!("+OK\r\n{refused}+RESET\r\n")).await;
-    talk.hears("EXEC\r\nDISCARD\r\n", "-ERR EXEC without MULTI\r\n-ERR DISCARD without MULTI\r\n").await;
-    talk.hears("GET a\r\nMULTI\r\nQUIT\r\n", "$-1\r\n+OK\r\n+OK\r\n").await;
-    talk.hang_up().await;
+    client.expect("MULTI\r\nSET a 1\r\nMULTI\r\nHELLO 3\r\nEXEC\r\n", format!("+OK\r\n{three}{aborted}")).await;
+    client.expect("MULTI\r\nSET a 1\r\nDISCARD\r\n", format!("+OK\r\n{refused}+OK\r\n")).await;
+    client.expect("MULTI\r\nSET a 1\r\nRESET\r\n", format!("+OK\r\n{refused}+RESET\r\n")).await;
+    client.expect("EXEC\r\nDISCARD\r\n", "-ERR EXEC without MULTI\r\n-ERR DISCARD without MULTI\r\n").await;
+    client.expect("GET a\r\nMULTI\r\nQUIT\r\n", "$-1\r\n+OK\r\n+OK\r\n").await;
+    client.hang_up().await;
 }
 
 #[tokio::test]
-async fn a_large_value_named_often_is_neither_fetched_nor_told_as_often() {
-    let node = Node::new([("k", Held::Text(vec![0; 8 * MIB].into())), ("small", Held::Text("v".into()))]);
-    let mut talk = Talk::with(&node);
-    talk.hears(format!("MGET{}\r\n", " k".repeat(1_000)), line(&budget::too_large())).await;
-    let asked = node.state().asked.len();
-    assert!((30..40).contains(&asked), "{asked} of 8 MiB are about 256 MiB");
-    talk.hears(format!("MGET{}\r\n", " small".repeat(100)), format!("*100\r\n{}", "$1\r\nv\r\n".repeat(100))).await;
+async fn mget_stops_reading_at_the_reply_limit() {
+    let node = Node::new([("k", Value::Text(vec![0; 8 * MIB].into())), ("small", Value::Text("v".into()))]);
+    let mut client = TestClient::with(&node);
+    client.expect(format!("MGET{}\r\n", " k".repeat(1_000)), line(&budget::too_large())).await;
+    let requests = node.state().requests.len();
+    assert!((30..40).contains(&requests), "{requests} of 8 MiB are about 256 MiB");
+    client.expect(format!("MGET{}\r\n", " small".repeat(100)), format!("*100\r\n{}", "$1\r\nv\r\n".repeat(100))).await;
 }
 
 #[tokio::test]
-async fn fields_named_often_are_fetched_once_and_judged_as_they_are_told() {
+async fn repeated_fields_are_read_once_and_limited_by_reply_size() {
     let mut pairs: BTreeMap<Bytes, Bytes> =
         (10..50).map(|number| (format!("f{number}").into(), number.to_string().into())).collect();
     pairs.insert("large".into(), vec![0; MIB].into());
-    let node = Node::new([("h", Held::Hash(pairs))]);
-    let mut talk = Talk::with(&node);
-    talk.hears(format!("HMGET h{}\r\n", " large".repeat(1_000)), line(&budget::too_large())).await;
-    assert_eq!(node.state().asked, [Op::HashGet { fields: vec!["large".into()] }]);
+    let node = Node::new([("h", Value::Hash(pairs))]);
+    let mut client = TestClient::with(&node);
+    client.expect(format!("HMGET h{}\r\n", " large".repeat(1_000)), line(&budget::too_large())).await;
+    assert_eq!(node.state().requests, [Op::HashGet { fields: vec!["large".into()] }]);
     // Values come back in request order.
     let names: String = (10..50).rev().map(|number| format!(" f{number}")).collect();
     let values: String = (10..50).rev().map(|number| format!("$2\r\n{number}\r\n")).collect();
-    talk.hears(format!("HMGET h{names} none f10\r\n"), format!("*42\r\n{values}$-1\r\n$2\r\n10\r\n")).await;
+    client.expect(format!("HMGET h{names} none f10\r\n"), format!("*42\r\n{values}$-1\r\n$2\r\n10\r\n")).await;
 }
 
 #[tokio::test]
-async fn random_picks_are_judged_as_they_are_told() {
+async fn random_picks_are_limited_by_reply_size() {
     let pairs = BTreeMap::from([("f".into(), vec![0; 1_000].into())]);
     let members = BTreeSet::from([vec![0; 1_000].into()]);
-    let mut talk = Talk::with(&Node::new([("h", Held::Hash(pairs)), ("s", Held::Set(members)), ("few", set("a"))]));
-    talk.hears("HRANDFIELD h -1000000 WITHVALUES\r\n", line(&budget::too_large())).await;
-    talk.hears("SRANDMEMBER s -1000000\r\n", line(&budget::too_large())).await;
-    talk.hears("HRANDFIELD h -2\r\n", "*2\r\n$1\r\nf\r\n$1\r\nf\r\n").await;
+    let mut client =
+        TestClient::with(&Node::new([("h", Value::Hash(pairs)), ("s", Value::Set(members)), ("few", set("a"))]));
+    client.expect("HRANDFIELD h -1000000 WITHVALUES\r\n", line(&budget::too_large())).await;
+    client.expect("SRANDMEMBER s -1000000\r\n", line(&budget::too_large())).await;
+    client.expect("HRANDFIELD h -2\r\n", "*2\r\n$1\r\nf\r\n$1\r\nf\r\n").await;
     for count in [3, 300, 30_000] {
-        let told = format!("*{count}\r\n{}", "$1\r\na\r\n".repeat(count));
-        talk.hears(format!("SRANDMEMBER few -{count}\r\n"), told).await;
-        talk.hears(format!("SRANDMEMBER few {count}\r\n"), "*1\r\n$1\r\na\r\n").await;
+        let replies = format!("*{count}\r\n{}", "$1\r\na\r\n".repeat(count));
+        client.expect(format!("SRANDMEMBER few -{count}\r\n"), replies).await;
+        client.expect(format!("SRANDMEMBER few {count}\r\n"), "*1\r\n$1\r\na\r\n").await;
     }
 }
 
 /// Each set alone is within the reply limit.
 #[tokio::test]
-async fn sets_are_judged_together() {
+async fn the_reply_limit_covers_all_sets_of_a_command() {
     let large = Bytes::from(vec![0; 8 * MIB]);
     let members = (0..20).map(|less| large.slice(less..)).collect();
-    let mut talk = Talk::with(&Node::new([("s", Held::Set(members))]));
-    talk.hears("SINTERCARD 1 s\r\n", ":20\r\n").await;
-    talk.hears("SUNION s s\r\n", line(&budget::too_large())).await;
+    let mut client = TestClient::with(&Node::new([("s", Value::Set(members))]));
+    client.expect("SINTERCARD 1 s\r\n", ":20\r\n").await;
+    client.expect("SUNION s s\r\n", line(&budget::too_large())).await;
 }
 
-fn numbered(members: Range<usize>) -> Held {
-    Held::Set(members.map(|number| format!("{number:04}").into()).collect())
+fn numbered(members: Range<usize>) -> Value {
+    Value::Set(members.map(|number| format!("{number:04}").into()).collect())
 }
 
-fn told(members: Range<usize>) -> String {
+fn replies(members: Range<usize>) -> String {
     let lines: String = members.clone().map(|number| format!("$4\r\n{number:04}\r\n")).collect();
     format!("*{}\r\n{lines}", members.len())
 }
 
 #[tokio::test]
-async fn many_members_are_taken_step_by_step() {
+async fn a_large_spop_runs_in_steps() {
     let node = Node::new([("s", numbered(0..9_000))]);
-    let mut talk = Talk::with(&node);
-    talk.hears("SPOP s 8000\r\n", told(0..8_000)).await;
-    talk.hears("SPOP s 8000\r\n", told(8_000..9_000)).await;
+    let mut client = TestClient::with(&node);
+    client.expect("SPOP s 8000\r\n", replies(0..8_000)).await;
+    client.expect("SPOP s 8000\r\n", replies(8_000..9_000)).await;
     let counts: Vec<u32> =
-        node.state().asked.iter().map(|op| if let Op::SetPick { count, .. } = op { *count } else { 0 }).collect();
+        node.state().requests.iter().map(|op| if let Op::SetPick { count, .. } = op { *count } else { 0 }).collect();
     assert_eq!(counts, [1_000, 5_000, 2_000, 1_000, 5_000]);
     // Longer members make the steps smaller.
     let long = (0..2_000).map(|number| format!("{number:01000}").into()).collect();
-    let node = Node::new([("s", Held::Set(long))]);
-    Talk::with(&node).hears("SPOP s 2000\r\n", "*2000\r\n").await;
-    assert!(node.state().asked[1..].iter().all(|op| matches!(op, Op::SetPick { count: ..=600, .. })));
+    let node = Node::new([("s", Value::Set(long))]);
+    TestClient::with(&node).expect("SPOP s 2000\r\n", "*2000\r\n").await;
+    assert!(node.state().requests[1..].iter().all(|op| matches!(op, Op::SetPick { count: ..=600, .. })));
 }
 
 #[tokio::test]
-async fn members_that_were_taken_are_told_whatever_follows() {
+async fn spop_returns_removed_members_even_if_a_later_step_fails() {
     let node = Node::new([("s", numbered(0..9_000))]);
-    let mut talk = Talk::with(&node);
+    let mut client = TestClient::with(&node);
     node.state().writes_left = 2;
-    talk.hears("SPOP s 8000\r\n", told(0..6_000)).await;
-    talk.hears("SPOP s 2000\r\n", "-TIMEOUT ").await;
+    client.expect("SPOP s 8000\r\n", replies(0..6_000)).await;
+    client.expect("SPOP s 2000\r\n", "-TIMEOUT ").await;
     assert_eq!(node.state().keys["s".as_bytes()], numbered(6_000..9_000));
     // The reply has capacity for the members so far, but not for another step of the maximum size.
     let node = Node::new([("s", numbered(0..9_000))]);
     let options = RespOptions { message_size_max: budget::BYTES_MAX - 4_000, ..RespOptions::default() };
-    Talk::under(options, &node).hears("SPOP s 9000\r\n", told(0..6_000)).await;
+    TestClient::under(options, &node).expect("SPOP s 9000\r\n", replies(0..6_000)).await;
     assert_eq!(node.state().keys["s".as_bytes()], numbered(6_000..9_000));
 }
 
 #[tokio::test]
-async fn nothing_more_is_taken_for_who_has_gone() {
+async fn spop_stops_after_the_client_disconnects() {
     let node = Node::new([("s", set("a b c"))]);
     let pop = || Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 };
     let plan = Plan::then(&"s".into(), pop(), move |_| Plan::one(&"s".into(), pop(), shape::first));
-    let terms = Terms { consistency: Consistency::default(), timeout_us: 1_000_000, op_id: None };
+    let terms = RequestOptions { consistency: Consistency::default(), timeout_us: 1_000_000, op_id: None };
     let hung_up = Arc::new(HungUp::default());
     assert!(hung_up.begin(None) && !hung_up.begin(None));
     let budget = budget::Budget::new(MIB, hung_up);
@@ -601,25 +602,25 @@ async fn nothing_more_is_taken_for_who_has_gone() {
 
 /// With these options, one write holds about 1,000 members.
 #[tokio::test]
-async fn what_is_too_much_to_store_is_refused_before_the_first_step() {
+async fn an_oversized_store_is_rejected_before_the_first_step() {
     let options = RespOptions { message_size_max: 160_000, ..RespOptions::default() };
-    let too_large = refusal::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: 80_000 });
-    for destination in [numbered(0..3), numbered(5_000..7_000), Held::Text("v".into())] {
+    let too_large = error::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: 80_000 });
+    for destination in [numbered(0..3), numbered(5_000..7_000), Value::Text("v".into())] {
         let node = Node::new([("d", destination), ("many", numbered(0..2_000)), ("few", numbered(0..900))]);
-        node.state().ending.insert("d".into());
+        node.state().with_ttl.insert("d".into());
         let before = node.state().keys.clone();
-        let mut talk = Talk::under(options.clone(), &node);
-        talk.hears("SUNIONSTORE d many\r\n", line(&too_large)).await;
+        let mut client = TestClient::under(options.clone(), &node);
+        client.expect("SUNIONSTORE d many\r\n", line(&too_large)).await;
         if before["d".as_bytes()] == numbered(5_000..7_000) {
-            talk.hears("SUNIONSTORE d few\r\n", line(&too_large)).await;
+            client.expect("SUNIONSTORE d few\r\n", line(&too_large)).await;
         }
         {
             let mut state = node.state();
-            assert!(state.asked.iter().all(Op::is_read));
-            assert_eq!((&state.keys, state.ending.len()), (&before, 1));
+            assert!(state.requests.iter().all(Op::is_read));
+            assert_eq!((&state.keys, state.with_ttl.len()), (&before, 1));
             state.keys.insert("d".into(), numbered(0..3));
         }
-        talk.hears("SUNIONSTORE d few\r\n", ":900\r\n").await;
+        client.expect("SUNIONSTORE d few\r\n", ":900\r\n").await;
     }
 }
 
@@ -632,74 +633,75 @@ async fn storing_into_a_source_loses_nothing() {
         for done in 0..=writes {
             let node = Node::new([("s", set("a b c")), ("t", set("b d"))]);
             node.state().writes_left = done;
-            node.state().ending.insert("s".into());
-            let mut talk = Talk::with(&node);
+            node.state().with_ttl.insert("s".into());
+            let mut client = TestClient::with(&node);
             let count = result.split(' ').count();
             let answer = if done == writes { format!(":{count}\r\n") } else { "-TIMEOUT ".into() };
-            talk.hears(format!("{command}\r\n"), answer).await;
+            client.expect(format!("{command}\r\n"), answer).await;
             let mut state = node.state();
-            let Some(Held::Set(left)) = state.keys.remove("s".as_bytes()) else { panic!("{command}: s is no set") };
+            let Some(Value::Set(left)) = state.keys.remove("s".as_bytes()) else { panic!("{command}: s is no set") };
             let (before, wanted) = (members(Some(set("a b c"))).unwrap(), members(Some(set(result))).unwrap());
             assert!(left.is_superset(&(&before & &wanted)), "{command}, broken off after {done}: {left:?}");
             if done == writes {
-                assert_eq!((left, state.ending.len()), (wanted, 0), "{command}");
+                assert_eq!((left, state.with_ttl.len()), (wanted, 0), "{command}");
             }
         }
     }
 }
 
 #[tokio::test]
-async fn storing_replaces_whatever_was_there() {
-    let node = Node::new([("s", set("a b")), ("t", set("b c")), ("d", set("a x y")), ("text", Held::Text("v".into()))]);
-    let mut talk = Talk::with(&node);
-    talk.hears("SUNIONSTORE d s t\r\nSINTERSTORE text s t\r\n", ":3\r\n:1\r\n").await;
+async fn storing_replaces_a_destination_of_any_type() {
+    let node =
+        Node::new([("s", set("a b")), ("t", set("b c")), ("d", set("a x y")), ("text", Value::Text("v".into()))]);
+    let mut client = TestClient::with(&node);
+    client.expect("SUNIONSTORE d s t\r\nSINTERSTORE text s t\r\n", ":3\r\n:1\r\n").await;
     let held = |key: &str| node.state().keys.get(key.as_bytes()).cloned();
     assert_eq!([held("d"), held("text")], [Some(set("a b c")), Some(set("b"))]);
-    talk.hears("SDIFFSTORE d s s\r\n", ":0\r\n").await;
+    client.expect("SDIFFSTORE d s s\r\n", ":0\r\n").await;
     assert_eq!(held("d"), None);
     // A source of another type is an error, even if it is also the destination.
-    node.state().keys.insert("text".into(), Held::Text("v".into()));
-    talk.hears("SUNIONSTORE text text s\r\n", "-WRONGTYPE").await;
-    assert_eq!(held("text"), Some(Held::Text("v".into())));
+    node.state().keys.insert("text".into(), Value::Text("v".into()));
+    client.expect("SUNIONSTORE text text s\r\n", "-WRONGTYPE").await;
+    assert_eq!(held("text"), Some(Value::Text("v".into())));
 }
 
-fn no_room() -> RequestError {
+fn disk_full() -> RequestError {
     RequestError::Overloaded("the disk is nearly full".into())
 }
 
 #[tokio::test]
-async fn storing_takes_nothing_away_where_there_is_no_room_for_the_result() {
-    let node = Node::new([("text", Held::Text("v".into())), ("s", set("a"))]);
+async fn storing_removes_nothing_on_a_full_disk() {
+    let node = Node::new([("text", Value::Text("v".into())), ("s", set("a"))]);
     let before = node.state().keys.clone();
-    node.state().refuses = |_, op| op.asks_for_room().then(no_room);
-    Talk::with(&node).hears("SUNIONSTORE text s\r\n", line(&refusal::frame(&no_room()))).await;
+    node.state().refuses = |_, op| op.asks_for_room().then(disk_full);
+    TestClient::with(&node).expect("SUNIONSTORE text s\r\n", line(&error::frame(&disk_full()))).await;
     assert_eq!(node.state().keys, before);
 }
 
 /// The disk fills up after the first steps.
 #[tokio::test]
-async fn a_refused_step_tells_whether_those_before_it_changed_anything() {
-    let node = Node::new([("text", Held::Text("v".into())), ("s", set("a")), ("d", set("b")), ("ending", set("b"))]);
-    node.state().ending.insert("ending".into());
-    node.state().refuses = |_, op| matches!(op, Op::SetAdd { .. }).then(no_room);
-    let mut talk = Talk::with(&node);
-    let (nothing, part) = (line(&refusal::frame(&no_room())), line(&refusal::frame(&no_room().in_part())));
-    talk.hears("SUNIONSTORE d s\r\n", nothing).await;
-    talk.hears("SUNIONSTORE text s\r\nSUNIONSTORE ending s\r\n", part.repeat(2)).await;
+async fn a_failed_step_reports_whether_earlier_steps_changed_data() {
+    let node = Node::new([("text", Value::Text("v".into())), ("s", set("a")), ("d", set("b")), ("ending", set("b"))]);
+    node.state().with_ttl.insert("ending".into());
+    node.state().refuses = |_, op| matches!(op, Op::SetAdd { .. }).then(disk_full);
+    let mut client = TestClient::with(&node);
+    let (nothing, part) = (line(&error::frame(&disk_full())), line(&error::frame(&disk_full().in_part())));
+    client.expect("SUNIONSTORE d s\r\n", nothing).await;
+    client.expect("SUNIONSTORE text s\r\nSUNIONSTORE ending s\r\n", part.repeat(2)).await;
 }
 
 /// A used operation ID is deduplicated, so a retry must not assign it to a different step.
 #[tokio::test]
 async fn steps_keep_their_operation_ids_when_an_earlier_one_is_not_needed_any_more() {
-    let node = Node::new([("text", Held::Text("v".into())), ("s", set("a"))]);
-    let mut talk = Talk::with(&node);
+    let node = Node::new([("text", Value::Text("v".into())), ("s", set("a"))]);
+    let mut client = TestClient::with(&node);
     let command = format!("TW.ID {} -- SUNIONSTORE text s\r\n", OpId::new(0, [7; 10]));
-    node.state().refuses = |_, op| matches!(op, Op::SetAdd { .. }).then(no_room);
-    talk.hears(&command, line(&refusal::frame(&no_room().in_part()))).await;
+    node.state().refuses = |_, op| matches!(op, Op::SetAdd { .. }).then(disk_full);
+    client.expect(&command, line(&error::frame(&disk_full().in_part()))).await;
     node.state().refuses = |_, _| None;
-    talk.hears(&command, ":1\r\n").await;
+    client.expect(&command, ":1\r\n").await;
     let state = node.state();
-    let writes: Vec<&Op> = state.asked.iter().filter(|op| !op.is_read()).collect();
+    let writes: Vec<&Op> = state.requests.iter().filter(|op| !op.is_read()).collect();
     assert!(matches!(
         writes[..],
         [Op::SetDeadline { .. }, Op::Delete, Op::SetAdd { .. }, Op::SetDeadline { .. }, Op::SetAdd { .. }]
@@ -710,16 +712,16 @@ async fn steps_keep_their_operation_ids_when_an_earlier_one_is_not_needed_any_mo
 
 #[tokio::test]
 async fn commands_over_several_keys_say_that_nothing_was_written_only_if_so() {
-    const AWAY: RequestError = RequestError::Unavailable { needed: 2, reachable: 1, missing: Vec::new() };
-    let (nothing, part) = (line(&refusal::frame(&AWAY)), line(&refusal::frame(&AWAY.in_part())));
-    let node = Node::new([("a", Held::Text("v".into())), ("b", Held::Text("v".into()))]);
+    const UNAVAILABLE: RequestError = RequestError::Unavailable { needed: 2, reachable: 1, missing: Vec::new() };
+    let (nothing, part) = (line(&error::frame(&UNAVAILABLE)), line(&error::frame(&UNAVAILABLE.in_part())));
+    let node = Node::new([("a", Value::Text("v".into())), ("b", Value::Text("v".into()))]);
     node.state().refuses = |key, _| match &key[..] {
-        b"away" => Some(AWAY),
+        b"away" => Some(UNAVAILABLE),
         b"slow" => Some(RequestError::Timeout { needed: 2, got: 1, missing: Vec::new(), mutation: true }),
-        b"full" => Some(no_room()),
+        b"full" => Some(disk_full()),
         _ => None,
     };
-    let mut talk = Talk::with(&node);
+    let mut client = TestClient::with(&node);
     for (command, answer) in [
         ("MSET away 1 full 1", &nothing),
         ("MSET away 1 b 1", &part),
@@ -729,17 +731,17 @@ async fn commands_over_several_keys_say_that_nothing_was_written_only_if_so() {
         ("DEL away a", &part),
         ("MGET b away", &nothing),
     ] {
-        talk.hears(format!("{command}\r\n"), answer).await;
+        client.expect(format!("{command}\r\n"), answer).await;
     }
 }
 
 /// The first attempt added `a b` and was interrupted; then the source changed.
 #[tokio::test]
-async fn storing_once_more_leaves_what_the_first_try_stored() {
+async fn a_retried_store_keeps_the_members_of_the_first_attempt() {
     let node = Node::new([("d", set("a b old")), ("s", set("c"))]);
     node.state().done_before = true;
     let command = format!("TW.ID {} -- SUNIONSTORE d s\r\n", OpId::new(0, [7; 10]));
-    Talk::with(&node).hears(command, ":1\r\n").await;
+    TestClient::with(&node).expect(command, ":1\r\n").await;
     assert_eq!(node.state().keys["d".as_bytes()], set("a b old"));
 }
 
@@ -747,41 +749,42 @@ async fn storing_once_more_leaves_what_the_first_try_stored() {
 async fn a_pattern_that_would_take_hours_is_refused() {
     let half = vec![b'a'; 4 * MIB];
     let member = Bytes::from([&half[..], &half].concat());
-    let mut talk = Talk::with(&Node::new([("k", Held::Set(BTreeSet::from([member])))]));
+    let mut client = TestClient::with(&Node::new([("k", Value::Set(BTreeSet::from([member])))]));
     let pattern = [b"*", &half[..], b"b"].concat();
-    let refused = format!("-{}\r\n", refusal::COSTLY_PATTERN);
-    talk.hears(encode(&[b"SSCAN", b"k", b"0", b"MATCH", &pattern]), refused).await;
-    talk.hears("SSCAN k 0 MATCH *b*\r\n", "*2\r\n$1\r\n0\r\n*0\r\n").await;
+    let refused = format!("-{}\r\n", error::COSTLY_PATTERN);
+    client.expect(encode(&[b"SSCAN", b"k", b"0", b"MATCH", &pattern]), refused).await;
+    client.expect("SSCAN k 0 MATCH *b*\r\n", "*2\r\n$1\r\n0\r\n*0\r\n").await;
 }
 
 #[tokio::test]
-async fn a_walk_over_keys_of_a_type_that_is_not_kept_finds_none() {
-    let mut talk = Talk::with(&Node::new([("s", set("a")), ("text", Held::Text("v".into()))]));
+async fn a_scan_for_an_unsupported_type_is_empty() {
+    let mut client = TestClient::with(&Node::new([("s", set("a")), ("text", Value::Text("v".into()))]));
     for kind in ["list", "ZSET", "stream", "hash"] {
-        talk.hears(format!("SCAN 0 TYPE {kind}\r\n"), "*2\r\n$1\r\n0\r\n*0\r\n").await;
+        client.expect(format!("SCAN 0 TYPE {kind}\r\n"), "*2\r\n$1\r\n0\r\n*0\r\n").await;
     }
-    talk.hears("SCAN 0 TYPE set MATCH ?\r\n", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\ns\r\n").await;
-    talk.hears("SCAN 0 TYPE cheese\r\n", "-ERR unknown type name 'cheese'\r\n").await;
+    client.expect("SCAN 0 TYPE set MATCH ?\r\n", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\ns\r\n").await;
+    client.expect("SCAN 0 TYPE cheese\r\n", "-ERR unknown type name 'cheese'\r\n").await;
 }
 
 #[tokio::test]
 async fn a_random_key_is_found_behind_deleted_ones() {
     let node = Node::new([("s", set("a"))]);
-    let mut talk = Talk::with(&node);
-    talk.hears("RANDOMKEY\r\n", "$1\r\ns\r\n").await;
+    let mut client = TestClient::with(&node);
+    client.expect("RANDOMKEY\r\n", "$1\r\ns\r\n").await;
     node.state().keys.clear();
-    talk.hears("RANDOMKEY\r\n", "$-1\r\n").await;
+    client.expect("RANDOMKEY\r\n", "$-1\r\n").await;
 }
 
 #[tokio::test]
-async fn wait_tells_what_the_last_write_reached_as_often_as_it_is_asked() {
-    let mut talk = Talk::with(&Node::new([]));
-    talk.hears("WAIT 2 0\r\nSET a 1\r\nWAIT 2 0\r\nGET a\r\nWAIT 2 0\r\n", ":0\r\n+OK\r\n:2\r\n$1\r\n1\r\n:2\r\n")
+async fn wait_repeats_the_ack_count_of_the_last_write() {
+    let mut client = TestClient::with(&Node::new([]));
+    client
+        .expect("WAIT 2 0\r\nSET a 1\r\nWAIT 2 0\r\nGET a\r\nWAIT 2 0\r\n", ":0\r\n+OK\r\n:2\r\n$1\r\n1\r\n:2\r\n")
         .await;
 }
 
 #[tokio::test]
-async fn clients_of_a_node_that_failed_are_sent_away() {
+async fn a_failed_store_closes_client_connections() {
     let node = Node::new([]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
@@ -797,92 +800,95 @@ async fn clients_of_a_node_that_failed_are_sent_away() {
     assert_eq!(client.read(&mut pong).await.unwrap(), 0, "the connection ends though nothing was asked");
     let mut late = TcpStream::connect(at).await.unwrap();
     late.write_all(b"PING\r\n").await.unwrap();
-    let mut told = String::new();
-    late.read_to_string(&mut told).await.unwrap();
-    assert!(told.starts_with("-STOREFAILED ") && told.contains("no disk") && told.ends_with("\r\n"), "{told}");
+    let mut replies = String::new();
+    late.read_to_string(&mut replies).await.unwrap();
+    assert!(
+        replies.starts_with("-STOREFAILED ") && replies.contains("no disk") && replies.ends_with("\r\n"),
+        "{replies}"
+    );
     stop.send_replace(true);
     served.await.unwrap().unwrap();
 }
 
 /// The node was stalled, and the client retried on another node.
 #[tokio::test]
-async fn what_was_sent_to_a_node_that_was_away_and_given_up_is_not_done() {
+async fn writes_abandoned_during_an_outage_are_not_executed() {
     let node = Node::new([]);
-    let (mut was_there, mut still_there) = (Talk::with(&node), Talk::with(&node));
-    was_there.hears("PING\r\n", "+PONG\r\n").await;
+    let (mut was_there, mut still_there) = (TestClient::with(&node), TestClient::with(&node));
+    was_there.expect("PING\r\n", "+PONG\r\n").await;
     let away = |over_us| Some(Absence { since_us: 1, lasted_us: 2_000_000, over_us });
     node.state().last_away = away(0);
-    let waited_to_be_let_in = Talk::with(&node);
+    let from_backlog = TestClient::with(&node);
     tokio::task::yield_now().await;
     node.state().last_away = away(500_000);
-    for mut talk in [was_there, waited_to_be_let_in] {
-        talk.stream.write_all(b"SET a old\r\nPING\r\n").await.unwrap();
-        talk.stream.shutdown().await.unwrap();
-        let mut told = String::new();
-        within(talk.stream.read_to_string(&mut told)).await.unwrap();
+    for mut client in [was_there, from_backlog] {
+        client.stream.write_all(b"SET a old\r\nPING\r\n").await.unwrap();
+        client.stream.shutdown().await.unwrap();
+        let mut replies = String::new();
+        within(client.stream.read_to_string(&mut replies)).await.unwrap();
         assert_eq!(
-            told,
-            format!("{}+PONG\r\n", line(&refusal::frame(&RequestError::given_up()))),
-            "who only sends no more reads on"
+            replies,
+            format!("{}+PONG\r\n", line(&error::frame(&RequestError::given_up()))),
+            "a half-closed client still gets replies"
         );
     }
-    assert_eq!(node.state().asked, []);
-    still_there.hears("SET a new\r\nGET a\r\n", "+OK\r\n$3\r\nnew\r\n").await;
-    let mut since = Talk::with(&node);
+    assert_eq!(node.state().requests, []);
+    still_there.expect("SET a new\r\nGET a\r\n", "+OK\r\n$3\r\nnew\r\n").await;
+    let mut since = TestClient::with(&node);
     since.stream.write_all(b"SET a newer\r\n").await.unwrap();
     since.hang_up().await;
-    assert_eq!(node.state().asked.len(), 3);
+    assert_eq!(node.state().requests.len(), 3);
 }
 
 /// Bulk loaders send their commands and disconnect without reading.
 #[tokio::test]
-async fn who_sends_and_hangs_up_at_once_has_it_done() {
+async fn commands_sent_just_before_a_disconnect_are_executed() {
     let node = Node::new([]);
-    let mut talk = Talk::with(&node);
-    talk.stream.write_all(b"SET a 1\r\nSET b 2\r\n").await.unwrap();
-    talk.hang_up().await;
-    assert_eq!(node.state().asked.len(), 2);
+    let mut client = TestClient::with(&node);
+    client.stream.write_all(b"SET a 1\r\nSET b 2\r\n").await.unwrap();
+    client.hang_up().await;
+    assert_eq!(node.state().requests.len(), 2);
 }
 
 /// Both writes go to one key, and the first is slow.
 #[tokio::test]
-async fn what_waits_behind_a_write_that_was_given_up_is_not_done() {
+async fn writes_queued_behind_an_abandoned_write_are_not_executed() {
     for (waited, done) in [(Duration::ZERO, 2), (Duration::from_millis(150), 1)] {
         let node = Node::new([]);
         node.state().waiting = Some(Vec::new());
-        let mut talk = Talk::with(&node);
-        talk.stream.write_all(b"SET a 1\r\nSET a 2\r\n").await.unwrap();
+        let mut client = TestClient::with(&node);
+        client.stream.write_all(b"SET a 1\r\nSET a 2\r\n").await.unwrap();
         while node.state().waiting.as_ref().is_none_or(Vec::is_empty) {
             tokio::task::yield_now().await;
         }
         tokio::time::sleep(waited).await;
-        talk.stream.shutdown().await.unwrap();
+        client.stream.shutdown().await.unwrap();
         while node.state().left == 0 {
             tokio::task::yield_now().await;
         }
         let waiting = node.state().waiting.take().unwrap();
-        waiting.into_iter().for_each(|(request, reply)| reply.answer(node.meet(request)));
-        let mut told = String::new();
-        within(talk.stream.read_to_string(&mut told)).await.unwrap();
+        waiting.into_iter().for_each(|(request, reply)| reply.answer(node.apply(request)));
+        let mut replies = String::new();
+        within(client.stream.read_to_string(&mut replies)).await.unwrap();
         assert_eq!(
-            (node.state().asked.len(), told.matches("+OK").count(), told.lines().count()),
+            (node.state().requests.len(), replies.matches("+OK").count(), replies.lines().count()),
             (done, done, 2),
-            "{told}"
+            "{replies}"
         );
     }
 }
 
 #[tokio::test]
-async fn the_node_hears_who_hangs_up_with_something_under_way() {
+async fn the_node_is_notified_of_a_disconnect_with_requests_in_flight() {
     let node = Node::new([]);
-    let mut quiet = Talk::with(&node);
-    quiet.hears("SET a 1\r\n", "+OK\r\n").await;
+    let mut quiet = TestClient::with(&node);
+    quiet.expect("SET a 1\r\n", "+OK\r\n").await;
     quiet.hang_up().await;
     assert_eq!(node.state().left, 0);
     node.state().waiting = Some(Vec::new());
-    let mut talk = Talk::with(&node);
-    talk.stream.write_all(b"SET a 1\r\n").await.unwrap();
-    let Talk { stream, served, .. } = talk;
+    let mut client = TestClient::with(&node);
+    client.stream.write_all(b"SET a 1\r\n").await.unwrap();
+    let TestClient { stream, served, .. } = client;
     drop(stream);
     within(async {
         while node.state().left == 0 {
@@ -892,6 +898,6 @@ async fn the_node_hears_who_hangs_up_with_something_under_way() {
     .await;
     let waiting = node.state().waiting.take().unwrap();
     assert!(waiting.len() == 1 && waiting.iter().all(|(_, reply)| reply.hung_up_us().is_some()));
-    waiting.into_iter().for_each(|(request, reply)| reply.answer(node.meet(request)));
+    waiting.into_iter().for_each(|(request, reply)| reply.answer(node.apply(request)));
     within(served).await.unwrap();
 }

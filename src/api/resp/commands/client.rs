@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use super::{
     Command, LOADING, STALE, all, integer_or, is, plain, server::set_name, subcommand_arity, unknown_subcommand, word,
 };
+use crate::api::resp::error::{Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::{Refusal, SYNTAX};
 use crate::api::resp::session::{Call, Client, ReplyMode};
 
 pub const COMMANDS: &[Command] =
-    &[plain("client", -2, LOADING | STALE, "connection", "About this connection and the others", client)];
+    &[plain("client", -2, LOADING | STALE, "connection", "Inspect and configure connections", client)];
 
 fn client(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let own = call.session.client.clone();
@@ -67,7 +67,7 @@ fn client(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "KILL" | "PAUSE" | "UNPAUSE" | "UNBLOCK" => {
             return Err(
-                "ERR CLIENT KILL, PAUSE and UNBLOCK are not supported: connections end by themselves or with the node"
+                "ERR CLIENT KILL, PAUSE and UNBLOCK are not supported: connections are closed only by their client or at shutdown"
                     .into(),
             );
         }
@@ -100,7 +100,7 @@ fn set_info(own: &Client, option: &[u8], value: &[u8]) -> Result<(), Refusal> {
         return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
     }
     let value = String::from_utf8_lossy(value).into_owned();
-    own.tell(|texts| if library { texts.library = value } else { texts.library_version = value });
+    own.update_texts(|texts| if library { texts.library = value } else { texts.library_version = value });
     Ok(())
 }
 

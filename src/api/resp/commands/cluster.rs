@@ -6,16 +6,16 @@
 use std::fmt::Write;
 
 use super::{Command, LOADING, STALE, plain, subcommand_arity, unknown_subcommand, word};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::Refusal;
-use crate::api::resp::session::{Call, Facts};
+use crate::api::resp::session::{Call, NodeInfo};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
 use crate::ring::layout::Member;
 
 pub const COMMANDS: &[Command] =
-    &[plain("cluster", -2, LOADING | STALE, "cluster", "The layout as Redis Cluster tells it", cluster)];
+    &[plain("cluster", -2, LOADING | STALE, "cluster", "Describe the layout as a Redis Cluster", cluster)];
 
 const SLOTS: u32 = 16_384;
 
@@ -39,7 +39,7 @@ fn first_slot(partition: u32, partitions: u32) -> u32 {
     (partition * SLOTS).div_ceil(partitions)
 }
 
-fn ranges(facts: &dyn Facts) -> Vec<Range> {
+fn ranges(facts: &dyn NodeInfo) -> Vec<Range> {
     let (layout, up) = facts.layout();
     let partitions = u32::from(layout.partitions);
     let is_up = |at: &usize| up.get(*at).copied().unwrap_or(false);
@@ -110,13 +110,13 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             .collect(),
         ),
         "COUNTKEYSINSLOT" | "GETKEYSINSLOT" => {
-            return Err("ERR keys are not indexed by slot: walk them with SCAN and ask CLUSTER KEYSLOT".into());
+            return Err("ERR keys are not indexed by slot: use SCAN and CLUSTER KEYSLOT".into());
         }
         name @ ("ADDSLOTS" | "ADDSLOTSRANGE" | "BUMPEPOCH" | "DELSLOTS" | "DELSLOTSRANGE" | "FAILOVER"
         | "FLUSHSLOTS" | "FORGET" | "MEET" | "REPLICATE" | "RESET" | "SAVECONFIG" | "SETSLOT"
         | "SET-CONFIG-EPOCH") => {
             return Err(format!(
-                "ERR CLUSTER {name} is not supported: who owns what is the layout, which nodes' configuration says"
+                "ERR CLUSTER {name} is not supported: slot ownership is fixed by the layout in the nodes' configuration"
             )
             .into());
         }
@@ -125,9 +125,9 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
-fn slots(facts: &dyn Facts) -> Frame {
+fn slots(facts: &dyn NodeInfo) -> Frame {
     let (layout, _) = facts.layout();
-    let told = |at: &usize| {
+    let describe = |at: &usize| {
         let member = &layout.members[*at];
         let (host, port) = address(member);
         Frame::Array(vec![
@@ -139,14 +139,14 @@ fn slots(facts: &dyn Facts) -> Frame {
     };
     let range = |range: Range| {
         let mut entry = vec![Frame::Integer(i64::from(range.from)), Frame::Integer(i64::from(range.to))];
-        entry.extend(std::iter::once(&range.master).chain(&range.replicas).map(told));
+        entry.extend(std::iter::once(&range.master).chain(&range.replicas).map(describe));
         Frame::Array(entry)
     };
     Frame::Array(ranges(facts).into_iter().map(range).collect())
 }
 
 /// Builds the `CLUSTER SHARDS` reply, with one shard per distinct combination of master and replicas.
-fn shards(facts: &dyn Facts) -> Frame {
+fn shards(facts: &dyn NodeInfo) -> Frame {
     let (layout, up) = facts.layout();
     let mut shards: Vec<(usize, Vec<usize>, Vec<Frame>)> = Vec::new();
     for Range { from, to, master, replicas } in ranges(facts) {
@@ -156,7 +156,7 @@ fn shards(facts: &dyn Facts) -> Frame {
             None => shards.push((master, replicas, ends.into())),
         }
     }
-    let told = |at: usize, role: &'static str| {
+    let describe = |at: usize, role: &'static str| {
         let member = &layout.members[at];
         let (host, port) = address(member);
         let health = if up.get(at) == Some(&true) { "online" } else { "failed" };
@@ -171,15 +171,15 @@ fn shards(facts: &dyn Facts) -> Frame {
         ])
     };
     let shards = shards.into_iter().map(|(master, replicas, slots)| {
-        let mut nodes = vec![told(master, "master")];
-        nodes.extend(replicas.into_iter().map(|replica| told(replica, "replica")));
+        let mut nodes = vec![describe(master, "master")];
+        nodes.extend(replicas.into_iter().map(|replica| describe(replica, "replica")));
         Frame::map(vec![("slots", Frame::Array(slots)), ("nodes", Frame::Array(nodes))])
     });
     Frame::Array(shards.collect())
 }
 
 /// Builds the `CLUSTER NODES` reply, which lists every node as a master with its slots.
-fn nodes(facts: &dyn Facts) -> String {
+fn nodes(facts: &dyn NodeInfo) -> String {
     let (layout, up) = facts.layout();
     let ranges = ranges(facts);
     let mut out = String::new();
@@ -202,7 +202,7 @@ fn nodes(facts: &dyn Facts) -> String {
     out
 }
 
-fn info(facts: &dyn Facts) -> String {
+fn info(facts: &dyn NodeInfo) -> String {
     let (layout, up) = facts.layout();
     let ranges = ranges(facts);
     let assigned: u32 = ranges.iter().map(|range| range.to - range.from + 1).sum();
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slots_of_all_partitions_are_all_slots_once() {
+    fn every_slot_belongs_to_exactly_one_partition() {
         for partitions in [1, 3, 7, 64, 1_000, 1_024, 16_384] {
             for slot in 0..SLOTS {
                 let partition = slot * partitions / SLOTS;

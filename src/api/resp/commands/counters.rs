@@ -1,17 +1,17 @@
 //! Counter commands. Concurrent increments add up exactly, and a counter reads as a string.
 
 use super::{Command, DENYOOM, FAST, WRITE, decimal, integer, keyed};
+use crate::api::resp::error::{INFINITE_SUM, Refusal};
 use crate::api::resp::plan::{Plan, shape};
-use crate::api::resp::refusal::{INFINITE_SUM, Refusal};
 use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::op::Op;
 
 pub const COMMANDS: &[Command] = &[
     keyed("incr", 2, WRITE | DENYOOM | FAST, "string", "Add one", incr),
-    keyed("decr", 2, WRITE | DENYOOM | FAST, "string", "Take one away", incr),
+    keyed("decr", 2, WRITE | DENYOOM | FAST, "string", "Subtract one", incr),
     keyed("incrby", 3, WRITE | DENYOOM | FAST, "string", "Add a number", incr),
-    keyed("decrby", 3, WRITE | DENYOOM | FAST, "string", "Take a number away", incr),
+    keyed("decrby", 3, WRITE | DENYOOM | FAST, "string", "Subtract a number", incr),
     keyed("incrbyfloat", 3, WRITE | DENYOOM | FAST, "string", "Add a decimal number", incrbyfloat),
 ];
 

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::scan::{Asked, page};
+use super::scan::{ScanOptions, page};
 use super::{Command, DENYOOM, FAST, READ, WRITE, decimal, distinct, integer, is, keyed, pick};
 use crate::api::resp::budget;
+use crate::api::resp::error::{self, INFINITE, Refusal, SYNTAX};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::plan::{Plan, shape, unexpected};
-use crate::api::resp::refusal::{self, INFINITE, Refusal, SYNTAX};
 use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
@@ -25,21 +25,21 @@ pub const COMMANDS: &[Command] = &[
     keyed("hmget", -3, READ | FAST, "hash", "Get fields", hmget),
     keyed("hgetall", 2, READ, "hash", "Get all fields and values", hgetall),
     keyed("hdel", -3, WRITE | FAST, "hash", "Remove fields", hdel),
-    keyed("hexists", 3, READ | FAST, "hash", "Is this field there?", hexists),
+    keyed("hexists", 3, READ | FAST, "hash", "Check whether a field exists", hexists),
     keyed("hlen", 2, READ | FAST, "hash", "Count the fields", hlen),
     keyed("hkeys", 2, READ, "hash", "Get all fields", hkeys),
     keyed("hvals", 2, READ, "hash", "Get all values", hvals),
     keyed("hstrlen", 3, READ | FAST, "hash", "Get the length of a field's value", hstrlen),
     keyed("hincrby", 4, WRITE | DENYOOM | FAST, "hash", "Add a number to a field", hincrby),
     keyed("hincrbyfloat", 4, WRITE | DENYOOM | FAST, "hash", "Add a decimal number to a field", hincrbyfloat),
-    keyed("hscan", -3, READ, "hash", "Walk the fields", hscan),
+    keyed("hscan", -3, READ, "hash", "Iterate over the fields", hscan),
     keyed("hrandfield", -2, READ, "hash", "Get random fields", hrandfield),
 ];
 
 fn hset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let pairs = &call.arguments[2..];
     if !pairs.len().is_multiple_of(2) {
-        return Err(refusal::wrong_arity(call.name));
+        return Err(error::wrong_arity(call.name));
     }
     // If a field is repeated, its last value wins.
     let mut seen = std::collections::HashSet::new();
@@ -69,18 +69,18 @@ fn hget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn hmget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let asked = &call.arguments[2..];
-    let named = distinct(asked);
-    if named.len() == asked.len() {
+    let requested = &call.arguments[2..];
+    let named = distinct(requested);
+    if named.len() == requested.len() {
         return Ok(Plan::one(&call.arguments[1], Op::HashGet { fields: named }, shape::values));
     }
     // A field can be repeated any number of times. Read it once, then check the size of the expanded reply.
-    let asked = asked.to_vec();
+    let requested = requested.to_vec();
     Ok(Plan::one_with(&call.arguments[1], Op::HashGet { fields: named.clone() }, move |reply| match reply {
         Reply::Values(values) => {
             let values: HashMap<&Bytes, Option<Bytes>> = named.iter().zip(values).collect();
-            let told = asked.iter().map(|field| Frame::bulk(values.get(field).cloned().flatten()));
-            budget::judged(Frame::Array(told.collect()))
+            let frames = requested.iter().map(|field| Frame::bulk(values.get(field).cloned().flatten()));
+            budget::check_size(Frame::Array(frames.collect()))
         }
         other => unexpected(&other),
     }))
@@ -142,18 +142,18 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn hscan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let asked = Asked::parse(call, 2)?;
-    let op = Op::HashPage { from: asked.cursor, limit: asked.count };
+    let requested = ScanOptions::parse(call, 2)?;
+    let op = Op::HashPage { from: requested.cursor, limit: requested.count };
     Ok(Plan::one_with(&call.arguments[1], op, move |reply| match reply {
         Reply::PairPage { pairs, next } => page(
             pairs,
             |(field, _)| field,
             next,
-            &asked,
+            &requested,
             |pairs| {
-                let values = !asked.without_values;
-                let told = pairs.into_iter().flat_map(|(field, value)| [Some(field), values.then_some(value)]);
-                Frame::bulks(told.flatten())
+                let values = !requested.without_values;
+                let frames = pairs.into_iter().flat_map(|(field, value)| [Some(field), values.then_some(value)]);
+                Frame::bulks(frames.flatten())
             },
         ),
         other => unexpected(&other),
@@ -178,11 +178,11 @@ fn hrandfield(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let picked = pick(pairs, 1, seed).into_iter().next();
             return Frame::bulk(picked.map(|(field, _)| field));
         };
-        let told = pick(pairs, count, seed).into_iter().flat_map(|(field, value)| match (with_values, nested) {
+        let frames = pick(pairs, count, seed).into_iter().flat_map(|(field, value)| match (with_values, nested) {
             (false, _) => vec![Frame::Bulk(field)],
             (true, false) => vec![Frame::Bulk(field), Frame::Bulk(value)],
             (true, true) => vec![Frame::Array(vec![Frame::Bulk(field), Frame::Bulk(value)])],
         });
-        budget::judged(Frame::Array(told.collect()))
+        budget::check_size(Frame::Array(frames.collect()))
     }))
 }

@@ -6,19 +6,19 @@ use std::sync::atomic::Ordering;
 
 use super::server::REDIS_VERSION;
 use super::{Command, LOADING, STALE, plain};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::Refusal;
 use crate::api::resp::session::Call;
 use crate::wire::status::NodeStatus;
 
-pub const COMMANDS: &[Command] = &[plain("info", -1, LOADING | STALE, "server", "How the node is", info)];
+pub const COMMANDS: &[Command] = &[plain("info", -1, LOADING | STALE, "server", "Report the node's status", info)];
 
 const SECTIONS: [&str; 8] =
     ["server", "clients", "memory", "persistence", "stats", "replication", "cluster", "keyspace"];
 
 /// The RESP server's own figures, captured before the node's status is requested.
-struct Own {
+struct ServerFigures {
     port: u16,
     clients: usize,
     clients_max: usize,
@@ -36,7 +36,7 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let everything = asked.is_empty() || ["default", "all", "everything"].iter().any(|word| asked.contains(*word));
     let server = call.server;
     let (layout, up) = call.facts.layout();
-    let own = Own {
+    let own = ServerFigures {
         port: server.port,
         clients: server.clients().len(),
         clients_max: server.options.max_connections,
@@ -49,12 +49,12 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     };
     Ok(Plan::status(move |status| {
         let wanted = SECTIONS.iter().filter(|section| everything || asked.contains(**section));
-        let texts: Vec<String> = wanted.map(|section| told(section, &own, &status)).collect();
+        let texts: Vec<String> = wanted.map(|section| render_section(section, &own, &status)).collect();
         Frame::Verbatim(texts.join("\r\n"))
     }))
 }
 
-fn told(section: &str, own: &Own, status: &NodeStatus) -> String {
+fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> String {
     let mut out = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string cannot fail.

@@ -1,28 +1,28 @@
 //! Commands for keys of any type: deletion, existence, type and expiry.
 
 use super::{Command, FAST, READ, WRITE, distinct, integer, keyed, multi, plain, subcommand_arity, word};
+use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Plan, shape, unexpected};
-use crate::api::resp::refusal::{self, Refusal};
 use crate::api::resp::session::Call;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 
 pub const COMMANDS: &[Command] = &[
-    multi("del", -2, WRITE, 1, "generic", "Delete keys, each by itself", del),
-    multi("unlink", -2, WRITE | FAST, 1, "generic", "Delete keys, each by itself", del),
-    multi("exists", -2, READ | FAST, 1, "generic", "How many of these keys are there?", exists),
-    multi("touch", -2, READ | FAST, 1, "generic", "How many of these keys are there?", exists),
-    keyed("type", 2, READ | FAST, "generic", "What does a key hold?", kind),
+    multi("del", -2, WRITE, 1, "generic", "Delete keys, not atomically", del),
+    multi("unlink", -2, WRITE | FAST, 1, "generic", "Delete keys, not atomically", del),
+    multi("exists", -2, READ | FAST, 1, "generic", "Count the keys that exist", exists),
+    multi("touch", -2, READ | FAST, 1, "generic", "Count the keys that exist", exists),
+    keyed("type", 2, READ | FAST, "generic", "Get a key's type", kind),
     keyed("expire", -3, WRITE | FAST, "generic", "Set a key's expiry in seconds", expire),
     keyed("pexpire", -3, WRITE | FAST, "generic", "Set a key's expiry in milliseconds", expire),
     keyed("expireat", -3, WRITE | FAST, "generic", "Set a key's expiry to a Unix time in seconds", expire),
     keyed("pexpireat", -3, WRITE | FAST, "generic", "Set a key's expiry to a Unix time in milliseconds", expire),
-    keyed("persist", 2, WRITE | FAST, "generic", "Take a key's expiry away", persist),
+    keyed("persist", 2, WRITE | FAST, "generic", "Remove a key's expiry", persist),
     keyed("ttl", 2, READ | FAST, "generic", "Seconds until a key expires", ttl),
     keyed("pttl", 2, READ | FAST, "generic", "Milliseconds until a key expires", ttl),
     keyed("expiretime", 2, READ | FAST, "generic", "When a key expires, in seconds", ttl),
     keyed("pexpiretime", 2, READ | FAST, "generic", "When a key expires, in milliseconds", ttl),
-    Command { keys: (2, 2, 1), ..plain("object", -2, READ, "generic", "How a key is kept", object) },
+    Command { keys: (2, 2, 1), ..plain("object", -2, READ, "generic", "Inspect a key's encoding", object) },
 ];
 
 /// Returns the type name that `TYPE` reports and `SCAN TYPE` accepts.
@@ -63,13 +63,13 @@ fn kind(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 /// The condition that the options of `EXPIRE` place on the key's current expiry.
-struct Wanted {
+struct ExpireCondition {
     condition: DeadlineCondition,
     /// True for `XX` with `LT`: the key must have an expiry, and the new one must be earlier.
     less_and_present: bool,
 }
 
-fn wanted(call: &Call<'_>) -> Result<Wanted, Refusal> {
+fn wanted(call: &Call<'_>) -> Result<ExpireCondition, Refusal> {
     let (mut none, mut some, mut greater, mut less) = (false, false, false, false);
     for option in &call.arguments[3..] {
         match word(option).as_str() {
@@ -94,13 +94,13 @@ fn wanted(call: &Call<'_>) -> Result<Wanted, Refusal> {
         (_, true, ..) => DeadlineCondition::Some,
         _ => DeadlineCondition::Always,
     };
-    Ok(Wanted { condition, less_and_present: some && less })
+    Ok(ExpireCondition { condition, less_and_present: some && less })
 }
 
 fn expire(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let wanted = wanted(call)?;
     let number = integer(&call.arguments[2])?;
-    let invalid = || refusal::invalid_expire(call.name);
+    let invalid = || error::invalid_expire(call.name);
     let mut ms = number;
     if !call.name.starts_with('p') {
         ms = number.checked_mul(1_000).ok_or_else(invalid)?;
@@ -120,7 +120,7 @@ fn expire(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         later: vec![key.clone()],
         join: Box::new(move |parts| match parts.into_iter().next() {
             Some(Ok(Reply::Deadline(Some(Some(_))))) => Plan::one(&key, op, shape::integer),
-            Some(Err(error)) => Plan::Now(refusal::frame(&error)),
+            Some(Err(error)) => Plan::Now(error::frame(&error)),
             _ => Plan::Now(Frame::Integer(0)),
         }),
     })))
@@ -171,7 +171,7 @@ fn object(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             Err("ERR OBJECT FREQ and IDLETIME are not supported: nothing is evicted, so access is not tracked".into())
         }
         "HELP" => Ok(Plan::Now(Frame::Array(
-            ["OBJECT <subcommand> <key>:", "ENCODING <key>", "    How the key is kept.", "REFCOUNT <key>", "    1."]
+            ["OBJECT <subcommand> <key>:", "ENCODING <key>", "    The key's encoding.", "REFCOUNT <key>", "    1."]
                 .into_iter()
                 .map(Frame::Simple)
                 .collect(),

@@ -22,8 +22,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::{self, Refusal};
 use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::id::mix64;
@@ -232,7 +232,7 @@ pub fn integer_or(argument: &[u8], refusal: &'static str) -> Result<i64, Refusal
 
 /// Parses a 64-bit integer by Redis's rules.
 pub fn integer(argument: &[u8]) -> Result<i64, Refusal> {
-    integer_or(argument, refusal::NOT_INTEGER)
+    integer_or(argument, error::NOT_INTEGER)
 }
 
 /// Parses a decimal increment. Infinity returns the error `infinite`, because Redis parses it and then rejects the
@@ -242,7 +242,7 @@ pub fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal, Refus
     if is(unsigned, "inf") || is(unsigned, "infinity") {
         return Err(Refusal::Borrowed(infinite));
     }
-    Decimal::parse(argument).ok_or(Refusal::Borrowed(refusal::NOT_FLOAT))
+    Decimal::parse(argument).ok_or(Refusal::Borrowed(error::NOT_FLOAT))
 }
 
 /// Checks the argument count of a subcommand. The error names it as Redis does, for example `config|get`.
@@ -251,7 +251,7 @@ pub fn subcommand_arity(call: &Call<'_>, allowed: impl std::ops::RangeBounds<usi
         return Ok(());
     }
     let subcommand = String::from_utf8_lossy(&call.arguments[1]).to_ascii_lowercase();
-    Err(refusal::wrong_arity(&format!("{}|{subcommand}", call.name)))
+    Err(error::wrong_arity(&format!("{}|{subcommand}", call.name)))
 }
 
 /// Returns `values` without duplicates, in order of first occurrence.

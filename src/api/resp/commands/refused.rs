@@ -1,7 +1,7 @@
 //! Redis commands that Tidewater does not support, each with the reason and an alternative.
 
 use super::{is, word};
-use crate::api::resp::refusal::Refusal;
+use crate::api::resp::error::Refusal;
 
 /// The explanation given for all transaction commands.
 pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys, which nodes that accept writes while \
@@ -24,7 +24,7 @@ const REFUSED: &[(&[&str], &str)] = &[
             "XREADGROUP",
             "WAITAOF",
         ],
-        "handing an element to exactly one waiting client needs a single decider, which an always-available store does not have: \
+        "handing an element to exactly one waiting client needs a single leader, which an always-available store does not have: \
          use sets (SADD, SPOP) where taking an element twice does no harm",
     ),
     (
@@ -92,7 +92,7 @@ const REFUSED: &[(&[&str], &str)] = &[
             "GEORADIUS",
             "GEORADIUSBYMEMBER",
         ],
-        "sorted sets are not kept: use a hash of member to score (HINCRBY merges) and sort what you read",
+        "sorted sets are not kept: use a hash of member to score (HINCRBY merges) and sort on the client",
     ),
     (
         &[
@@ -130,11 +130,11 @@ const REFUSED: &[(&[&str], &str)] = &[
     ),
     (
         &["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "SCRIPT", "FUNCTION", "FCALL", "FCALL_RO"],
-        "a script reads and writes in one step, which needs a single decider: use counters, sets and hashes, which merge, or TW.PUT",
+        "a script reads and writes in one step, which needs a single leader: use counters, sets and hashes, which merge, or TW.PUT",
     ),
     (
         &["MSETNX", "RENAME", "RENAMENX", "COPY", "MOVE", "SWAPDB", "SMOVE", "LCS", "SORT", "SORT_RO"],
-        "its keys live on different nodes and cannot be changed or compared in one step: read, then write each key by itself",
+        "its keys live on different nodes and cannot be changed or compared in one step: read, then write each key separately",
     ),
     (
         &["SETRANGE", "SETBIT", "GETBIT", "BITCOUNT", "BITPOS", "BITOP", "BITFIELD", "BITFIELD_RO"],
@@ -147,12 +147,12 @@ const REFUSED: &[(&[&str], &str)] = &[
     ),
     (
         &["FLUSHALL", "FLUSHDB"],
-        "deleting everything at once, on nodes that may be cut off, is more often an accident than a wish: delete keys with SCAN and \
-         DEL, or stop the cluster and remove its data folders",
+        "deleting everything at once, on nodes that may be cut off, is usually a mistake: delete keys with SCAN and \
+         DEL, or stop the cluster and remove its data directories",
     ),
     (
         &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE"],
-        "every write is kept on disk already; what an acknowledgement waits for is chosen by TW.CONSISTENCY DURABLE",
+        "every write is kept on disk already; use TW.CONSISTENCY DURABLE to wait for fsync",
     ),
     (
         &["REPLICAOF", "SLAVEOF", "FAILOVER", "PSYNC", "SYNC", "REPLCONF"],
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_refused_is_not_also_there() {
+    fn unsupported_commands_are_not_in_the_command_table() {
         for name in REFUSED.iter().flat_map(|(names, _)| *names) {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name}");
         }

@@ -8,30 +8,30 @@ use super::{
     Command, ENDS_MULTI, FAST, LOADING, NO_AUTH, NOSCRIPT, READ, STALE, all, barrier, find, integer, integer_or, is,
     plain, subcommand_arity, unknown_subcommand, word,
 };
+use crate::api::resp::error::{self, Refusal, SYNTAX, WRONG_PASSWORD};
 use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::glob::Effort;
+use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::{self, Refusal, SYNTAX, WRONG_PASSWORD};
 use crate::api::resp::session::{Call, Client};
 
 /// The Redis version reported to clients, which use it to detect features.
 pub const REDIS_VERSION: &str = "7.2.4";
 
 pub const COMMANDS: &[Command] = &[
-    plain("ping", -1, FAST, "connection", "Is the server there?", ping),
-    plain("echo", 2, LOADING | STALE | FAST, "connection", "Say it back", echo),
-    plain("hello", -1, FREE, "connection", "Choose the protocol, authenticate, take a name", hello),
+    plain("ping", -1, FAST, "connection", "Check that the server responds", ping),
+    plain("echo", 2, LOADING | STALE | FAST, "connection", "Return the argument", echo),
+    plain("hello", -1, FREE, "connection", "Choose the protocol, authenticate, set a name", hello),
     plain("auth", -2, FREE, "connection", "Authenticate", auth),
     plain("quit", -1, FREE | ENDS_MULTI, "connection", "Close the connection", quit),
-    plain("reset", 1, FREE | ENDS_MULTI, "connection", "Begin anew", reset),
+    plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset),
     plain("select", 2, LOADING | STALE | FAST, "connection", "Choose database 0, the only one", select),
-    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", fine),
-    plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", fine),
-    plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", fine),
-    barrier(plain("wait", 3, NOSCRIPT, "generic", "Acknowledgements that the last writes had", wait)),
-    plain("time", 1, LOADING | STALE | FAST, "server", "The node's clock", time),
-    plain("lolwut", -1, READ | FAST, "server", "The version, with a view", lolwut),
-    plain("command", -1, LOADING | STALE, "server", "What the commands are", command),
+    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", accept),
+    plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
+    plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", accept),
+    barrier(plain("wait", 3, NOSCRIPT, "generic", "Report how many replicas acknowledged recent writes", wait)),
+    plain("time", 1, LOADING | STALE | FAST, "server", "Get the node's time", time),
+    plain("lolwut", -1, READ | FAST, "server", "Show the version", lolwut),
+    plain("command", -1, LOADING | STALE, "server", "Describe the commands", command),
     plain("config", -2, LOADING | STALE, "server", "Read settings", config),
 ];
 
@@ -44,7 +44,7 @@ fn now(frame: Frame) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
-fn fine(_: &mut Call<'_>) -> Result<Plan, Refusal> {
+fn accept(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::OK)
 }
 
@@ -52,7 +52,7 @@ fn ping(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match call.arguments {
         [_] => now(Frame::Simple("PONG")),
         [_, message] => now(Frame::Bulk(message.clone())),
-        _ => Err(refusal::wrong_arity("ping")),
+        _ => Err(error::wrong_arity("ping")),
     }
 }
 
@@ -135,7 +135,7 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         set_name(&call.session.client, name)?;
     }
     call.session.version = version;
-    call.session.client.tell(|texts| texts.three = version == Version::Three);
+    call.session.client.update_texts(|texts| texts.three = version == Version::Three);
     now(Frame::map(vec![
         ("server", Frame::text("redis")),
         ("version", Frame::text(REDIS_VERSION)),
@@ -152,7 +152,7 @@ pub fn set_name(client: &Client, name: &[u8]) -> Result<(), Refusal> {
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
     }
-    client.tell(|texts| texts.name = String::from_utf8_lossy(name).into_owned());
+    client.update_texts(|texts| texts.name = String::from_utf8_lossy(name).into_owned());
     Ok(())
 }
 
@@ -174,13 +174,13 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 /// Implements `WAIT` without waiting. It returns how many replicas other than the coordinator had acknowledged the
-/// connection's recent writes when they were answered (see [`Reached`](crate::api::resp::session::Reached)).
+/// connection's recent writes when they were answered (see [`WriteAcks`](crate::api::resp::session::WriteAcks)).
 fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     integer(&call.arguments[1])?;
     if integer_or(&call.arguments[2], "ERR timeout is not an integer or out of range")? < 0 {
         return Err("ERR timeout is negative".into());
     }
-    let acks = call.session.reached.tell().unwrap_or(0);
+    let acks = call.session.reached.report().unwrap_or(0);
     now(Frame::Integer(acks.saturating_sub(1) as i64))
 }
 
@@ -262,7 +262,7 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let rest = &call.arguments[2..];
     match word(subcommand).as_str() {
         "INFO" | "DOCS" if rest.len() > DESCRIBED_MAX => {
-            Err(format!("ERR at most {DESCRIBED_MAX} commands are described at once").into())
+            Err(format!("ERR at most {DESCRIBED_MAX} commands can be described at once").into())
         }
         "COUNT" => {
             subcommand_arity(call, 2..=2)?;
@@ -279,9 +279,9 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         "LIST" => match rest {
             [] => now(Frame::Array(all().iter().map(|command| Frame::text(command.name)).collect())),
             [filter, by, pattern] if is(filter, "FILTERBY") && is(by, "PATTERN") => {
-                let (mut effort, mut named) = (Effort::default(), Vec::new());
+                let (mut matcher, mut named) = (Matcher::default(), Vec::new());
                 for command in all() {
-                    if effort.matches(pattern, command.name.as_bytes())? {
+                    if matcher.matches(pattern, command.name.as_bytes())? {
                         named.push(Frame::text(command.name));
                     }
                 }
@@ -356,18 +356,18 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 ("save", String::new()),
                 ("timeout", "0".to_string()),
             ];
-            let mut effort = Effort::default();
+            let mut matcher = Matcher::default();
             let mut wanted = BTreeSet::new();
             for pattern in &call.arguments[2..] {
                 let pattern = pattern.to_ascii_lowercase();
                 for (name, _) in &settings {
-                    if effort.matches(&pattern, name.as_bytes())? {
+                    if matcher.matches(&pattern, name.as_bytes())? {
                         wanted.insert(*name);
                     }
                 }
             }
-            let told = settings.into_iter().filter(|(name, _)| wanted.contains(name));
-            now(Frame::map(told.map(|(name, value)| (name, Frame::text(value))).collect()))
+            let matching = settings.into_iter().filter(|(name, _)| wanted.contains(name));
+            now(Frame::map(matching.map(|(name, value)| (name, Frame::text(value))).collect()))
         }
         "SET" | "REWRITE" => {
             Err("ERR CONFIG SET is not supported: settings are in the node's configuration file; change it \
@@ -387,7 +387,7 @@ mod tests {
     use super::equal;
 
     #[test]
-    fn passwords_are_compared_whole() {
+    fn password_comparison_rejects_prefixes_and_extensions() {
         assert!(equal(b"secret", b"secret"));
         for other in [&b"secre"[..], b"secrets", b"Secret", b""] {
             assert!(!equal(other, b"secret"));

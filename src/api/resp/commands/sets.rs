@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::scan::page;
 use super::{Command, DENYOOM, FAST, MOVABLE, READ, WRITE, distinct, integer, integer_or, is, keyed, multi, pick};
 use crate::api::resp::budget::{self, BYTES_MAX, ENTRIES_MAX};
+use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Part, Plan, shape, unexpected};
-use crate::api::resp::refusal::{self, Refusal, SYNTAX};
 use crate::api::resp::session::Call;
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
@@ -34,13 +34,13 @@ pub const COMMANDS: &[Command] = &[
     keyed("scard", 2, READ | FAST, "set", "Count the members", scard),
     keyed("spop", -2, WRITE | FAST, "set", "Remove and return random members", spop),
     keyed("srandmember", -2, READ, "set", "Get random members", srandmember),
-    keyed("sscan", -3, READ, "set", "Walk the members", sscan),
+    keyed("sscan", -3, READ, "set", "Iterate over the members", sscan),
     multi("sunion", -2, READ, 1, "set", "Members of any of the sets", combine),
     multi("sinter", -2, READ, 1, "set", "Members of all of the sets", combine),
-    multi("sdiff", -2, READ, 1, "set", "Members of the first set alone", combine),
-    multi("sunionstore", -3, WRITE | DENYOOM, 1, "set", "Keep the union of sets", store),
-    multi("sinterstore", -3, WRITE | DENYOOM, 1, "set", "Keep the intersection of sets", store),
-    multi("sdiffstore", -3, WRITE | DENYOOM, 1, "set", "Keep the difference of sets", store),
+    multi("sdiff", -2, READ, 1, "set", "Members of the first set that are in no other", combine),
+    multi("sunionstore", -3, WRITE | DENYOOM, 1, "set", "Store the union of sets", store),
+    multi("sinterstore", -3, WRITE | DENYOOM, 1, "set", "Store the intersection of sets", store),
+    multi("sdiffstore", -3, WRITE | DENYOOM, 1, "set", "Store the difference of sets", store),
     Command {
         keys: (0, 0, 0),
         ..keyed("sintercard", -3, READ | MOVABLE, "set", "Count the intersection of sets", sintercard)
@@ -94,7 +94,7 @@ fn spop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 return Ok(Plan::one(key, pick(wanted), shape::set));
             }
             let (key, step_bytes_max) = (Key::new(key.clone()), call.server.options.message_size_max);
-            Ok(Pop { key, wanted, seed, step_bytes_max, taken: Vec::new(), bytes: 0 }.go_on())
+            Ok(Pop { key, wanted, seed, step_bytes_max, taken: Vec::new(), bytes: 0 }.next_step())
         }
         _ => Err(SYNTAX.into()),
     }
@@ -119,7 +119,7 @@ impl Pop {
     /// Removed members exist only in `taken`. They are therefore returned even if a later step fails, and no step
     /// starts unless its result fits in the reply. Members removed by a step with an unknown outcome can be recovered
     /// only by repeating the command with the same operation ID.
-    fn go_on(mut self) -> Plan {
+    fn next_step(mut self) -> Plan {
         let count = self.next_count();
         if count == 0 || self.taken.len() + count > ENTRIES_MAX || self.bytes + self.step_bytes_max > BYTES_MAX {
             return self.answer();
@@ -134,10 +134,10 @@ impl Pop {
                     let is_last = members.len() < count;
                     self.bytes += members.iter().map(Bytes::len).sum::<usize>();
                     self.taken.extend(members);
-                    if is_last { self.answer() } else { self.go_on() }
+                    if is_last { self.answer() } else { self.next_step() }
                 }
                 Ok(other) => Plan::Now(unexpected(&other)),
-                Err(error) if self.taken.is_empty() => Plan::Now(refusal::frame(&error)),
+                Err(error) if self.taken.is_empty() => Plan::Now(error::frame(&error)),
                 Err(_) => self.answer(),
             }),
         }))
@@ -180,7 +180,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let different = if count < 0 { (wanted * 2).min(PICKED_MAX).max(wanted) } else { wanted };
             let op = if different <= PICKED_MAX { picked(different, false) } else { Op::SetMembers };
             Ok(Plan::one_with(key, op, move |reply| match reply {
-                Reply::Members(members) => budget::judged(Frame::Array(Frame::bulks(pick(members, count, seed)))),
+                Reply::Members(members) => budget::check_size(Frame::Array(Frame::bulks(pick(members, count, seed)))),
                 other => unexpected(&other),
             }))
         }
@@ -189,10 +189,10 @@ fn srandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn sscan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let asked = super::scan::Asked::parse(call, 2)?;
-    let op = Op::SetPage { from: asked.cursor, limit: asked.count };
+    let options = super::scan::ScanOptions::parse(call, 2)?;
+    let op = Op::SetPage { from: options.cursor, limit: options.count };
     Ok(Plan::one_with(&call.arguments[1], op, move |reply| match reply {
-        Reply::MemberPage { members, next } => page(members, |member| member, next, &asked, Frame::bulks),
+        Reply::MemberPage { members, next } => page(members, |member| member, next, &options, Frame::bulks),
         other => unexpected(&other),
     }))
 }
@@ -290,13 +290,13 @@ fn store(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                     Ok(members) => members,
                     Err(frame) => return Plan::Now(frame),
                 },
-                Err(error) => return Plan::Now(refusal::frame(&error)),
+                Err(error) => return Plan::Now(error::frame(&error)),
             };
             match held {
                 Ok(Reply::Members(held)) => replace(destination, Some(held), members, bytes_max, is_named),
                 Ok(other) => Plan::Now(unexpected(&other)),
                 Err(RequestError::WrongType) => replace(destination, None, members, bytes_max, is_named),
-                Err(error) => Plan::Now(refusal::frame(&error)),
+                Err(error) => Plan::Now(error::frame(&error)),
             }
         }),
     })))
@@ -328,17 +328,17 @@ fn replace(key: Bytes, held: Option<Vec<Bytes>>, members: Vec<Bytes>, bytes_max:
         held.into_iter().partition(|member| members.binary_search(member).is_ok());
     let is_too_large = |members: &[Bytes], held| members.len() > 1 && members_bytes(&key, members, held) > bytes_max;
     if is_too_large(&members, kept.len()) || is_too_large(&surplus, 0) {
-        return Plan::Now(refusal::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max as u64 }));
+        return Plan::Now(error::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max as u64 }));
     }
-    let has_news = kept.len() < members.len();
+    let adds_members = kept.len() < members.len();
     // Always plan the same steps in the same order: with `TW.ID`, each step's ID is derived from its position.
-    let unending = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
-    Plan::then(&key.clone(), unending, move |_| {
+    let remove_ttl = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
+    Plan::then(&key.clone(), remove_ttl, move |_| {
         Plan::many_then(emptying.into_iter().collect(), move |_| {
             Plan::then(&key.clone(), Op::SetAdd { members }, move |added| {
                 // This result means that an earlier attempt with the same operation ID already added its members. The
                 // sources may have changed since, so those members must not be removed as surplus.
-                let done_before = is_named && added == Reply::Integer(0) && has_news;
+                let done_before = is_named && added == Reply::Integer(0) && adds_members;
                 if surplus.is_empty() || done_before {
                     return Plan::Now(Frame::Integer(count));
                 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Command, DENYOOM, FAST, READ, WRITE, integer, keyed, multi, word};
+use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Plan, shape, unexpected};
-use crate::api::resp::refusal::{self, Refusal, SYNTAX};
 use crate::api::resp::session::Call;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
@@ -23,7 +23,7 @@ pub const COMMANDS: &[Command] = &[
     keyed("getrange", 4, READ, "string", "Get a part of a value", getrange),
     keyed("substr", 4, READ, "string", "Get a part of a value", getrange),
     multi("mget", -2, READ | FAST, 1, "string", "Get the values of several keys", mget),
-    multi("mset", -3, WRITE | DENYOOM, 2, "string", "Set several keys, each by itself", mset),
+    multi("mset", -3, WRITE | DENYOOM, 2, "string", "Set several keys, not atomically", mset),
 ];
 
 fn get(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -32,7 +32,7 @@ fn get(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 /// Converts an expiry option (`EX`, `PX`, `EXAT` or `PXAT`) and its argument to milliseconds since the Unix epoch.
 pub fn deadline(call: &Call<'_>, option: &str, number: &[u8]) -> Result<u64, Refusal> {
-    let invalid = || refusal::invalid_expire(call.name);
+    let invalid = || error::invalid_expire(call.name);
     let number = integer(number)?;
     let seconds = matches!(option, "EX" | "EXAT");
     if number <= 0 {
@@ -158,7 +158,7 @@ fn mget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 values.push(match part {
                     Ok(reply) => shape::value(reply),
                     Err(RequestError::WrongType) => Frame::Null,
-                    Err(error) => return Plan::Now(refusal::frame(&error)),
+                    Err(error) => return Plan::Now(error::frame(&error)),
                 });
             }
             Plan::Now(Frame::Array(values))
@@ -170,7 +170,7 @@ fn mget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn mset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let pairs = &call.arguments[1..];
     if !pairs.len().is_multiple_of(2) {
-        return Err(refusal::wrong_arity("mset"));
+        return Err(error::wrong_arity("mset"));
     }
     // If a key is repeated, its last value wins. The writes run concurrently, so each key must appear once.
     let mut seen = std::collections::HashSet::new();

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::{
     Command, DENYOOM, FAST, LOADING, MOVABLE, READ, STALE, WRITE, barrier, integer_or, is, keyed, plain, word,
 };
+use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Plan, Terms, unexpected};
-use crate::api::resp::refusal::{self, Refusal, SYNTAX};
-use crate::api::resp::session::{Call, Facts, parse_op_id};
+use crate::api::resp::plan::{Plan, RequestOptions, unexpected};
+use crate::api::resp::session::{Call, NodeInfo, parse_op_id};
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply};
@@ -27,37 +27,51 @@ pub const COMMANDS: &[Command] = &[
         consistency,
     ),
     plain("tw.with", -3, MOVABLE, "tidewater", "Choose the consistency of one command", wrapper),
-    plain("tw.id", -4, MOVABLE, "tidewater", "Name one command's effect across retries", wrapper),
-    barrier(plain("tw.receipt", 1, LOADING | STALE | FAST, "tidewater", "What the last command achieved", receipt)),
-    keyed("tw.where", 2, READ | FAST, "tidewater", "Where a key lives, and who is up", whereabouts),
+    plain("tw.id", -4, MOVABLE, "tidewater", "Run a command with an operation ID, for safe retries", wrapper),
+    barrier(plain(
+        "tw.receipt",
+        1,
+        LOADING | STALE | FAST,
+        "tidewater",
+        "Get the receipt of the last command",
+        receipt,
+    )),
+    keyed("tw.where", 2, READ | FAST, "tidewater", "List a key's owners and fallback nodes", whereabouts),
     keyed("tw.get", 2, READ | FAST, "tidewater", "Get all siblings and their context", get),
-    keyed("tw.put", -3, WRITE | DENYOOM | FAST, "tidewater", "Put a value in place of the siblings seen", put),
-    keyed("tw.flag", -2, WRITE | FAST, "tidewater", "Read or set a flag in which on wins", flag),
-    plain("tw.help", -1, LOADING | STALE | FAST, "tidewater", "These commands", help),
+    keyed(
+        "tw.put",
+        -3,
+        WRITE | DENYOOM | FAST,
+        "tidewater",
+        "Write a value that replaces the siblings in a context",
+        put,
+    ),
+    keyed("tw.flag", -2, WRITE | FAST, "tidewater", "Read or set an enable-wins flag", flag),
+    plain("tw.help", -1, LOADING | STALE | FAST, "tidewater", "Describe the TW commands", help),
 ];
 
 const HELP: &[&str] = &[
     "TW.CONSISTENCY [READ level] [WRITE level] [DURABLE level|none] [ZONES n] [OWNERS yes|no] [TIMEOUT ms]",
-    "    For this connection; without arguments shows what is chosen.",
+    "    Sets the connection's consistency; without arguments, shows it.",
     "    level: any (writes only), one, two, three, quorum, all, local-quorum, each-quorum or a number.",
     "TW.WITH <the same options> -- <command>",
-    "    For one command.",
+    "    Sets the consistency of one command.",
     "TW.ID <UUIDv7> -- <command>",
-    "    The command's effect happens once, however often it is sent with this id.",
+    "    Applies the command once, however often it is sent with this operation ID.",
     "TW.RECEIPT",
-    "    Who acknowledged the last command of this connection, who is missing, what was repaired.",
+    "    Shows which nodes acknowledged this connection's last command, were missing or were repaired.",
     "TW.WHERE key",
-    "    Slot, partition, owners and stand-ins of a key.",
+    "    Shows a key's slot, partition, owners and fallback nodes (stand-in).",
     "TW.GET key",
-    "    All concurrent values, and the context that stands for having seen them.",
+    "    Returns all concurrent values (siblings) and their causal context.",
     "TW.PUT key value [CONTEXT context]",
-    "    Replaces the values that the context has seen; without it adds one beside them.",
+    "    Replaces the siblings that the context covers; without a context, adds a sibling.",
     "TW.FLAG key [ON|OFF]",
-    "    A flag; switching on wins over a concurrent switching off. Answers the former state.",
+    "    Reads or sets a flag and returns its previous state. ON wins over a concurrent OFF.",
 ];
 
 /// Returns the number of owners of each key (N).
-fn replicas(facts: &dyn Facts) -> u8 {
+fn replicas(facts: &dyn NodeInfo) -> u8 {
     let (layout, _) = facts.layout();
     layout.replicas.min(u8::try_from(layout.members.len()).unwrap_or(u8::MAX))
 }
@@ -67,7 +81,7 @@ fn options(
     arguments: &[Bytes],
     consistency: &mut Consistency,
     timeout_ms: &mut u64,
-    facts: &dyn Facts,
+    facts: &dyn NodeInfo,
 ) -> Result<(), Refusal> {
     let mut chosen = *consistency;
     let mut timeout = *timeout_ms;
@@ -121,8 +135,8 @@ fn unknown_option(option: &str) -> Refusal {
 pub fn unwrap(
     name: &'static str,
     arguments: &[Bytes],
-    terms: &mut Terms,
-    facts: &dyn Facts,
+    terms: &mut RequestOptions,
+    facts: &dyn NodeInfo,
 ) -> Result<Option<usize>, Refusal> {
     if name != "tw.with" && name != "tw.id" {
         return Ok(None);
@@ -271,7 +285,7 @@ fn put(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let context = match &call.arguments[3..] {
         [] => None,
         [option, text] if is(option, "CONTEXT") => {
-            let unread = || refusal::of(&crate::data::op::RequestError::BadContext);
+            let unread = || error::of(&crate::data::op::RequestError::BadContext);
             Some(context(text).ok_or_else(unread)?).filter(|context| !context.is_empty())
         }
         _ => return Err(SYNTAX.into()),

@@ -6,15 +6,36 @@
 
 use super::refused::TRANSACTIONS;
 use super::{Command, ENDS_MULTI, FAST, LOADING, NOSCRIPT, STALE, plain};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::refusal::Refusal;
 use crate::api::resp::session::Call;
 
 pub const COMMANDS: &[Command] = &[
-    plain("multi", 1, NOSCRIPT | LOADING | STALE | FAST, "transactions", "Begin what will be refused", multi),
-    plain("exec", 1, NOSCRIPT | LOADING | STALE | ENDS_MULTI, "transactions", "Be told why it was refused", exec),
-    plain("discard", 1, NOSCRIPT | LOADING | STALE | FAST | ENDS_MULTI, "transactions", "Forget about it", discard),
+    plain(
+        "multi",
+        1,
+        NOSCRIPT | LOADING | STALE | FAST,
+        "transactions",
+        "Start a transaction, which will be aborted",
+        multi,
+    ),
+    plain(
+        "exec",
+        1,
+        NOSCRIPT | LOADING | STALE | ENDS_MULTI,
+        "transactions",
+        "Abort the transaction and return the reason",
+        exec,
+    ),
+    plain(
+        "discard",
+        1,
+        NOSCRIPT | LOADING | STALE | FAST | ENDS_MULTI,
+        "transactions",
+        "Discard the transaction",
+        discard,
+    ),
 ];
 
 /// Returns the error for a command inside a `MULTI` block.

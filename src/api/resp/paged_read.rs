@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::api::door::{Door, Through};
+use crate::api::backend::{Backend, Through};
 use crate::api::resp::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
@@ -24,49 +24,49 @@ pub fn is_whole(op: &Op) -> bool {
 
 /// Runs one request, in pages if necessary, and counts its result against the command's budget. The timeout applies to
 /// each page, so the total time is not limited.
-pub async fn submit<D: Door>(door: &D, request: Request, budget: &Budget) -> Response {
+pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Response {
     if matches!(request.op, Op::Delete) {
-        let response = door.submit(request.clone(), &budget.hung_up).await;
+        let response = backend.submit(request.clone(), &budget.hung_up).await;
         return match response.result {
             Err(RequestError::CollectionTooLarge { .. }) => {
-                let through = Through { door, hung_up: &budget.hung_up };
+                let through = Through { door: backend, hung_up: &budget.hung_up };
                 Box::pin(large::delete(&through, request, u64::MAX)).await
             }
             _ => response,
         };
     }
     if is_whole(&request.op) {
-        return Box::pin(walk(door, request, budget)).await;
+        return Box::pin(read_pages(backend, request, budget)).await;
     }
-    let response = door.submit(request, &budget.hung_up).await;
+    let response = backend.submit(request, &budget.hung_up).await;
     if let Ok(reply) = &response.result {
         budget.take_reply(reply);
     }
     response
 }
 
-async fn walk<D: Door>(door: &D, request: Request, budget: &Budget) -> Response {
-    let mut gathered = Gathered::default();
+async fn read_pages<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Response {
+    let mut collected = Collected::default();
     let counts = matches!(request.op, Op::SetLength | Op::HashLength);
     let of_set = matches!(request.op, Op::SetMembers | Op::SetLength);
     let (mut from, mut receipt): (u64, Option<Receipt>) = (0, None);
     let result = loop {
         let limit = PAGE_PLACES;
         let op = if of_set { Op::SetPage { from, limit } } else { Op::HashPage { from, limit } };
-        let response = door.submit(Request { op, ..request.clone() }, &budget.hung_up).await;
+        let response = backend.submit(Request { op, ..request.clone() }, &budget.hung_up).await;
         receipt = Some(match receipt {
             Some(before) => before.and(response.receipt),
             None => response.receipt,
         });
         let next = match response.result {
-            Ok(page) => gathered.add(page, counts, budget),
+            Ok(page) => collected.add(page, counts, budget),
             Err(error) => Err(error),
         };
         match next {
             Ok(Some(next)) => from = next,
-            Ok(None) if counts => break Ok(Reply::Integer(gathered.count)),
-            Ok(None) if of_set => break Ok(Reply::Members(gathered.members)),
-            Ok(None) => break Ok(Reply::Pairs(gathered.pairs)),
+            Ok(None) if counts => break Ok(Reply::Integer(collected.count)),
+            Ok(None) if of_set => break Ok(Reply::Members(collected.members)),
+            Ok(None) => break Ok(Reply::Pairs(collected.pairs)),
             Err(error) => break Err(error),
         }
     };
@@ -82,19 +82,19 @@ async fn walk<D: Door>(door: &D, request: Request, budget: &Budget) -> Response 
 }
 
 #[derive(Default)]
-struct Gathered {
+struct Collected {
     count: i64,
     members: Vec<Bytes>,
     pairs: Vec<(Bytes, Bytes)>,
 }
 
-impl Gathered {
+impl Collected {
     /// Adds a page and returns the cursor of the next page, if any.
     fn add(&mut self, page: Reply, counts: bool, budget: &Budget) -> Result<Option<u64>, RequestError> {
         let (mut members, mut pairs, next) = match page {
             Reply::MemberPage { members, next } => (members, Vec::new(), next),
             Reply::PairPage { pairs, next } => (Vec::new(), pairs, next),
-            other => return Err(RequestError::Protocol(format!("a page was asked for and {other:?} came"))),
+            other => return Err(RequestError::Protocol(format!("expected a page, got {other:?}"))),
         };
         let entries = members.len() + pairs.len();
         self.count += entries as i64;

@@ -14,14 +14,14 @@ use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
 
 /// The node operations that the RESP and HTTP frontends need. Cheap to clone: each connection holds a clone.
-pub trait Door: Clone + Send + Sync + 'static {
+pub trait Backend: Clone + Send + Sync + 'static {
     /// Runs one request and always returns a response, at the latest shortly after the request's deadline. An
-    /// overloaded node returns `Overloaded`. The caller marks `hung_up` and calls [`Door::left`] if the client
+    /// overloaded node returns `Overloaded`. The caller marks `hung_up` and calls [`Backend::left`] if the client
     /// disconnects.
     fn submit(&self, request: Request, hung_up: &Arc<HungUp>) -> impl Future<Output = Response> + Send;
 
-    /// Like [`Door::submit`], but passes the response to `reply`, possibly on another thread. If `reply` is dropped
-    /// unanswered, the caller uses [`Door::lost`] as the response.
+    /// Like [`Backend::submit`], but passes the response to `reply`, possibly on another thread. If `reply` is dropped
+    /// unanswered, the caller uses [`Backend::lost`] as the response.
     fn submit_with(&self, request: Request, reply: Reply);
 
     /// Notifies the node that a client with requests in flight has disconnected, so that the node can cancel the
@@ -53,7 +53,7 @@ pub trait Door: Clone + Send + Sync + 'static {
     /// Returns the error with which this node rejects all requests until it is restarted, if its store has failed.
     fn failure(&self) -> Option<RequestError>;
 
-    /// Returns the cause if the store has failed and stopped. Unlike [`Door::status`], this does not wait for the shard
+    /// Returns the cause if the store has failed and stopped. Unlike [`Backend::status`], this does not wait for the shard
     /// tasks.
     fn fenced(&self) -> Option<String>;
 
@@ -76,12 +76,12 @@ pub trait Door: Clone + Send + Sync + 'static {
 
 /// Submits the steps of a multi-step operation (a paged delete) through a backend, and reports when the client has
 /// disconnected.
-pub struct Through<'a, D> {
-    pub door: &'a D,
+pub struct Through<'a, B> {
+    pub door: &'a B,
     pub hung_up: &'a Arc<HungUp>,
 }
 
-impl<D: Door> Steps for Through<'_, D> {
+impl<B: Backend> Steps for Through<'_, B> {
     async fn step(&self, request: Request) -> Response {
         self.door.submit(request, self.hung_up).await
     }
@@ -95,7 +95,7 @@ impl<D: Door> Steps for Through<'_, D> {
     }
 }
 
-impl Door for Handle {
+impl Backend for Handle {
     async fn submit(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {
         Handle::submit_for(self, request, hung_up).await
     }
@@ -167,3 +167,7 @@ impl Door for Handle {
         clock::random_u64()
     }
 }
+
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::Backend as Door;

@@ -11,10 +11,10 @@ use crate::data::op::Response;
 use crate::host::reply::{Answered, HungUp, Reply};
 
 /// Capacity that an idle connection keeps in its response vectors.
-pub const IDLE_LETTERS: usize = 64;
+pub const IDLE_CAPACITY: usize = 64;
 
 /// The data that a connection needs to turn a response into a reply. It travels with the request.
-pub struct Letter<S> {
+pub struct PendingReply<S> {
     /// Position of the command in the connection's queue.
     pub ticket: u64,
     pub shape: Shape,
@@ -23,10 +23,10 @@ pub struct Letter<S> {
 }
 
 /// A request's metadata and its response. The response is `None` if the node dropped the request unanswered.
-pub type Delivered<S> = (Letter<S>, Option<Response>);
+pub type Delivered<S> = (PendingReply<S>, Option<Response>);
 
 /// The mailbox in which one connection receives responses. Its size is bounded by the requests in flight.
-pub struct Letters<S> {
+pub struct Mailbox<S> {
     inner: Arc<Inner<S>>,
     /// Number of responses not yet collected.
     awaited: usize,
@@ -39,23 +39,23 @@ struct Inner<S> {
 }
 
 impl<S> Inner<S> {
-    fn deliver(&self, letter: Letter<S>, response: Option<Response>) {
+    fn deliver(&self, pending: PendingReply<S>, response: Option<Response>) {
         // No code panics while holding this lock.
-        self.delivered.lock().unwrap_or_else(PoisonError::into_inner).push((letter, response));
+        self.delivered.lock().unwrap_or_else(PoisonError::into_inner).push((pending, response));
         self.waker.wake();
     }
 }
 
 /// The reply handle of one request. If dropped unanswered, it delivers `None`.
-struct Carrier<S> {
+struct ReplyHandle<S> {
     inner: Arc<Inner<S>>,
-    letter: Option<Letter<S>>,
+    pending: Option<PendingReply<S>>,
 }
 
-impl<S: Send> Answered for Carrier<S> {
+impl<S: Send> Answered for ReplyHandle<S> {
     fn answer(mut self: Box<Self>, response: Response) {
-        if let Some(letter) = self.letter.take() {
-            self.inner.deliver(letter, Some(response));
+        if let Some(pending) = self.pending.take() {
+            self.inner.deliver(pending, Some(response));
         }
     }
 
@@ -64,15 +64,15 @@ impl<S: Send> Answered for Carrier<S> {
     }
 }
 
-impl<S> Drop for Carrier<S> {
+impl<S> Drop for ReplyHandle<S> {
     fn drop(&mut self) {
-        if let Some(letter) = self.letter.take() {
-            self.inner.deliver(letter, None);
+        if let Some(pending) = self.pending.take() {
+            self.inner.deliver(pending, None);
         }
     }
 }
 
-impl<S: Send + 'static> Letters<S> {
+impl<S: Send + 'static> Mailbox<S> {
     /// Creates an empty mailbox. Reply handles report the client's disconnect from `hung_up`.
     pub fn new(hung_up: Arc<HungUp>) -> Self {
         let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up };
@@ -84,10 +84,10 @@ impl<S: Send + 'static> Letters<S> {
         self.awaited == 0
     }
 
-    /// Returns a reply handle that delivers its response, together with `letter`, to this mailbox.
-    pub fn send(&mut self, letter: Letter<S>) -> Reply {
+    /// Returns a reply handle that delivers its response, together with `pending`, to this mailbox.
+    pub fn send(&mut self, pending: PendingReply<S>) -> Reply {
         self.awaited += 1;
-        Box::new(Carrier { inner: self.inner.clone(), letter: Some(letter) })
+        Box::new(ReplyHandle { inner: self.inner.clone(), pending: Some(pending) })
     }
 
     /// Moves the delivered responses into `into`, which must be empty, and registers the task to be woken by the next
@@ -100,11 +100,19 @@ impl<S: Send + 'static> Letters<S> {
         let mut delivered = self.inner.delivered.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut *delivered, into);
         self.awaited -= into.len();
-        if self.awaited == 0 && delivered.capacity() > IDLE_LETTERS {
+        if self.awaited == 0 && delivered.capacity() > IDLE_CAPACITY {
             *delivered = Vec::new();
         }
     }
 }
+
+// Names used by the first release.
+#[doc(hidden)]
+pub use self::IDLE_CAPACITY as IDLE_LETTERS;
+#[doc(hidden)]
+pub use self::Mailbox as Letters;
+#[doc(hidden)]
+pub use self::PendingReply as Letter;
 
 #[cfg(test)]
 mod tests {
@@ -114,24 +122,25 @@ mod tests {
     use crate::data::op;
 
     #[test]
-    fn every_letter_comes_once_answered_or_not() {
-        let mut letters = Letters::new(Arc::default());
-        let letter = |ticket| Letter {
+    fn every_request_is_delivered_once_even_if_dropped() {
+        let mut mailbox = Mailbox::new(Arc::default());
+        let pending = |ticket| PendingReply {
             ticket,
             shape: Shape::Plain(crate::api::resp::plan::shape::integer),
             style: (),
             mutation: false,
         };
-        let (first, second) = (letters.send(letter(1)), letters.send(letter(2)));
+        let (first, second) = (mailbox.send(pending(1)), mailbox.send(pending(2)));
         let mut context = Context::from_waker(Waker::noop());
-        let mut come = Vec::new();
-        letters.take(&mut context, &mut come);
-        assert!(come.is_empty() && !letters.is_empty());
+        let mut delivered = Vec::new();
+        mailbox.take(&mut context, &mut delivered);
+        assert!(delivered.is_empty() && !mailbox.is_empty());
         drop(second);
         first.answer(Response { result: Ok(op::Reply::Integer(7)), receipt: Default::default() });
-        letters.take(&mut context, &mut come);
-        let told: Vec<_> = come.iter().map(|(letter, response)| (letter.ticket, response.is_some())).collect();
-        assert_eq!(told, [(2, false), (1, true)]);
-        assert!(letters.is_empty());
+        mailbox.take(&mut context, &mut delivered);
+        let received: Vec<_> =
+            delivered.iter().map(|(pending, response)| (pending.ticket, response.is_some())).collect();
+        assert_eq!(received, [(2, false), (1, true)]);
+        assert!(mailbox.is_empty());
     }
 }

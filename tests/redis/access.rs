@@ -23,8 +23,8 @@ fn tls() {
     let mut plain = cluster.resp(1);
     plain.send(b"SET a plain\r\nGET a\r\n");
     plain.send(&[b'x'; 10_000]);
-    let told = plain.reply();
-    assert!(!told.contains("OK"), "{told}");
+    let actual = plain.reply();
+    assert!(!actual.contains("OK"), "{actual}");
     let tls = ["--tls", "--cacert", &authority, "GET", "a"];
     assert_eq!(cluster.redis_cli(1, &tls, ""), "2\n");
 }
@@ -45,20 +45,20 @@ fn passwords() {
     assert_eq!(resp.ask(&["AUTH", "old secret"]), "+OK");
     until("the node reaches the others", || resp.line("SET a 1") == "+OK");
     assert_eq!(resp.line("AUTH wrong"), WRONG_PASSWORD);
-    assert_eq!(resp.line("GET a"), "1", "who is in stays in");
+    assert_eq!(resp.line("GET a"), "1", "a failed AUTH keeps the session authenticated");
     assert_eq!(resp.line("RESET"), "+RESET");
     assert_eq!(resp.line("GET a"), NO_AUTH);
     assert_eq!(resp.line("AUTH default new"), "+OK");
     assert_eq!(resp.line("GET a"), "1");
 
     // Unauthenticated clients cannot send large commands.
-    for (bytes, told) in [
+    for (bytes, actual) in [
         (&b"*11\r\n"[..], "-ERR Protocol error: unauthenticated multibulk length"),
         (b"*2\r\n$4\r\nAUTH\r\n$16385\r\n", "-ERR Protocol error: unauthenticated bulk length"),
     ] {
         let mut stranger = cluster.resp(2);
         stranger.send(bytes);
-        assert_eq!(stranger.reply(), told);
+        assert_eq!(stranger.reply(), actual);
         assert_eq!(stranger.reply(), "(end)");
     }
 
@@ -70,7 +70,7 @@ fn passwords() {
 }
 
 #[test]
-fn one_connection_too_many_is_told_so() {
+fn a_connection_over_the_limit_gets_an_error() {
     let cluster = Cluster::start("connections_max = 20");
     let mut held: Vec<Resp> = (0..20).map(|_| cluster.resp(1)).collect();
     for resp in &mut held {
@@ -82,7 +82,7 @@ fn one_connection_too_many_is_told_so() {
     assert_eq!(held[19].line("PING"), "+PONG");
     held.truncate(10);
     let began = Instant::now();
-    until("places are free again", || cluster.resp(1).line("PING") == "+PONG");
+    until("connections are accepted again", || cluster.resp(1).line("PING") == "+PONG");
     assert!(began.elapsed() < Duration::from_secs(5));
     assert_eq!(cluster.resp(2).line("PING"), "+PONG", "each node counts for itself");
 }

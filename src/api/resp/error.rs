@@ -31,7 +31,7 @@ pub const NOT_FLOAT: &str = "ERR value is not a valid float";
 pub const INFINITE_SUM: &str = "ERR increment would produce NaN or Infinity";
 pub const INFINITE: &str = "ERR value is NaN or Infinity";
 pub const COSTLY_PATTERN: &str =
-    "ERR the pattern takes too long to match: use shorter parts between its stars, or none and match what you read";
+    "ERR the pattern takes too long to match: use shorter parts between its stars, or filter on the client";
 pub const NO_SUCH_KEY: &str = "ERR no such key";
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
 pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redis_texts_are_kept_to_the_letter() {
+    fn errors_use_the_exact_redis_texts() {
         for (error, text) in [
             (RequestError::WrongType, "WRONGTYPE Operation against a key holding the wrong kind of value"),
             (RequestError::NotInteger, NOT_INTEGER),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_happened_is_said() {
+    fn errors_with_an_unknown_outcome_say_so() {
         let missing = vec!["b".to_string()];
         let timeout = RequestError::Timeout { needed: 2, got: 1, missing: missing.clone(), mutation: true };
         assert!(of(&timeout).starts_with("TIMEOUT 1 of 2 replicas answered in time; missing: b (it may have happened"));

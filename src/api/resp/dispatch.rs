@@ -1,0 +1,101 @@
+//! Turns a parsed command into a plan: looks it up, checks it against the session, and runs its handler.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use crate::api::resp::commands::{self, Command, tidewater, transactions};
+use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::parser::{self, Oversize};
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::session::{Call, NodeInfo, Server, Session};
+use crate::data::op::RequestError;
+
+/// A command's execution plan and the options for its requests.
+pub struct Prepared {
+    pub plan: Plan,
+    pub terms: RequestOptions,
+}
+
+/// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
+pub struct Resolved {
+    command: &'static Command,
+    place: usize,
+    arguments: Vec<Bytes>,
+    /// Number of leading arguments that belong to those prefixes.
+    offset: usize,
+    terms: RequestOptions,
+    oversize: Option<Oversize>,
+}
+
+impl Resolved {
+    /// Returns true if the command must run alone: after all earlier commands and before all later ones.
+    pub fn is_barrier(&self) -> bool {
+        self.command.barrier
+    }
+}
+
+/// Looks up a command and checks its arity and authentication. `TW.WITH` and `TW.ID` prefixes become request options.
+pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo) -> Result<Resolved, Refusal> {
+    let parser::Command { arguments, oversize } = command;
+    let mut terms = RequestOptions {
+        consistency: session.consistency,
+        timeout_us: session.timeout_ms.saturating_mul(1_000),
+        op_id: None,
+    };
+    let mut offset = 0;
+    loop {
+        let rest = &arguments[offset..];
+        let Some((place, found)) = commands::find(&rest[0]) else { return Err(commands::unknown(rest)) };
+        let count = rest.len() as i64;
+        if (found.arity > 0 && count != found.arity) || count < -found.arity {
+            return Err(error::wrong_arity(found.name));
+        }
+        if !session.authenticated && !found.has(commands::NO_AUTH) {
+            return Err(error::NO_AUTH.into());
+        }
+        match tidewater::unwrap(found.name, rest, &mut terms, facts)? {
+            Some(taken) => offset += taken,
+            None => return Ok(Resolved { command: found, place, arguments, offset, terms, oversize }),
+        }
+    }
+}
+
+/// Runs the command's handler to build its plan. Handlers change session state here, so changes happen in command
+/// order.
+pub fn prepare(
+    resolved: Resolved,
+    session: &mut Session,
+    server: &Server,
+    facts: &dyn NodeInfo,
+) -> Result<Prepared, Refusal> {
+    let Resolved { command, place, arguments, offset, terms, oversize } = resolved;
+    session.client.command.store(place, Ordering::Relaxed);
+    if session.in_transaction && !command.has(commands::ENDS_MULTI) {
+        return Err(transactions::refused());
+    }
+    if let Some(oversize) = oversize {
+        return Err(too_large(oversize, offset, command, server));
+    }
+    let arguments = &arguments[offset..];
+    let is_named = terms.op_id.is_some();
+    let plan = (command.handler)(&mut Call { name: command.name, arguments, is_named, session, server, facts })?;
+    plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| error::of(&error))?;
+    Ok(Prepared { plan, terms })
+}
+
+fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Server) -> Refusal {
+    match oversize {
+        Oversize::Argument { at, size } => {
+            let is_key = command.is_key(at.saturating_sub(offset));
+            error::of(&if is_key {
+                RequestError::KeyTooLarge { size, limit: server.options.key_size_max as u64 }
+            } else {
+                RequestError::ValueTooLarge { size, limit: server.options.value_size_max as u64 }
+            })
+        }
+        Oversize::Command { limit } => {
+            format!("ERR the arguments of one command may have {limit} bytes together: send it in parts").into()
+        }
+    }
+}
