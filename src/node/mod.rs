@@ -24,6 +24,7 @@
 //! or late.
 
 pub mod anti_entropy;
+pub(crate) mod availability;
 pub mod clock_sync;
 pub mod conditions;
 pub mod coordinator;
