@@ -46,6 +46,15 @@ impl Cluster {
 
     /// Starts a cluster with extra lines in the `[resp]` section of each node's configuration.
     pub fn start(resp_settings: &str) -> Self {
+        Self::launch(resp_settings, false)
+    }
+
+    /// Like [`start`](Self::start), with nodes that accept injected faults.
+    pub fn start_with_faults(resp_settings: &str) -> Self {
+        Self::launch(resp_settings, true)
+    }
+
+    fn launch(resp_settings: &str, allow_faults: bool) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let folder = tempfile::tempdir().expect("a folder");
         let first = free_ports();
@@ -54,6 +63,7 @@ impl Cluster {
             resp_port: Some(first),
             quic_port: Some(first),
             http_port: Some(first + NODES),
+            allow_faults,
             ..Wish::default()
         };
         let program = PathBuf::from(env!("CARGO_BIN_EXE_tidewater"));
@@ -70,7 +80,7 @@ impl Cluster {
     }
 
     /// Waits until every node reaches every other.
-    fn until_all_answer(&self) {
+    pub fn until_all_answer(&self) {
         for number in 1..=NODES {
             let mut resp = self.resp(number);
             until("all owners acknowledge", || resp.line("TW.WITH WRITE all -- SET started 1") == "+OK");
@@ -84,6 +94,10 @@ impl Cluster {
 
     pub fn port(&self, number: u16) -> &str {
         self.address(number).rsplit_once(':').expect("host:port").1
+    }
+
+    pub fn quic_addresses(&self) -> Vec<String> {
+        self.local.addresses()
     }
 
     pub fn tls_dir(&self) -> PathBuf {
@@ -176,6 +190,12 @@ impl Cluster {
     #[track_caller]
     pub fn check_table_at_default_level(&self, prefix: &str, table: &[(&str, &str)]) {
         check(&self.run_table(1, &["--no-raw"], "", table, prefix), table, prefix);
+    }
+
+    /// Runs `commands` on one redis-cli connection to the first node and returns the output of each.
+    pub fn run_commands(&self, commands: &[&str]) -> Vec<String> {
+        let table: Vec<(&str, &str)> = commands.iter().map(|command| (*command, "")).collect();
+        self.run_table(1, &["--no-raw"], "", &table, "%")
     }
 
     fn run_table(

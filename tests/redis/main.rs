@@ -9,6 +9,8 @@
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
+//!  failover     cluster clients and a node that is cut off
+//!  manual       the `redis` examples in README.md and docs/
 //!  access       TLS, passwords, the connection limit
 //!  abuse        malformed input, oversized commands, idle connections
 //! ```
@@ -21,8 +23,10 @@ mod abuse;
 mod access;
 mod clients;
 mod collections;
+mod failover;
 mod harness;
 mod keys;
+mod manual;
 mod pipelines;
 mod server;
 mod strings;

@@ -1,13 +1,14 @@
 //! Limits the size of one command's reply, summed over all its keys and pages. A short command can name a large value
 //! many times, and the whole reply is built in memory before it is sent.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
-use crate::data::op::{Op, Reply};
+use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
+use crate::data::op::{Op, Reply, RequestError};
 use crate::host::reply::HungUp;
 use crate::wire::message::PAGE_BYTES;
 
@@ -25,6 +26,10 @@ pub struct Budget {
     /// Number of unpaged responses received; `largest_bytes` is the size of the largest.
     replies: AtomicUsize,
     largest_bytes: AtomicUsize,
+    /// Charges the collected data to the node's client buffer budget.
+    account: Option<Mutex<Account>>,
+    /// True once that budget has had no capacity for the collected data.
+    is_denied: AtomicBool,
     /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
     /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
     pub hung_up: Arc<HungUp>,
@@ -39,13 +44,39 @@ const PIECE_BYTES_MIN: usize = 64 << 10;
 impl Budget {
     pub fn new(value_bytes_max: usize, hung_up: Arc<HungUp>) -> Self {
         let none = AtomicUsize::default;
-        Self { value_bytes_max, entries: none(), bytes: none(), replies: none(), largest_bytes: none(), hung_up }
+        Self {
+            value_bytes_max,
+            entries: none(),
+            bytes: none(),
+            replies: none(),
+            largest_bytes: none(),
+            account: None,
+            is_denied: AtomicBool::new(false),
+            hung_up,
+        }
+    }
+
+    /// Makes the collected data also count against the node's client buffer budget.
+    pub(super) fn charged_to(self, memory: Arc<ClientMemory>) -> Self {
+        Self { account: Some(Mutex::new(Account::new(memory))), ..self }
+    }
+
+    /// Returns the error for a command that was stopped by the node's budget and not by its own size.
+    pub(super) fn memory_error(&self) -> Option<RequestError> {
+        self.is_denied.load(Ordering::Relaxed).then(memory::exhausted)
     }
 
     /// Adds collected entries and bytes. Returns false once the reply is over its limit.
     pub fn take(&self, entries: usize, bytes: usize) -> bool {
-        self.entries.fetch_add(entries, Ordering::Relaxed);
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let all_entries = self.entries.fetch_add(entries, Ordering::Relaxed) + entries;
+        let all_bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        // Results of writes add no entries, so a command is never stopped between its writes.
+        if let Some(account) = self.account.as_ref().filter(|_| entries > 0) {
+            let mut account = account.lock().unwrap_or_else(PoisonError::into_inner);
+            let total = all_bytes + all_entries * size_of::<Frame>();
+            self.is_denied.fetch_or(!account.allows(total, Threshold::Reject), Ordering::Relaxed);
+            account.charge(total);
+        }
         !self.is_spent()
     }
 
@@ -62,7 +93,9 @@ impl Budget {
     }
 
     pub fn is_spent(&self) -> bool {
-        self.entries.load(Ordering::Relaxed) > ENTRIES_MAX || self.bytes.load(Ordering::Relaxed) > BYTES_MAX
+        self.entries.load(Ordering::Relaxed) > ENTRIES_MAX
+            || self.bytes.load(Ordering::Relaxed) > BYTES_MAX
+            || self.is_denied.load(Ordering::Relaxed)
     }
 
     /// Returns how many requests like `op` can be in flight without their responses exceeding the remaining budget.

@@ -10,8 +10,11 @@
 //!
 //! Unanswered commands are limited by count, by argument size and by expected reply size. If the client does not read
 //! its replies, no more commands are started. Its input is still read ahead, because many clients start reading only
-//! after they have sent a whole pipeline.
+//! after they have sent a whole pipeline. All buffers also count against a node-wide budget (see `buffers`).
 
+mod buffers;
+
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,21 +30,24 @@ use tokio::task::unconstrained;
 use tokio::time::Sleep;
 
 use crate::api::backend::Backend;
+use crate::api::resp::backpressure::Backpressure;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::dispatch::{self, Prepared, Resolved};
 use crate::api::resp::execute::{Done, execute, request};
+use crate::api::resp::failover::{self, ClusterClient};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::mailbox::{Delivered, IDLE_CAPACITY, Mailbox, PendingReply};
-use crate::api::resp::paged_read;
+use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::parser::Parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::queue::Queue;
-use crate::api::resp::read_ahead::ReadAhead;
+use crate::api::resp::read_ahead::{Filled, ReadAhead};
 use crate::api::resp::session::{Client, ReplyMode, Server, Session};
+use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Receipt;
-use crate::data::op::{RequestError, Response};
+use crate::data::op::{Key, Op, RequestError, Response};
 use crate::host::clock;
-use crate::host::reply::HungUp;
+use crate::host::reply::{HungUp, reply_bytes};
 
 /// Size of unsent output above which no more commands are started and no more replies are encoded.
 const OUT_BYTES_HIGH: usize = 1 << 20;
@@ -78,6 +84,15 @@ struct QueuedReply {
     style: ReplyStyle,
     receipt: Option<(Receipt, usize)>,
     mutation: bool,
+    /// Bytes that the reply adds to `Connection::reply_bytes`.
+    bytes: usize,
+}
+
+/// The connection's own data that travels with a single request.
+struct RequestTag {
+    style: ReplyStyle,
+    /// A copy of a read with a possibly large result, so that it can be repeated if memory is short.
+    read: Option<(Key, Op, RequestOptions)>,
 }
 
 struct Work {
@@ -124,6 +139,18 @@ struct Connection<S> {
     has_new_input: bool,
     /// Start time of the last node outage for which that check was made.
     checked_outage_us: Option<u64>,
+    /// True if the held command waited for memory, so its client may have given up in the meantime.
+    was_delayed: bool,
+    backpressure: Backpressure,
+    /// Total size of the responses that wait in the queue to be encoded.
+    reply_bytes: usize,
+    /// Largest length of `out` since it was allocated, which is the memory that it occupies.
+    out_peak: usize,
+    /// Reads whose large result arrived out of order and was dropped, by ticket. Each runs again when its reply is next.
+    deferred: BTreeMap<u64, Work>,
+    /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
+    overflow: Option<u64>,
+    cluster_client: ClusterClient,
 }
 
 /// Serves one connection until it closes or fails, or until `stop` becomes true. On `stop`, commands in flight are
@@ -134,6 +161,8 @@ where
     B: Backend,
 {
     let read_ahead = ReadAhead::new(server.clone(), client.clone());
+    let cluster_client = ClusterClient::new(client.since_ms);
+    let backpressure = Backpressure::new(Account::new(server.memory.clone()), server.tick);
     let session = Session::new(client, &server.options);
     let mut connection = Connection {
         stream,
@@ -154,6 +183,13 @@ where
         reply_estimate: IN_FLIGHT_BYTES_MAX / 64,
         auth_deadline: None,
         has_new_input: false,
+        was_delayed: false,
+        backpressure,
+        reply_bytes: 0,
+        out_peak: 0,
+        deferred: BTreeMap::new(),
+        overflow: None,
+        cluster_client,
         // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
         checked_outage_us: backend
             .last_away()
@@ -172,6 +208,7 @@ where
         mailbox: Mailbox::new(hung_up.clone()),
         futures: FuturesUnordered::new(),
         value_bytes_max: connection.server.options.value_size_max,
+        memory: connection.server.memory.clone(),
         hung_up,
         answered_us: 0,
         backend: &backend,
@@ -182,9 +219,17 @@ where
         if std::mem::take(&mut connection.has_new_input) && connection.was_abandoned(&backend).await {
             in_flight.hung_up.give_up();
         }
+        if std::mem::take(&mut connection.was_delayed) && connection.reaches_eof(Duration::ZERO).await {
+            in_flight.hung_up.give_up();
+        }
         connection.dispatch(&backend, &mut started);
         started.drain(..).for_each(|(ticket, work)| in_flight.start(ticket, work));
-        connection.encode_replies();
+        connection.encode_replies(&backend);
+        if let Some((ticket, work)) = connection.next_deferred() {
+            in_flight.start(ticket, work);
+        }
+        connection.limit_incomplete_command();
+        connection.charge();
         if in_flight.is_empty() && delivered.capacity().max(started.capacity()) > IDLE_CAPACITY {
             (delivered, started) = (Vec::new(), Vec::new());
         }
@@ -207,10 +252,13 @@ where
             if connection.poll_auth_deadline(context).is_ready() {
                 return Poll::Ready(false);
             }
+            if let Poll::Ready(alive) = connection.poll_backpressure(context) {
+                return Poll::Ready(alive);
+            }
             let mut progress = false;
             in_flight.mailbox.take(context, &mut delivered);
             for response in delivered.drain(..) {
-                connection.finish(answered(response, &backend), &mut started);
+                connection.receive(response, &backend, &mut started);
                 progress = true;
             }
             while !in_flight.futures.is_empty()
@@ -254,10 +302,11 @@ where
 /// The commands that one connection has in flight.
 struct InFlight<'a, F, B: Backend> {
     /// Receives the responses to single-request commands.
-    mailbox: Mailbox<ReplyStyle>,
+    mailbox: Mailbox<RequestTag>,
     futures: FuturesUnordered<F>,
     /// Maximum size of a stored value.
     value_bytes_max: usize,
+    memory: Arc<ClientMemory>,
     /// Records that the client has closed its sending side.
     hung_up: Arc<HungUp>,
     /// Monotonic time at which the client began its current wait: the last response, or the first command after an idle
@@ -295,7 +344,9 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
         match plan {
             Plan::One(key, op, shape) if !paged_read::is_whole(&op) => {
                 let mutation = !op.is_read();
-                let reply = self.mailbox.send(PendingReply { ticket, shape, style, mutation });
+                let read = matches!(op, Op::Get | Op::HashGet { .. }).then(|| (key.clone(), op.clone(), terms));
+                let reply =
+                    self.mailbox.send(PendingReply { ticket, shape, style: RequestTag { style, read }, mutation });
                 if mutation && terms.op_id.is_none() && self.hung_up.has_given_up() {
                     let result = Err(RequestError::given_up());
                     return reply.answer(Response { result, receipt: Receipt::default() });
@@ -303,19 +354,13 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
                 backend.submit_with(request(backend, key, op, &terms, 0), reply);
             }
             plan => {
-                let (backend, budget) = (backend.clone(), Budget::new(self.value_bytes_max, self.hung_up.clone()));
+                let backend = backend.clone();
+                let budget = Budget::new(self.value_bytes_max, self.hung_up.clone()).charged_to(self.memory.clone());
                 let done = async move { Finished { done: execute(backend, ticket, plan, terms, budget).await, style } };
                 self.futures.push(Box::pin(done));
             }
         }
     }
-}
-
-fn answered<B: Backend>((pending, response): Delivered<ReplyStyle>, backend: &B) -> Finished {
-    let PendingReply { ticket, shape, style, mutation } = pending;
-    let response = response.unwrap_or_else(|| backend.lost(mutation));
-    let receipt = Some((response.receipt, 1));
-    Finished { done: Done { ticket, frame: shape.frame(response.result), receipt, mutation }, style }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -332,6 +377,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // After a partition the retransmitted data arrives first, and the FIN follows only once that data is
         // acknowledged.
         let wait = if outage.lasted_us >= PARTITION_MIN_US { FIN_DELAY_MAX } else { Duration::ZERO };
+        self.reaches_eof(wait).await
+    }
+
+    /// Returns true if the client's input ends within `wait` and within one more buffer of data.
+    async fn reaches_eof(&mut self, wait: Duration) -> bool {
         let ends = unconstrained(poll_fn(|context| {
             while self.buffer.len() < READ_BYTES_MAX {
                 match ready!(self.poll_read(context)) {
@@ -348,7 +398,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn dispatch<B: Backend>(&mut self, backend: &B, started: &mut Vec<(u64, Work)>) {
         self.blocked = false;
         let mut count = 0;
-        while !self.session.closing {
+        let is_overflowing = !self.session.closing && self.reject_overflow();
+        while !self.session.closing && !is_overflowing {
             if self.is_full() {
                 self.blocked = true;
                 break;
@@ -362,7 +413,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(Some(command)) => {
                     let queue_bytes = command.weight();
                     let style = ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes };
-                    match dispatch::resolve(command, &self.session, backend) {
+                    let has_waited = self.backpressure.end_command();
+                    let resolved = match command.is_discarded() {
+                        true => Err(memory::exhausted().into()),
+                        false => dispatch::resolve(command, &self.session, backend),
+                    };
+                    match resolved {
+                        // The client may have timed out and retried elsewhere. Check for that before running it.
+                        Ok(resolved) if has_waited => {
+                            self.held = Some((resolved, style));
+                            (self.was_delayed, self.blocked) = (true, true);
+                            break;
+                        }
                         Ok(resolved) if resolved.is_barrier() && !self.queue.is_empty() => {
                             self.held = Some((resolved, style));
                         }
@@ -408,6 +470,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             || self.out.len() >= self.out_bytes_high()
             || self.queue_bytes >= QUEUE_BYTES_MAX
             || (!self.queue.is_empty() && self.queue.len().saturating_mul(self.reply_estimate) >= IN_FLIGHT_BYTES_MAX)
+            || self.is_throttled()
     }
 
     fn out_bytes_high(&self) -> usize {
@@ -417,9 +480,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if dispatching can resume although there is no output to write.
     ///
     /// This happens when suppressed replies (`CLIENT REPLY`) leave the queue. No event would wake the task then: no
-    /// response is due, and the stream is not read while commands are waiting.
+    /// response is due, and the stream is not read while commands are waiting. Rejecting an overflowed pipeline can
+    /// always resume.
     fn can_resume(&self) -> bool {
-        self.blocked && self.out.is_empty() && !self.is_full()
+        self.blocked && (self.overflow.is_some() || (self.out.is_empty() && !self.is_full()))
     }
 
     fn is_silent(&mut self) -> bool {
@@ -453,7 +517,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         match prepared {
             Err(refusal) => self.answer(Frame::Error(refusal), style),
             Ok(Prepared { plan: Plan::Now(frame), .. }) => self.answer(frame, style),
+            Ok(Prepared { plan, .. }) if self.lacks_memory_for(&plan) => {
+                self.answer(error::frame(&memory::exhausted()), style)
+            }
             Ok(Prepared { plan, terms }) => {
+                self.cluster_client.record_command(&plan);
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;
@@ -462,10 +530,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Queues a reply that needed no request.
     fn answer(&mut self, frame: Frame, mut style: ReplyStyle) {
-        style.queue_bytes = frame.weight();
-        self.queue_bytes += style.queue_bytes;
-        self.queue.push_answer(QueuedReply { frame, style, receipt: None, mutation: false });
+        let bytes = frame.weight();
+        let (frame, bytes) = self.limit_reply(frame, bytes, true);
+        style.queue_bytes = bytes;
+        self.queue_bytes += bytes;
+        self.queue.push_answer(QueuedReply { frame, style, receipt: None, mutation: false, bytes: 0 });
+    }
+
+    /// Handles the response to a single-request command.
+    fn receive<B: Backend>(&mut self, delivered: Delivered<RequestTag>, backend: &B, started: &mut Vec<(u64, Work)>) {
+        let (PendingReply { ticket, shape, style: RequestTag { style, read }, mutation }, response) = delivered;
+        let response = response.unwrap_or_else(|| backend.lost(mutation));
+        let bytes = response.result.as_ref().map_or(0, reply_bytes);
+        if let Some((key, op, terms)) = read
+            && ticket != self.queue.first_ticket()
+            && !self.can_hold(bytes, Threshold::Throttle)
+        {
+            // The command stays unfinished, so later writes to its key still wait for it.
+            self.reply_estimate = self.reply_estimate.max(bytes);
+            self.deferred.insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style });
+            return;
+        }
+        let done = Done { ticket, frame: shape.frame(response.result), receipt: Some((response.receipt, 1)), mutation };
+        self.finish(Finished { done, style }, started);
+    }
+
+    /// Returns a deferred read if its reply is the next to send and the client has read the earlier ones.
+    fn next_deferred(&mut self) -> Option<(u64, Work)> {
+        if self.out.len() >= self.out_bytes_high() {
+            return None;
+        }
+        self.deferred.remove_entry(&self.queue.first_ticket())
     }
 
     /// Records a finished command and appends the commands that it unblocks to `started`.
@@ -473,27 +570,77 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
         let weight = frame.weight();
         self.reply_estimate = weight.max(self.reply_estimate - self.reply_estimate / 8);
-        let answer = QueuedReply { frame, style, receipt, mutation };
+        let is_next = ticket == self.queue.first_ticket();
+        let (frame, bytes) = if mutation { (frame, weight) } else { self.limit_reply(frame, weight, is_next) };
+        self.reply_bytes += bytes;
+        // Charge a large reply now, so that it counts against the other replies of this batch.
+        if bytes > READ_BYTES_MAX {
+            self.charge();
+        }
+        let answer = QueuedReply { frame, style, receipt, mutation, bytes };
         self.queue.finish(ticket, answer, |ticket, work| started.push((ticket, work)));
         // A barrier command is alone in the queue, so any finished command ends the barrier.
         self.exclusive = false;
     }
 
     /// Encodes the finished replies at the front of the queue into the output buffer.
-    fn encode_replies(&mut self) {
+    fn encode_replies<B: Backend>(&mut self, backend: &B) {
+        let mut has_written = false;
         while self.out.len() < self.out_bytes_high() {
-            let Some(answer) = self.queue.pop() else { break };
+            let Some(answer) = self.queue.pop() else {
+                let Some(error) = self.next_overflow_error() else { break };
+                self.encode(error, self.session.version, backend);
+                continue;
+            };
             self.queue_bytes -= answer.style.queue_bytes;
+            self.reply_bytes -= answer.bytes;
             if let Some((receipt, count)) = answer.receipt {
                 if answer.mutation {
                     self.session.reached.note(receipt.acks.len());
                 }
                 self.session.receipt = Some((receipt, count));
             }
-            if !answer.style.silent {
-                answer.frame.encode(answer.style.version, &mut self.out);
+            let is_unavailable = matches!(&answer.frame, Frame::Error(text) if failover::is_unavailable(text));
+            has_written |= answer.mutation && !is_unavailable;
+            if is_unavailable && !has_written && self.should_fail_over(backend) {
+                tracing::debug!(
+                    peer = self.session.client.peer,
+                    "closing a cluster client's connection: node is cut off"
+                );
+                self.session.closing = true;
+            } else if !answer.style.silent {
+                self.encode(answer.frame, answer.style.version, backend);
             }
         }
+        if has_written {
+            self.cluster_client.record_write(backend.wall_ms());
+        }
+        self.out_peak = self.out_peak.max(self.out.len());
+    }
+
+    /// Appends a reply to the output buffer, with a retry prefix if that is enabled and applies.
+    fn encode<B: Backend>(&mut self, mut frame: Frame, version: Version, backend: &B) {
+        if let Frame::Error(text) = &mut frame
+            && self.server.retry_prefixes
+            && let Some(prefix) = failover::retry_prefix(text, || self.server.is_cut_off(backend))
+        {
+            *text = format!("{prefix} {text}").into();
+        }
+        frame.encode(version, &mut self.out);
+    }
+
+    /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
+    ///
+    /// Other commands must not be in flight, because they might be applied. The session must have the default options,
+    /// because a client that reconnects automatically would silently lose its own.
+    fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
+        let defaults = &self.server.options;
+        !self.server.retry_prefixes
+            && self.queue.is_empty()
+            && self.overflow.is_none()
+            && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
+            && self.server.is_cut_off(backend)
+            && self.cluster_client.record_rejection(backend, &self.session.client)
     }
 
     fn is_over(&self) -> bool {
@@ -525,6 +672,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(count) => {
                     self.out.advance(count);
                     self.unflushed = true;
+                    self.backpressure.record_transfer(count);
                     self.read_ahead.moved();
                     progress = true;
                 }
@@ -537,11 +685,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 wrote = true;
                 progress = true;
             }
-            if self.out.capacity() > READ_BYTES_MAX {
-                self.out = BytesMut::new();
+            if self.out_peak > READ_BYTES_MAX {
+                (self.out, self.out_peak) = (BytesMut::new(), 0);
+                self.charge();
             }
         }
-        if !self.ended && !self.session.closing && !self.blocked {
+        if !self.ended && !self.session.closing && !self.blocked && !self.backpressure.is_waiting() {
             match self.poll_read(context)? {
                 Poll::Ready(0) => {
                     self.ended = true;
@@ -555,7 +704,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // buffer.
         let stuck = self.blocked && !self.out.is_empty() && !progress;
         if stuck && self.session.authenticated && !self.session.closing {
-            progress = self.read_ahead.poll_read(&mut self.stream, context)?.is_ready();
+            if let Poll::Ready(result) =
+                self.read_ahead.poll_fill(&mut self.stream, context, &self.backpressure.account)
+            {
+                match result? {
+                    Filled::Read(count) => self.backpressure.record_transfer(count),
+                    Filled::Overflow => self.begin_overflow(),
+                }
+                progress = true;
+            }
         }
         if progress { Poll::Ready(Ok(wrote)) } else { Poll::Pending }
     }
@@ -573,6 +730,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let read = pin!(self.stream.read_buf(&mut self.buffer));
             ready!(read.poll(context))?
         };
+        self.backpressure.record_transfer(count);
         // Commands before authentication are short, so the read size does not grow for them.
         if count >= spare && self.read_bytes < READ_BYTES_MAX && self.session.authenticated {
             self.read_bytes *= 4;

@@ -36,6 +36,9 @@ pub const NO_SUCH_KEY: &str = "ERR no such key";
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
 pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
+/// Ends the error of a write whose outcome is unknown.
+pub(super) const MAY_HAVE_HAPPENED: &str = "(it may have happened: read, or retry with the same TW.ID)";
+
 pub fn wrong_arity(command: &str) -> Refusal {
     format!("ERR wrong number of arguments for '{command}' command").into()
 }
@@ -49,7 +52,7 @@ pub fn of(error: &RequestError) -> Refusal {
     let word = error.word();
     match error.outcome() {
         Outcome::NotApplied => format!("{word} {error}").into(),
-        Outcome::Unknown => format!("{word} {error} (it may have happened: read, or retry with the same TW.ID)").into(),
+        Outcome::Unknown => format!("{word} {error} {MAY_HAVE_HAPPENED}").into(),
     }
 }
 

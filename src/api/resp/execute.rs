@@ -75,7 +75,7 @@ pub async fn execute<B: Backend>(
                     results[at] = Some(response.result);
                 }
                 if budget.is_spent() {
-                    Plan::Now(budget::too_large())
+                    Plan::Now(budget.memory_error().map_or_else(budget::too_large, |error| Frame::Error(error.into())))
                 } else {
                     let parts = results.into_iter().map(|part| part.expect("submit_all answers every part"));
                     join(parts.map(|part| with_command_outcome(part, has_changed)).collect())
@@ -319,6 +319,9 @@ async fn scan_everything<B: Backend>(
                     let names = matching(key_scan, page.keys, &mut matcher)?;
                     let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
                     found.extend(names);
+                    if let Some(error) = budget.memory_error() {
+                        return Err(error.into());
+                    }
                     if found.len() > KEYS_MAX || !fits {
                         let bytes = budget::BYTES_MAX;
                         return Err(

@@ -13,15 +13,18 @@
 //! scripts) are rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts,
 //! siblings and operation IDs.
 
+mod backpressure;
 pub mod budget;
 pub mod commands;
 pub mod connection;
 pub(crate) mod dispatch;
 pub mod error;
 pub mod execute;
+mod failover;
 pub mod frame;
 pub mod glob;
 pub mod mailbox;
+mod memory;
 pub mod paged_read;
 pub mod parser;
 pub mod plan;
@@ -108,6 +111,21 @@ impl Default for RespOptions {
     }
 }
 
+/// Settings of the RESP server that [`RespOptions`] cannot hold, because its fields are part of the public API.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ServerSettings {
+    /// If true, errors that applied no change start with `TRYAGAIN` or `CLUSTERDOWN`, on which cluster clients retry.
+    pub retry_prefixes: bool,
+    /// The node's `memory` setting, from which the budget for client buffers is derived.
+    pub memory_bytes: u64,
+}
+
+impl Default for ServerSettings {
+    fn default() -> Self {
+        Self { retry_prefixes: false, memory_bytes: 256 << 20 }
+    }
+}
+
 /// Turns an accepted TCP connection into the stream to serve, either unchanged or wrapped in TLS.
 pub trait Accept: Clone + Send + Sync + 'static {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
@@ -147,10 +165,22 @@ pub async fn serve<A: Accept, B: Backend>(
     accept: A,
     backend: B,
     options: RespOptions,
+    shutdown: watch::Receiver<bool>,
+) -> io::Result<()> {
+    serve_with(listener, accept, backend, options, ServerSettings::default(), shutdown).await
+}
+
+/// Like [`serve`], with additional settings.
+pub(crate) async fn serve_with<A: Accept, B: Backend>(
+    listener: TcpListener,
+    accept: A,
+    backend: B,
+    options: RespOptions,
+    settings: ServerSettings,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
-    let server = Arc::new(session::Server::new(options, port));
+    let server = Arc::new(session::Server::with_settings(options, settings, port));
     let mut connections = JoinSet::new();
     let (leave, stop) = watch::channel(false);
     let mut failure_check = tokio::time::interval(FAILURE_CHECK_INTERVAL);
@@ -200,7 +230,10 @@ async fn serve_one<A: Accept, B: Backend>(
         |found: io::Result<std::net::SocketAddr>| found.map_or_else(|_| "?".into(), |found| found.to_string());
     let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
     if let Some(error) = backend.failure() {
-        return reject(&server, stream, &error::of(&error)).await;
+        let error = error::of(&error);
+        let prefix = failover::retry_prefix(&error, || true).filter(|_| server.retry_prefixes);
+        let error = prefix.map_or(error.to_string(), |prefix| format!("{prefix} {error}"));
+        return reject(&server, stream, &error).await;
     }
     let Some(client) = server.enter(peer, local, backend.wall_ms()) else {
         return reject(&server, stream, "ERR max number of clients reached").await;

@@ -104,7 +104,8 @@ impl Collected {
         let bytes = members.iter().map(Bytes::len).sum::<usize>()
             + pairs.iter().map(|(field, value)| field.len() + value.len()).sum::<usize>();
         if !budget.take(entries, bytes) {
-            return Err(RequestError::CollectionTooLarge { entries: ENTRIES_MAX as u64, bytes: BYTES_MAX as u64 });
+            let too_large = RequestError::CollectionTooLarge { entries: ENTRIES_MAX as u64, bytes: BYTES_MAX as u64 };
+            return Err(budget.memory_error().unwrap_or(too_large));
         }
         self.members.append(&mut members);
         self.pairs.append(&mut pairs);

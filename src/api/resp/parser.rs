@@ -59,6 +59,11 @@ pub struct Command {
 }
 
 impl Command {
+    /// Returns true if this is the placeholder for a command dropped by `Parser::discard`. It has no arguments.
+    pub(super) fn is_discarded(&self) -> bool {
+        self.arguments.is_empty()
+    }
+
     /// Returns the approximate memory used by the arguments, in bytes.
     pub fn weight(&self) -> usize {
         self.arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum()
@@ -95,6 +100,10 @@ struct Partial {
     skip: Option<usize>,
     bytes: usize,
     oversize: Option<Oversize>,
+    /// Memory used by `arguments`.
+    held_bytes: usize,
+    /// True if all arguments are being skipped (see `Parser::discard`).
+    is_discarded: bool,
 }
 
 /// A resumable parser for one connection.
@@ -125,6 +134,32 @@ impl Parser {
     /// Returns true unless a multibulk command is partly parsed.
     pub fn is_between_commands(&self) -> bool {
         self.partial.left == 0
+    }
+
+    /// Returns the memory used by the parsed arguments of the incomplete command.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.partial.held_bytes
+    }
+
+    pub(super) fn is_discarding(&self) -> bool {
+        self.partial.is_discarded
+    }
+
+    /// Frees the incomplete multibulk command, if any, and skips the rest of it as it arrives. [`Parser::next`] then
+    /// returns a placeholder, so that the client still gets one reply per command.
+    pub(super) fn discard(&mut self, buffer: &mut BytesMut) {
+        if self.is_between_commands() || self.is_discarding() {
+            return;
+        }
+        let partial = &mut self.partial;
+        (partial.is_discarded, partial.arguments, partial.held_bytes) = (true, Vec::new(), 0);
+        if let (Some(length), None) = (partial.length, partial.skip) {
+            let buffered = buffer.len().min(length + 2);
+            buffer.advance(buffered);
+            partial.skip = Some(length + 2 - buffered);
+        }
+        // Copy the remainder, which would otherwise keep the large allocation alive.
+        *buffer = BytesMut::from(&buffer[..]);
     }
 
     /// Removes the next complete command from `buffer`, or returns `None` if more input is needed.
@@ -214,7 +249,7 @@ impl Parser {
                     } else {
                         None
                     };
-                    if over.is_some() {
+                    if over.is_some() || self.partial.is_discarded {
                         self.partial.oversize = self.partial.oversize.or(over);
                         self.partial.skip = Some(length + 2);
                         continue;
@@ -235,7 +270,10 @@ impl Parser {
 
     fn take(&mut self, argument: Bytes) {
         self.took_large |= argument.len() > LARGE_BYTES;
-        self.partial.arguments.push(argument);
+        if !self.partial.is_discarded {
+            self.partial.held_bytes += size_of::<Bytes>() + argument.len();
+            self.partial.arguments.push(argument);
+        }
         self.partial.left -= 1;
         self.partial.length = None;
     }
@@ -485,6 +523,22 @@ mod tests {
         buffer.extend_from_slice(b"\n");
         let command = parser.next(&mut buffer, true).expect("well-formed").expect("complete");
         assert_eq!(command.arguments, vec![Bytes::from_static(b"PING")]);
+    }
+
+    #[test]
+    fn a_command_discarded_at_any_byte_leaves_the_next_one_intact() {
+        let first = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$10\r\n0123456789\r\n";
+        for split in 4..first.len() {
+            let mut parser = Parser::new(LIMITS);
+            let mut buffer = BytesMut::from(&first[..split]);
+            assert_eq!(parser.next(&mut buffer, true), Ok(None));
+            parser.discard(&mut buffer);
+            assert_eq!(parser.held_bytes(), 0);
+            buffer.extend_from_slice(&[&first[split..], b"PING\r\n"].concat());
+            let mut next = || parser.next(&mut buffer, true).expect("well-formed").expect("complete");
+            assert!(next().is_discarded(), "split at {split}");
+            assert_eq!(next().arguments, [Bytes::from_static(b"PING")], "split at {split}");
+        }
     }
 
     #[test]

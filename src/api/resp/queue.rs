@@ -91,6 +91,11 @@ impl<W, A> Queue<W, A> {
         self.slots.is_empty()
     }
 
+    /// Returns the ticket of the oldest command, whose reply is the next to be removed.
+    pub(super) fn first_ticket(&self) -> u64 {
+        self.first
+    }
+
     /// Returns the number of commands that have no reply yet.
     pub fn unfinished(&self) -> usize {
         self.unfinished

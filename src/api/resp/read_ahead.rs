@@ -9,24 +9,30 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Sleep;
 
+use crate::api::resp::backpressure::poll_timer;
+use crate::api::resp::memory::{Account, Threshold};
 use crate::api::resp::session::{Client, Server};
 
 /// Maximum bytes buffered for one connection.
 const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes buffered for all connections, not counting the one chunk that each may always have.
-const SERVER_BYTES_MAX: usize = 256 << 20;
 /// Size of one chunk. Memory is released chunk by chunk as the input is parsed.
 pub const PIECE_BYTES: usize = 16 << 10;
-/// Interval at which a full buffer checks for free capacity.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of checks without progress after which the connection is closed.
-const RECHECKS_MAX: u32 = 30;
+/// Number of ticks (seconds, except in tests) for which the buffer may be full, with no reply read, before the pipeline
+/// overflows.
+const RECHECKS_MAX: u32 = 10;
+
+/// The result of one attempt to read ahead.
+pub(super) enum Filled {
+    /// This many bytes were buffered; 0 if the buffer was full and should be tried again.
+    Read(usize),
+    /// The buffer has been full for too long: client and server are waiting for each other.
+    Overflow,
+}
 
 /// The unparsed input that was read ahead on one connection, in arrival order.
 pub struct ReadAhead {
@@ -51,13 +57,28 @@ impl ReadAhead {
         stream: &mut S,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
+        let account = Account::new(self.server.memory.clone());
+        Poll::Ready(match ready!(self.poll_fill(stream, context, &account))? {
+            Filled::Read(_) => Ok(()),
+            Filled::Overflow => Err(io::ErrorKind::TimedOut.into()),
+        })
+    }
+
+    /// Like [`ReadAhead::poll_read`], for a connection that charges this buffer to `account`.
+    pub(super) fn poll_fill<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut S,
+        context: &mut Context<'_>,
+        account: &Account,
+    ) -> Poll<io::Result<Filled>> {
         if self.ended {
             return Poll::Pending;
         }
         let begun = self.chunks.back().is_some_and(|chunk| chunk.len() < PIECE_BYTES);
-        if !begun && !self.has_capacity() {
-            return self.poll_capacity(context);
+        if !begun && !self.has_capacity(account) {
+            return self.poll_capacity(context).map(Ok);
         }
+        self.moved();
         let mut fresh = BytesMut::new();
         let chunk = match self.chunks.back_mut() {
             Some(chunk) if begun => chunk,
@@ -78,13 +99,12 @@ impl ReadAhead {
             self.server.ahead_bytes.fetch_add(PIECE_BYTES, Ordering::Relaxed);
             self.chunks.push_back(fresh);
         }
-        self.moved();
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(Filled::Read(count)))
     }
 
     /// Records that the client has sent or received bytes, which restarts the timeout.
     pub fn moved(&mut self) {
-        self.rechecks = 0;
+        (self.pause, self.rechecks) = (None, 0);
     }
 
     /// Moves the oldest chunk to the end of `buffer`. Returns false if no input is buffered.
@@ -107,33 +127,36 @@ impl ReadAhead {
         self.chunks = VecDeque::new();
     }
 
-    /// The first chunk is always allowed, so that a client with no more to send is not mistaken for a blocked one.
-    fn has_capacity(&self) -> bool {
-        self.chunks.is_empty()
-            || (!self.is_full() && self.server.ahead_bytes.load(Ordering::Relaxed) < SERVER_BYTES_MAX)
+    /// Returns the memory used by the buffered input.
+    pub(super) fn bytes(&self) -> usize {
+        self.chunks.len() * PIECE_BYTES
     }
 
-    fn is_full(&self) -> bool {
-        self.chunks.len() * PIECE_BYTES >= CONNECTION_BYTES_MAX
+    /// Returns true if reading has stopped because the buffer may not grow.
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some() || self.rechecks > 0
+    }
+
+    /// The first chunk is always allowed, so that a client with no more to send is not mistaken for a blocked one.
+    fn has_capacity(&self, account: &Account) -> bool {
+        let bytes = self.bytes();
+        bytes == 0 || (bytes < CONNECTION_BYTES_MAX && account.allows(bytes + PIECE_BYTES, Threshold::Throttle))
     }
 
     /// Waits on a timer, because other connections do not wake this task when they release memory.
-    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(RECHECK_INTERVAL)));
-        ready!(pause.as_mut().poll(context));
-        self.pause = None;
-        // Only this connection's own limit counts toward the timeout.
-        self.rechecks += u32::from(self.is_full());
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Filled> {
+        ready!(poll_timer(&mut self.pause, self.server.tick, context));
+        self.rechecks += 1;
         if self.rechecks < RECHECKS_MAX {
-            return Poll::Ready(Ok(()));
+            return Poll::Ready(Filled::Read(0));
         }
         tracing::warn!(
             peer = self.client.peer,
-            unread_bytes = self.chunks.len() * PIECE_BYTES,
-            "a RESP client was cut off: it sends more than can be kept for it and takes no answers; it must read while it sends, or send \
-             shorter pipelines"
+            unread_bytes = self.bytes(),
+            "rejecting the rest of a RESP pipeline that is too large to buffer; the client must read replies while it sends"
         );
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        self.moved();
+        Poll::Ready(Filled::Overflow)
     }
 }
 

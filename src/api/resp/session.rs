@@ -1,17 +1,21 @@
 //! State of one connection and state shared by all connections.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use crate::api::backend::Backend;
-use crate::api::resp::RespOptions;
 use crate::api::resp::error::Refusal;
+use crate::api::resp::failover::CutOffCache;
 use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::parser;
+use crate::api::resp::{RespOptions, ServerSettings};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Whereabouts};
@@ -25,6 +29,11 @@ pub trait NodeInfo {
     fn layout(&self) -> (Arc<Layout>, Vec<bool>);
     fn owners(&self, partition: Partition) -> Vec<usize>;
     fn me(&self) -> NodeId;
+
+    /// Returns true if the node rejects all requests because of a configuration error.
+    fn is_misconfigured(&self) -> bool {
+        false
+    }
 }
 
 impl<B: Backend> NodeInfo for B {
@@ -51,6 +60,10 @@ impl<B: Backend> NodeInfo for B {
     fn me(&self) -> NodeId {
         Backend::me(self)
     }
+
+    fn is_misconfigured(&self) -> bool {
+        Backend::misfit(self).is_some()
+    }
 }
 
 /// State shared by all connections of one RESP server.
@@ -68,6 +81,12 @@ pub struct Server {
     /// Permits for rejected connections that stay open until the client has read the error. Without a permit the
     /// connection is closed immediately, and the client may not see the error.
     pub turned_away: Semaphore,
+    pub(super) memory: Arc<ClientMemory>,
+    /// Time unit of the timeouts for clients that hold memory: one second, except in tests.
+    pub(super) tick: Duration,
+    /// See [`ServerSettings::retry_prefixes`].
+    pub(super) retry_prefixes: bool,
+    cut_off: CutOffCache,
 }
 
 /// Number of permits in [`Server::turned_away`].
@@ -84,6 +103,8 @@ pub struct Client {
     /// Index of the latest command in the command table, or `usize::MAX` before the first command.
     pub command: AtomicUsize,
     texts: Mutex<ClientTexts>,
+    /// True after `READONLY`, which a cluster client sends before it reads from replicas.
+    pub(super) reads_replicas: AtomicBool,
 }
 
 /// The name, library and protocol version that a client has declared.
@@ -117,6 +138,10 @@ impl Client {
 
 impl Server {
     pub fn new(options: RespOptions, port: u16) -> Self {
+        Self::with_settings(options, ServerSettings::default(), port)
+    }
+
+    pub(super) fn with_settings(options: RespOptions, settings: ServerSettings, port: u16) -> Self {
         Self {
             options,
             port,
@@ -127,7 +152,16 @@ impl Server {
             commands_total: AtomicU64::new(0),
             ahead_bytes: AtomicUsize::new(0),
             turned_away: Semaphore::new(TURNED_AWAY_MAX),
+            memory: Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes))),
+            tick: Duration::from_secs(1),
+            retry_prefixes: settings.retry_prefixes,
+            cut_off: CutOffCache::default(),
         }
+    }
+
+    /// Returns true if clients that use the default consistency should move to other nodes.
+    pub(super) fn is_cut_off(&self, node: &dyn NodeInfo) -> bool {
+        self.cut_off.get(node, &self.options.consistency)
     }
 
     /// Registers a connection, or returns `None` if the connection limit is reached.
@@ -147,13 +181,17 @@ impl Server {
             active_ms: AtomicU64::new(now_ms),
             command: AtomicUsize::new(usize::MAX),
             texts: Mutex::default(),
+            reads_replicas: AtomicBool::new(false),
         });
         clients.insert(id, client.clone());
+        self.memory.set_connections(clients.len());
         Some(client)
     }
 
     pub fn leave(&self, id: u64) {
-        lock(&self.clients).remove(&id);
+        let mut clients = lock(&self.clients);
+        clients.remove(&id);
+        self.memory.set_connections(clients.len());
     }
 
     pub fn clients(&self) -> Vec<Arc<Client>> {

@@ -1,5 +1,8 @@
 //! Tests of whole connections over an in-memory pipe, against a mock node with injectable failures.
 
+mod failover;
+mod memory;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -14,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::commands::transactions;
 use super::session::Server;
-use super::{Plain, RespOptions, budget, connection, error, execute, read_ahead, serve};
+use super::{Plain, RespOptions, budget, connection, error, execute, serve};
 use crate::api::backend::Backend;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
@@ -60,6 +63,10 @@ struct State {
     /// Number of clients that disconnected with requests in flight.
     left: usize,
     last_away: Option<Absence>,
+    /// Liveness of the members; this node is the first. Each member is the first owner of one partition.
+    up: Vec<bool>,
+    is_misconfigured: bool,
+    wall_ms: u64,
 }
 
 #[derive(Clone)]
@@ -80,6 +87,10 @@ impl Node {
             waiting: None,
             left: 0,
             last_away: None,
+            up: vec![true],
+            is_misconfigured: false,
+
+            wall_ms: 0,
         };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -229,21 +240,32 @@ impl Backend for Node {
     }
 
     fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
-        let at = |port: u16| format!("127.0.0.1:{port}");
-        let member = Member {
-            id: self.me(),
-            name: "n1".into(),
+        let up = self.state().up.clone();
+        let member = |number: usize| Member {
+            id: NodeId::from_name(&format!("n{number}")),
+            name: format!("n{number}"),
             zone: "z1".into(),
             weight: 1,
-            quic: at(9001),
-            resp: at(7001),
-            http: at(8001),
+            quic: format!("127.0.0.1:900{number}"),
+            resp: format!("127.0.0.1:700{number}"),
+            http: format!("127.0.0.1:800{number}"),
         };
-        (Arc::new(Layout { version: 1, parent: 0, replicas: 1, partitions: 1, members: vec![member] }), vec![true])
+        let (replicas, partitions) = (up.len().min(3) as u8, up.len() as u16);
+        (
+            Arc::new(Layout {
+                version: 1,
+                parent: 0,
+                replicas,
+                partitions,
+                members: (1..=up.len()).map(member).collect(),
+            }),
+            up,
+        )
     }
 
-    fn owners(&self, _: Partition) -> Vec<usize> {
-        vec![0]
+    fn owners(&self, partition: Partition) -> Vec<usize> {
+        let members = self.state().up.len();
+        (0..members.min(3)).map(|rank| (usize::from(partition.0) + rank) % members).collect()
     }
 
     async fn status(&self) -> NodeStatus {
@@ -260,7 +282,7 @@ impl Backend for Node {
     }
 
     fn misfit(&self) -> Option<&'static str> {
-        unreachable!("only probes ask")
+        self.state().is_misconfigured.then_some("its layout differs")
     }
 
     fn me(&self) -> NodeId {
@@ -268,7 +290,7 @@ impl Backend for Node {
     }
 
     fn wall_ms(&self) -> u64 {
-        0
+        self.state().wall_ms
     }
 
     fn op_id(&self) -> OpId {
@@ -294,8 +316,12 @@ impl TestClient {
     }
 
     fn under(options: RespOptions, node: &Node) -> Self {
+        Self::on(&Arc::new(Server::new(options, 7001)), node)
+    }
+
+    fn on(server: &Arc<Server>, node: &Node) -> Self {
         let (stream, theirs) = tokio::io::duplex(PIPE_BYTES);
-        let server = Arc::new(Server::new(options, 7001));
+        let server = server.clone();
         let client = server.enter("there".into(), "here".into(), 0).unwrap();
         let (stop, stopped) = watch::channel(false);
         let served = tokio::spawn(connection::run(theirs, node.clone(), server.clone(), client, stopped));
@@ -316,6 +342,22 @@ impl TestClient {
             within(exchange).await;
             assert_eq!(String::from_utf8_lossy(&replies), String::from_utf8_lossy(answer), "{at}");
         }
+    }
+
+    /// Reads one line without its line ending; empty if the connection is closed.
+    async fn read_line(&mut self) -> String {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            let Ok(byte) = within(self.stream.read_u8()).await else { break };
+            line.push(byte);
+        }
+        String::from_utf8_lossy(&line).trim_end().to_owned()
+    }
+
+    /// Sends `packet` and returns the first line of the reply.
+    async fn ask(&mut self, packet: impl AsRef<[u8]>) -> String {
+        within(self.stream.write_all(packet.as_ref())).await.unwrap();
+        self.read_line().await
     }
 
     async fn hang_up(self) {
@@ -420,24 +462,6 @@ async fn a_client_may_send_a_whole_pipeline_before_it_reads() {
     assert!(server.ahead_bytes.load(Ordering::Relaxed) > MIB);
     client.hang_up().await;
     assert_eq!(server.ahead_bytes.load(Ordering::Relaxed), 0);
-}
-
-#[tokio::test]
-async fn read_ahead_is_limited_across_clients() {
-    let mut client = TestClient::with(&Node::new([]));
-    let server = client.server.clone();
-    let others = 1 << 40;
-    server.ahead_bytes.fetch_add(others, Ordering::Relaxed);
-    let leave_late = async {
-        // Yield far more often than reading all input would take.
-        for _ in 0..10_000 {
-            tokio::task::yield_now().await;
-        }
-        let own = server.ahead_bytes.fetch_sub(others, Ordering::Relaxed) - others;
-        assert_eq!(own, read_ahead::PIECE_BYTES, "one piece is always taken");
-    };
-    let (requests, replies) = pipeline();
-    tokio::join!(client.expect(requests, replies), leave_late);
 }
 
 /// Returns options with a password and the given authentication timeout.

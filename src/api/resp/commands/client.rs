@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use super::{
-    Command, LOADING, STALE, all, integer_or, is, plain, server::set_name, subcommand_arity, unknown_subcommand, word,
+    Command, LOADING, STALE, all, integer_or, is, plain,
+    server::{check_client_text, set_name},
+    subcommand_arity, unknown_subcommand, word,
 };
 use crate::api::resp::error::{Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
@@ -96,6 +98,7 @@ fn set_info(own: &Client, option: &[u8], value: &[u8]) -> Result<(), Refusal> {
         "LIB-VER" => (false, "lib-ver"),
         _ => return Err(format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(option)).into()),
     };
+    check_client_text(value)?;
     if !value.iter().all(u8::is_ascii_graphic) {
         return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
     }

@@ -2,11 +2,13 @@
 //!
 //! Every owner accepts reads and writes. The first live owner of a slot is reported as its master and the other live
 //! owners as replicas. If all owners are down, the first owner is reported, because clients reject a map with gaps.
+//! A node that is cut off from its peers reports those peers in its own place (see `failover`).
 
 use std::fmt::Write;
 
 use super::{Command, LOADING, STALE, plain, subcommand_arity, unknown_subcommand, word};
 use crate::api::resp::error::Refusal;
+use crate::api::resp::failover;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Call, NodeInfo};
@@ -39,8 +41,9 @@ fn first_slot(partition: u32, partitions: u32) -> u32 {
     (partition * SLOTS).div_ceil(partitions)
 }
 
-fn ranges(facts: &dyn NodeInfo) -> Vec<Range> {
-    let (layout, up) = facts.layout();
+/// Builds the slot map from the members that `up` marks as available.
+fn ranges(facts: &dyn NodeInfo, up: &[bool]) -> Vec<Range> {
+    let (layout, _) = facts.layout();
     let partitions = u32::from(layout.partitions);
     let is_up = |at: &usize| up.get(*at).copied().unwrap_or(false);
     let mut ranges: Vec<Range> = Vec::new();
@@ -71,22 +74,23 @@ fn address(member: &Member) -> (String, u16) {
 }
 
 fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    let advertised = || failover::advertised_liveness(call.facts, &call.session.consistency);
     let frame = match word(&call.arguments[1]).as_str() {
         "SLOTS" => {
             subcommand_arity(call, 2..=2)?;
-            slots(call.facts)
+            slots(call.facts, &advertised())
         }
         "SHARDS" => {
             subcommand_arity(call, 2..=2)?;
-            shards(call.facts)
+            shards(call.facts, &advertised())
         }
         "NODES" => {
             subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(nodes(call.facts))
+            Frame::Verbatim(nodes(call.facts, &advertised()))
         }
         "INFO" => {
             subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(info(call.facts))
+            Frame::Verbatim(info(call.facts, failover::is_cut_off(call.facts, &call.session.consistency)))
         }
         "MYID" | "MYSHARDID" => {
             subcommand_arity(call, 2..=2)?;
@@ -125,7 +129,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
-fn slots(facts: &dyn NodeInfo) -> Frame {
+fn slots(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
     let (layout, _) = facts.layout();
     let describe = |at: &usize| {
         let member = &layout.members[*at];
@@ -142,14 +146,14 @@ fn slots(facts: &dyn NodeInfo) -> Frame {
         entry.extend(std::iter::once(&range.master).chain(&range.replicas).map(describe));
         Frame::Array(entry)
     };
-    Frame::Array(ranges(facts).into_iter().map(range).collect())
+    Frame::Array(ranges(facts, up).into_iter().map(range).collect())
 }
 
 /// Builds the `CLUSTER SHARDS` reply, with one shard per distinct combination of master and replicas.
-fn shards(facts: &dyn NodeInfo) -> Frame {
-    let (layout, up) = facts.layout();
+fn shards(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
+    let (layout, _) = facts.layout();
     let mut shards: Vec<(usize, Vec<usize>, Vec<Frame>)> = Vec::new();
-    for Range { from, to, master, replicas } in ranges(facts) {
+    for Range { from, to, master, replicas } in ranges(facts, up) {
         let ends = [Frame::Integer(i64::from(from)), Frame::Integer(i64::from(to))];
         match shards.iter_mut().find(|(of, with, _)| *of == master && *with == replicas) {
             Some((_, _, slots)) => slots.extend(ends),
@@ -178,10 +182,11 @@ fn shards(facts: &dyn NodeInfo) -> Frame {
     Frame::Array(shards.collect())
 }
 
-/// Builds the `CLUSTER NODES` reply, which lists every node as a master with its slots.
-fn nodes(facts: &dyn NodeInfo) -> String {
+/// Builds the `CLUSTER NODES` reply, which lists every node as a master with its slots. The slots follow
+/// `advertised`; the flags show this node's own view.
+fn nodes(facts: &dyn NodeInfo, advertised: &[bool]) -> String {
     let (layout, up) = facts.layout();
-    let ranges = ranges(facts);
+    let ranges = ranges(facts, advertised);
     let mut out = String::new();
     for (at, member) in layout.members.iter().enumerate() {
         let (host, port) = address(member);
@@ -202,9 +207,9 @@ fn nodes(facts: &dyn NodeInfo) -> String {
     out
 }
 
-fn info(facts: &dyn NodeInfo) -> String {
+fn info(facts: &dyn NodeInfo, is_cut_off: bool) -> String {
     let (layout, up) = facts.layout();
-    let ranges = ranges(facts);
+    let ranges = ranges(facts, &up);
     let assigned: u32 = ranges.iter().map(|range| range.to - range.from + 1).sum();
     let served = |range: &&Range| up.get(range.master) == Some(&true);
     let ok: u32 = ranges.iter().filter(served).map(|range| range.to - range.from + 1).sum();
@@ -213,8 +218,8 @@ fn info(facts: &dyn NodeInfo) -> String {
     masters.dedup();
     let lines = [
         ("cluster_enabled", "1".to_string()),
-        // Fallback nodes accept writes for slots whose owners are all down, so the state is always "ok".
-        ("cluster_state", "ok".to_string()),
+        // Fallback nodes accept writes for slots whose owners are all down, so only a cut-off node reports "fail".
+        ("cluster_state", if is_cut_off { "fail" } else { "ok" }.to_string()),
         ("cluster_slots_assigned", assigned.to_string()),
         ("cluster_slots_ok", ok.to_string()),
         ("cluster_slots_pfail", "0".to_string()),

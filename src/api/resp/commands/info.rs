@@ -22,6 +22,8 @@ struct ServerFigures {
     port: u16,
     clients: usize,
     clients_max: usize,
+    buffer_bytes: usize,
+    buffer_bytes_max: usize,
     connections: u64,
     rejected: u64,
     commands: u64,
@@ -40,6 +42,8 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         port: server.port,
         clients: server.clients().len(),
         clients_max: server.options.max_connections,
+        buffer_bytes: server.memory.used(),
+        buffer_bytes_max: server.memory.limit(),
         connections: server.connections_total.load(Ordering::Relaxed),
         rejected: server.rejected_total.load(Ordering::Relaxed),
         commands: server.commands_total.load(Ordering::Relaxed),
@@ -81,6 +85,8 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
             line("connected_clients", &own.clients);
             line("maxclients", &own.clients_max);
             line("blocked_clients", &0);
+            line("tidewater_client_buffer_bytes", &own.buffer_bytes);
+            line("tidewater_client_buffer_limit", &own.buffer_bytes_max);
             "# Clients"
         }
         "memory" => {

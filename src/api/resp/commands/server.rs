@@ -1,6 +1,7 @@
 //! Connection commands (`HELLO`, `AUTH`, `PING`) and server introspection (`COMMAND`, `CONFIG`, `TIME`).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -25,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
     plain("quit", -1, FREE | ENDS_MULTI, "connection", "Close the connection", quit),
     plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset),
     plain("select", 2, LOADING | STALE | FAST, "connection", "Choose database 0, the only one", select),
-    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", accept),
+    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", readonly),
     plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
     plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", accept),
     barrier(plain("wait", 3, NOSCRIPT, "generic", "Report how many replicas acknowledged recent writes", wait)),
@@ -39,12 +40,19 @@ const FREE: super::Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
 /// Maximum number of names in `COMMAND INFO` and `COMMAND DOCS`. Each description is about 100 times as long as the
 /// name.
 const DESCRIBED_MAX: usize = 1_000;
+/// Maximum size of a client name, library name or library version, which stay in memory as long as the connection.
+const CLIENT_TEXT_BYTES_MAX: usize = 4 << 10;
 
 fn now(frame: Frame) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
 fn accept(_: &mut Call<'_>) -> Result<Plan, Refusal> {
+    now(Frame::OK)
+}
+
+fn readonly(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    call.session.client.reads_replicas.store(true, Ordering::Relaxed);
     now(Frame::OK)
 }
 
@@ -147,8 +155,17 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     ]))
 }
 
+/// Rejects a client name, library name or library version that is too long to keep.
+pub(super) fn check_client_text(text: &[u8]) -> Result<(), Refusal> {
+    if text.len() > CLIENT_TEXT_BYTES_MAX {
+        return Err(format!("ERR a client or library name can have at most {CLIENT_TEXT_BYTES_MAX} bytes").into());
+    }
+    Ok(())
+}
+
 /// Sets the connection's name, for `CLIENT SETNAME` and `HELLO`.
 pub fn set_name(client: &Client, name: &[u8]) -> Result<(), Refusal> {
+    check_client_text(name)?;
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
     }

@@ -143,7 +143,12 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     }
     let from_end = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
     let (start, end) = (from_end(start), from_end(end).min(length - 1));
-    if start > end || length == 0 { Bytes::new() } else { value.slice(start as usize..=end as usize) }
+    // A copy, because a slice would keep the whole value in memory while the reply is queued.
+    if start > end || length == 0 {
+        Bytes::new()
+    } else {
+        Bytes::copy_from_slice(&value[start as usize..=end as usize])
+    }
 }
 
 /// Implements `MGET`. As in Redis, a key of another type reads as null.

@@ -1,0 +1,145 @@
+//! Applies the client buffer budget to one connection over time: it admits large commands and detects a client that
+//! stalls while holding memory.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::Sleep;
+
+use crate::api::resp::memory::{Account, Threshold};
+
+/// A client is stalled after this many consecutive ticks (seconds, except in tests) without progress.
+const STALL_TICKS: u32 = 5;
+/// Bytes that a client must send or receive per tick to count as making progress.
+const PROGRESS_BYTES: usize = 16 << 10;
+/// How often per tick a waiting command checks the budget. Releasing memory does not wake waiting connections.
+const RETRIES_PER_TICK: u32 = 50;
+/// A large command is rejected after waiting for two ticks.
+const RETRIES_MAX: u32 = 2 * RETRIES_PER_TICK;
+
+/// Whether the incomplete command that a connection is receiving may exceed the fair share.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Admission {
+    /// The command is within the fair share so far.
+    NotNeeded,
+    /// The connection has stopped reading until memory is free.
+    Waiting { retries: u32 },
+    /// The command may grow up to the reject threshold. It never waits again, because commands that wait while
+    /// holding memory could deadlock.
+    Admitted { waited: bool },
+}
+
+/// The result of a timer of [`Backpressure`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tick {
+    /// The connection only needs to check the budget again.
+    Recheck,
+    /// The connection transferred almost no data during the last tick and should free its empty buffers.
+    Idle,
+    /// The client has stalled above its fair share while other clients are short of memory.
+    Evict,
+}
+
+/// One connection's share of the client buffer budget, with the timers that enforce it.
+pub(super) struct Backpressure {
+    pub account: Account,
+    tick: Duration,
+    admission: Admission,
+    retry_timer: Option<Pin<Box<Sleep>>>,
+    /// Runs only while the connection holds memory, so small clients have no timer.
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    /// Bytes sent and received during the current tick.
+    transferred: usize,
+    stalled_ticks: u32,
+    /// The budget's denial count at the start of the current tick.
+    denials: u64,
+}
+
+impl Backpressure {
+    pub fn new(account: Account, tick: Duration) -> Self {
+        let admission = Admission::NotNeeded;
+        Self {
+            account,
+            tick,
+            admission,
+            retry_timer: None,
+            stall_timer: None,
+            transferred: 0,
+            stalled_ticks: 0,
+            denials: 0,
+        }
+    }
+
+    /// Decides whether to keep an incomplete command of which `received` bytes are buffered. Returns false if the
+    /// command must be discarded. Only received bytes count, so announcing a large value reserves no memory.
+    pub fn keeps_command(&mut self, received: usize) -> bool {
+        let retries = match self.admission {
+            Admission::Admitted { .. } => return self.account.allows(received, Threshold::Reject),
+            Admission::NotNeeded if received <= self.account.memory().fair_share() => return true,
+            Admission::NotNeeded => 0,
+            Admission::Waiting { retries } => retries,
+        };
+        if self.account.allows(received, Threshold::Throttle) {
+            self.admission = Admission::Admitted { waited: retries > 0 };
+            return true;
+        }
+        self.admission = Admission::Waiting { retries };
+        retries < RETRIES_MAX
+    }
+
+    /// Ends the admission of a command that is complete or discarded. Returns true if it had to wait for memory.
+    pub fn end_command(&mut self) -> bool {
+        std::mem::replace(&mut self.admission, Admission::NotNeeded) == Admission::Admitted { waited: true }
+    }
+
+    /// Returns true if the connection must not read, because its incomplete command is waiting for memory.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.admission, Admission::Waiting { .. })
+    }
+
+    /// Returns true if the incomplete command is large and has been admitted.
+    pub fn is_admitted(&self) -> bool {
+        matches!(self.admission, Admission::Admitted { .. })
+    }
+
+    /// Records that the client sent or received `bytes`.
+    pub fn record_transfer(&mut self, bytes: usize) {
+        self.transferred = self.transferred.saturating_add(bytes);
+    }
+
+    /// Polls the timers. `awaits_client` is true if the connection cannot proceed until the client reads or sends.
+    pub fn poll_tick(&mut self, context: &mut Context<'_>, awaits_client: bool) -> Poll<Tick> {
+        if let Admission::Waiting { retries } = &mut self.admission {
+            ready!(poll_timer(&mut self.retry_timer, self.tick / RETRIES_PER_TICK, context));
+            *retries = retries.saturating_add(1);
+            return Poll::Ready(Tick::Recheck);
+        }
+        let memory = self.account.memory();
+        if self.stall_timer.is_none() {
+            if self.account.charged() == 0 {
+                self.stalled_ticks = 0;
+                return Poll::Pending;
+            }
+            self.denials = memory.denials();
+        }
+        ready!(poll_timer(&mut self.stall_timer, self.tick, context));
+        let is_idle = std::mem::take(&mut self.transferred) < PROGRESS_BYTES;
+        self.stalled_ticks = if is_idle && awaits_client { self.stalled_ticks.saturating_add(1) } else { 0 };
+        let is_contended = memory.denials() != self.denials;
+        let must_evict =
+            self.stalled_ticks >= STALL_TICKS && is_contended && self.account.charged() > memory.fair_share();
+        Poll::Ready(match (must_evict, is_idle) {
+            (true, _) => Tick::Evict,
+            (false, true) => Tick::Idle,
+            (false, false) => Tick::Recheck,
+        })
+    }
+}
+
+/// Starts `timer` if it is not running, and clears it when it has expired.
+pub(super) fn poll_timer(timer: &mut Option<Pin<Box<Sleep>>>, period: Duration, context: &mut Context<'_>) -> Poll<()> {
+    ready!(timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(period))).as_mut().poll(context));
+    *timer = None;
+    Poll::Ready(())
+}

@@ -1,0 +1,170 @@
+//! Moves Redis cluster clients away from a node that is cut off from its peers but still reachable by clients.
+//!
+//! Cluster clients keep their slot map until a connection breaks or they get an error code that Redis defines.
+//! Tidewater's own error codes have neither effect, so three mechanisms are needed:
+//!
+//! - A cut-off node hands out a slot map that names only the nodes it cannot reach ([`advertised_liveness`]).
+//! - With `resp.retry_prefixes`, errors start with `CLUSTERDOWN` or `TRYAGAIN` ([`retry_prefix`]).
+//! - Without that setting, the node closes a cluster client's connection in place of an error ([`ClusterClient`]).
+
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+
+use crate::api::resp::error::MAY_HAVE_HAPPENED;
+use crate::api::resp::plan::Plan;
+use crate::api::resp::session::{Client, NodeInfo};
+use crate::data::consistency::Consistency;
+use crate::node::availability::coverage;
+use crate::ring::slot;
+
+/// Number of distinct slots sampled per connection to recognize a cluster client.
+const SLOTS_SAMPLED: usize = 16;
+/// A connection is closed only if it is at least this old and has applied no write for this long. A client that
+/// reconnects then sees the real error, and a client that resends its pipeline repeats no write.
+const QUIET_MS: u64 = 1_000;
+
+/// Returns true if clients at level `consistency` should use other nodes.
+///
+/// That is the case if this node is misconfigured, or if it can serve at most half of the keys while the members it
+/// cannot reach could serve them. The node cannot distinguish this partition from a crash of all those members.
+pub(super) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool {
+    if node.is_misconfigured() {
+        return true;
+    }
+    let (layout, up) = node.layout();
+    let here = coverage(&layout, &up, node.me(), |partition| node.owners(partition), consistency);
+    if here.served > here.partitions / 2 {
+        return false;
+    }
+    let unreachable = other_side(node);
+    let Some((other, _)) = layout.members.iter().zip(&unreachable).find(|(_, is_other)| **is_other) else {
+        return false;
+    };
+    coverage(&layout, &unreachable, other.id, |partition| node.owners(partition), consistency).is_sufficient()
+}
+
+/// Returns one flag per member, true for the peers that this node cannot work with.
+fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
+    let (layout, up) = node.layout();
+    let is_misconfigured = node.is_misconfigured();
+    layout.members.iter().zip(up).map(|(member, up)| member.id != node.me() && (is_misconfigured || !up)).collect()
+}
+
+/// Returns one flag per member, true if the slot map should offer it to clients at level `consistency`.
+///
+/// A cut-off node offers the other side of the partition. An error would also make clients ask another node, but only
+/// if they know one.
+pub(super) fn advertised_liveness(node: &dyn NodeInfo, consistency: &Consistency) -> Vec<bool> {
+    if is_cut_off(node, consistency) { other_side(node) } else { node.layout().1 }
+}
+
+/// Caches [`is_cut_off`] for the default consistency, because it visits every partition and is needed for every error.
+#[derive(Default)]
+pub(super) struct CutOffCache {
+    /// The layout version and member liveness for which the result was computed, and the result.
+    last: Mutex<Option<(u64, Vec<bool>, bool)>>,
+}
+
+impl CutOffCache {
+    pub fn get(&self, node: &dyn NodeInfo, default: &Consistency) -> bool {
+        if node.is_misconfigured() {
+            return true;
+        }
+        let (layout, up) = node.layout();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            Some((version, seen, result)) if *version == layout.version && *seen == up => *result,
+            _ => last.insert((layout.version, up, is_cut_off(node, default))).2,
+        }
+    }
+}
+
+/// Returns the code of an error reply, unless the command may have been applied.
+fn code_if_not_applied(error: &str) -> Option<&str> {
+    error.split(' ').next().filter(|_| !error.ends_with(MAY_HAVE_HAPPENED))
+}
+
+/// Returns true for the errors with which a cut-off node rejects a command without applying it.
+pub(super) fn is_unavailable(error: &str) -> bool {
+    matches!(code_if_not_applied(error), Some("NOREPLICAS" | "OUTOFSERVICE"))
+}
+
+/// Returns the Redis error code to put before `error` so that cluster clients retry: `CLUSTERDOWN` if they should also
+/// reload the slot map, otherwise `TRYAGAIN`. Returns `None` if a retry is useless or could apply a write twice.
+pub(super) fn retry_prefix(error: &str, is_cut_off: impl FnOnce() -> bool) -> Option<&'static str> {
+    match code_if_not_applied(error)? {
+        "OVERLOADED" => Some("TRYAGAIN"),
+        "NOREPLICAS" => Some(if is_cut_off() { "CLUSTERDOWN" } else { "TRYAGAIN" }),
+        "STOPPING" | "OUTOFSERVICE" | "STOREFAILED" => Some("CLUSTERDOWN"),
+        _ => None,
+    }
+}
+
+/// Decides whether one connection belongs to a cluster client that should be disconnected from a cut-off node.
+///
+/// RESP has no handshake that identifies a cluster client. A connection counts as one if it names a client library
+/// (libraries reconnect automatically) and sends only keys that a slot map would route to this node.
+pub(super) struct ClusterClient {
+    /// The first distinct slots that the connection used.
+    slots: Vec<u16>,
+    /// Time at which the connection was opened or last answered a write that may have been applied.
+    quiet_since_ms: u64,
+    /// Time of the first rejection since then.
+    rejected_since_ms: Option<u64>,
+}
+
+impl ClusterClient {
+    pub fn new(opened_ms: u64) -> Self {
+        Self { slots: Vec::new(), quiet_since_ms: opened_ms, rejected_since_ms: None }
+    }
+
+    /// Samples the slot of a command's first key.
+    pub fn record_command(&mut self, plan: &Plan) {
+        let key = match plan {
+            Plan::One(key, ..) => Some(key),
+            Plan::Many(many) => many.parts.first().map(|(key, _)| key),
+            _ => None,
+        };
+        if let Some(key) = key.filter(|_| self.slots.len() < SLOTS_SAMPLED) {
+            let slot = slot::slot(&key.bytes);
+            if !self.slots.contains(&slot) {
+                self.slots.push(slot);
+            }
+        }
+    }
+
+    /// Records the reply to a write that may have been applied.
+    pub fn record_write(&mut self, now_ms: u64) {
+        (self.quiet_since_ms, self.rejected_since_ms) = (now_ms, None);
+    }
+
+    /// Records that the cut-off node rejected a command. Returns true if the connection should be closed in place of
+    /// the error, which makes the client reload its slot map and retry on another node.
+    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client) -> bool {
+        let now_ms = node.wall_ms();
+        let rejected_since_ms = *self.rejected_since_ms.get_or_insert(now_ms);
+        let is_old = |since_ms: u64| now_ms.saturating_sub(since_ms) >= QUIET_MS;
+        if !is_old(self.quiet_since_ms) || client.texts().library.is_empty() {
+            return false;
+        }
+        match self.worst_rank(node) {
+            Some(0) => true,
+            // A map loaded while the first owner was down names the second. That is weaker evidence, so the client
+            // first gets the real error for a while.
+            Some(1) => is_old(rejected_since_ms),
+            Some(_) => client.reads_replicas.load(Ordering::Relaxed),
+            None => false,
+        }
+    }
+
+    /// Returns this node's highest position in the owner lists of the sampled slots (0 is the first owner), or `None`
+    /// if it does not own all of them.
+    fn worst_rank(&self, node: &dyn NodeInfo) -> Option<usize> {
+        let (layout, _) = node.layout();
+        let me = layout.index_of(node.me())?;
+        let rank = |slot: &u16| {
+            node.owners(slot::partition_of_slot(*slot, layout.partitions)).iter().position(|owner| *owner == me)
+        };
+        self.slots.iter().map(rank).collect::<Option<Vec<usize>>>()?.into_iter().max()
+    }
+}

@@ -1,0 +1,149 @@
+//! Tests of how a cut-off node steers cluster clients away.
+
+use super::*;
+use crate::api::resp::ServerSettings;
+use crate::api::resp::failover::{advertised_liveness, retry_prefix};
+use crate::data::consistency::Level;
+use crate::ring::slot;
+
+const UNAVAILABLE: RequestError = RequestError::Unavailable { needed: 2, reachable: 1, missing: Vec::new() };
+
+/// Parses one `+` (up) or `-` (down) per member.
+fn flags(signs: &str) -> Vec<bool> {
+    signs.chars().map(|sign| sign == '+').collect()
+}
+
+/// Returns a node that sees the members in `up` and rejects every key except `ok` as unavailable.
+fn node_seeing(up: &str) -> Node {
+    let node = Node::new([]);
+    node.state().up = flags(up);
+    node.state().refuses = |key, _| (key != "ok").then_some(UNAVAILABLE);
+    node
+}
+
+/// Returns a `SET` of a key for which the mock node is owner number `rank` (from 0) of three.
+fn set_with_rank(rank: u16) -> String {
+    let mut keys = (0..).map(|number| format!("key{number}"));
+    let key = keys.find(|key| slot::partition(key.as_bytes(), 3).0 == (3 - rank) % 3).unwrap();
+    format!("SET {key} 1\r\n")
+}
+
+async fn library_client(node: &Node) -> TestClient {
+    let mut client = TestClient::with(node);
+    client.expect("CLIENT SETINFO LIB-NAME some-library\r\n", "+OK\r\n").await;
+    client
+}
+
+fn no_replicas() -> String {
+    line(&error::frame(&UNAVAILABLE))
+}
+
+#[test]
+fn the_map_names_the_other_side_only_if_that_side_can_serve_and_this_one_cannot() {
+    let default = Consistency::default();
+    for (up, consistency, advertised) in [
+        ("+++", default, "+++"),
+        ("++-", default, "++-"),
+        ("+--", default, "-++"),
+        ("+--", Consistency::ONE, "+--"),
+        ("++-", Consistency { write: Level::All, ..default }, "++-"),
+        ("+-", default, "+-"),
+        ("+----", default, "-++++"),
+        ("++---", default, "++---"),
+        ("++---", Consistency { owners_only: true, ..default }, "--+++"),
+    ] {
+        assert_eq!(advertised_liveness(&node_seeing(up), &consistency), flags(advertised), "{up} {consistency:?}");
+    }
+    let misconfigured = node_seeing("++-");
+    misconfigured.state().is_misconfigured = true;
+    assert_eq!(advertised_liveness(&misconfigured, &default), flags("-++"));
+}
+
+#[tokio::test]
+async fn a_cut_off_node_assigns_no_slots_to_itself() {
+    for (command, present, absent) in [
+        ("SLOTS", ":7002\r\n", ":7001\r\n"),
+        ("SHARDS", ":7003\r\n", ":7001\r\n"),
+        ("NODES", "myself,master - 0 0 1 connected\n", " connected 0"),
+        ("INFO", "cluster_state:fail", "cluster_state:ok"),
+    ] {
+        let mut client = TestClient::with(&node_seeing("+--"));
+        client.expect(format!("CLUSTER {command}\r\nQUIT\r\n"), "").await;
+        let mut reply = String::new();
+        within(client.stream.read_to_string(&mut reply)).await.unwrap();
+        assert!(reply.contains(present) && !reply.contains(absent), "{command}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_client_is_disconnected_unless_its_connection_is_new() {
+    let node = node_seeing("+--");
+    let mut client = library_client(&node).await;
+    client.expect(set_with_rank(0), no_replicas()).await;
+    node.state().wall_ms = 1_000;
+    assert_eq!(client.ask(set_with_rank(0)).await, "");
+}
+
+#[tokio::test]
+async fn a_client_with_an_old_map_is_disconnected_after_a_second_of_errors() {
+    let node = node_seeing("+--");
+    let mut client = library_client(&node).await;
+    node.state().wall_ms = 5_000;
+    client.expect(set_with_rank(1), no_replicas()).await;
+    node.state().wall_ms = 6_000;
+    assert_eq!(client.ask(set_with_rank(1)).await, "");
+}
+
+#[tokio::test]
+async fn other_clients_keep_their_connection_and_get_the_error() {
+    let (node, majority) = (node_seeing("+--"), node_seeing("++-"));
+    let mut unrouted = library_client(&node).await;
+    unrouted.expect(set_with_rank(2), no_replicas()).await;
+    let mut with_own_level = library_client(&node).await;
+    with_own_level.expect("TW.CONSISTENCY OWNERS yes\r\n", "+OK\r\n").await;
+    let mut clients = [TestClient::with(&node), unrouted, with_own_level, library_client(&majority).await];
+    for now_ms in [5_000, 10_000] {
+        (node.state().wall_ms, majority.state().wall_ms) = (now_ms, now_ms);
+        for client in &mut clients {
+            client.expect(set_with_rank(0), no_replicas()).await;
+        }
+    }
+}
+
+/// After a disconnect the client would resend the whole pipeline and repeat the write.
+#[tokio::test]
+async fn a_pipeline_with_an_applied_write_is_answered_completely() {
+    let node = node_seeing("+--");
+    node.state().refuses = |_, op| op.is_read().then_some(UNAVAILABLE);
+    let mut client = library_client(&node).await;
+    node.state().wall_ms = 5_000;
+    let set = set_with_rank(0);
+    let get = set.replace("SET", "GET").replace(" 1\r", "\r");
+    client.expect(set + &get, format!("+OK\r\n{}", no_replicas())).await;
+    node.state().wall_ms = 6_000;
+    assert_eq!(client.ask(get).await, "");
+}
+
+#[tokio::test]
+async fn retry_prefixes_mark_only_errors_that_applied_nothing() {
+    let settings = ServerSettings { retry_prefixes: true, ..ServerSettings::default() };
+    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001));
+    let node = node_seeing("+--");
+    let mut client = TestClient::on(&server, &node);
+    assert!(client.ask("SET a 1\r\n").await.starts_with("-CLUSTERDOWN NOREPLICAS "));
+    assert!(client.ask("MSET ok 1 a 1\r\n").await.starts_with("-TIMEOUT "));
+    node.state().up = flags("++-");
+    assert!(client.ask("SET a 1\r\n").await.starts_with("-TRYAGAIN NOREPLICAS "));
+
+    let name = || "n1".to_owned();
+    for (failure, prefix) in [
+        (disk_full(), Some("TRYAGAIN")),
+        (RequestError::Stopping { node: name() }, Some("CLUSTERDOWN")),
+        (RequestError::OutOfService { node: name(), why: name() }, Some("CLUSTERDOWN")),
+        (RequestError::StoreFailed { node: name(), cause: name(), mutation: false }, Some("CLUSTERDOWN")),
+        (RequestError::WrongType, None),
+    ] {
+        assert_eq!(retry_prefix(&error::of(&failure), || true), prefix, "{failure}");
+        assert_eq!(retry_prefix(&error::of(&failure.in_part()), || true), None);
+    }
+}

@@ -1,0 +1,27 @@
+//! Cluster clients move away from a node that is cut off from its peers.
+
+use crate::harness::{Cluster, until};
+
+/// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
+fn fail_over(resp_settings: &str) -> String {
+    let cluster = Cluster::start_with_faults(resp_settings);
+    cluster.until_all_answer();
+    let (nodes, tls) = (cluster.quic_addresses().join(","), cluster.tls_dir().display().to_string());
+    let program = env!("CARGO_BIN_EXE_tidewater");
+    let cut = [program, "faults", "cut", "n1", "n2,n3", "--for", "120s", "--connect", &nodes, "--tls-dir", &tls];
+    let output = cluster.python("failover.py", &cut);
+    assert!(output.starts_with("recovered after"), "{output}");
+    println!("{output}");
+
+    let mut plain = cluster.resp(1);
+    until("n1 reports that it is cut off", || plain.line("CLUSTER INFO").contains("cluster_state:fail"));
+    assert!(cluster.resp(2).line("CLUSTER INFO").contains("cluster_state:ok"));
+    assert_eq!(plain.line("TW.WITH WRITE one -- SET alone 1"), "+OK", "lower levels are still served");
+    plain.line("SET alone 2")
+}
+
+#[test]
+fn cluster_clients_recover_with_the_default_error_codes() {
+    let error = fail_over("");
+    assert!(error.starts_with("-NOREPLICAS "), "{error}");
+}
