@@ -44,6 +44,7 @@ mod options;
 mod owners;
 mod pool;
 mod quic;
+#[doc(hidden)]
 pub mod routing;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -23,7 +23,9 @@ pub mod consistency;
 pub mod context;
 pub mod decimal;
 pub mod id;
+#[doc(hidden)]
 pub mod mutation;
+#[doc(hidden)]
 pub mod object;
 pub mod op;
 pub mod path;

@@ -20,15 +20,23 @@
 //! Other layers reconnect and choose peers (`host::peers`), decode frames (`wire`) and detect failures. The idle
 //! timeout only cleans up links to dead peers; after a one-way partition that can take twice the timeout.
 
+#[doc(hidden)]
 pub mod endpoint;
+#[doc(hidden)]
 pub mod entropy;
+#[doc(hidden)]
 pub mod fault;
+#[doc(hidden)]
 pub mod fingerprint;
 mod handshake_limit;
+#[doc(hidden)]
 pub mod link;
+#[doc(hidden)]
 pub mod options;
 pub(crate) mod resolve;
+#[doc(hidden)]
 pub mod socket;
+#[doc(hidden)]
 pub mod stats;
 pub mod tls;
 mod udp;

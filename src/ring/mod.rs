@@ -18,7 +18,9 @@
 
 pub mod layout;
 pub mod slot;
+#[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
 pub mod view;
 
 mod assign;

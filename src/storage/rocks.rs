@@ -251,7 +251,10 @@ impl RocksStore {
         writing.set_no_slowdown(true);
         match self.db.write_opt(WriteBatch::default(), &writing) {
             Err(error) if error.kind() == ErrorKind::Corruption => failed(doing, error),
-            _ => StoreError::Io { doing, message: format!("failed {errors} times; see the file store/LOG in the data directory") },
+            _ => StoreError::Io {
+                doing,
+                message: format!("failed {errors} times; see the file store/LOG in the data directory"),
+            },
         }
     }
 

@@ -3,12 +3,18 @@
 //!
 //! Messages are encoded by position, so their fields and variants must not change. See `docs/compatibility.md`.
 
+#[doc(hidden)]
 pub mod client;
+#[doc(hidden)]
 pub mod codec;
+#[doc(hidden)]
 pub mod counters;
 pub mod fault;
+#[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod message;
+#[doc(hidden)]
 pub mod packed_log;
 pub mod status;
 pub(crate) mod transit;
