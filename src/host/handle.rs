@@ -2,7 +2,7 @@
 
 mod status;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use tokio::sync::oneshot;
@@ -69,6 +69,8 @@ struct Inner {
     waiting_bytes_max: usize,
     starting: AtomicBool,
     stopping: AtomicBool,
+    /// Native requests that were refused because they arrived after their deadline.
+    expired_in_transit: AtomicU64,
 }
 
 impl Handle {
@@ -93,6 +95,7 @@ impl Handle {
             waiting_bytes_max,
             starting: AtomicBool::new(true),
             stopping: AtomicBool::new(false),
+            expired_in_transit: AtomicU64::new(0),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -174,9 +177,10 @@ impl Handle {
     }
 
     /// Runs a native client's request and sends the response on `link`.
-    pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
+    pub fn submit_to(&self, mut request: Request, link: Link, ticket: u64) {
         let lane = self.lane_of(&request.key);
-        let refusal = self.refusal(lane).or_else(|| self.slow_reader_error(&link));
+        let expired = self.deduct_transit(&mut request, link.transit_delay_us(ticket));
+        let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
         let now_us = clock::mono_us();
         let reply = ReplyTo::Native { link, ticket, under_way: lane.requests.begin(now_us) };
         let reply = match request.op {
@@ -187,6 +191,17 @@ impl Handle {
             _ => reply,
         };
         self.enter(lane, request, refusal, now_us, reply);
+    }
+
+    /// Subtracts a request's delay in transit from its timeout. Returns an error if no time is left, because the client
+    /// may already have given up and issued later writes.
+    fn deduct_transit(&self, request: &mut Request, delay_us: u64) -> Option<RequestError> {
+        request.timeout_us = request.timeout_us.saturating_sub(delay_us);
+        if delay_us == 0 || request.timeout_us > 0 {
+            return None;
+        }
+        self.inner.expired_in_transit.fetch_add(1, Ordering::Relaxed);
+        Some(RequestError::expired_in_transit())
     }
 
     /// Returns an error if the client is not reading its replies. The node would otherwise buffer replies to requests

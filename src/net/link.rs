@@ -24,11 +24,14 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError, ConnectionStats, RecvStream, SendDatagramError, SendStream, VarInt};
 use tokio::io::AsyncReadExt;
+use tokio::time::Instant;
 
+use super::entropy;
 use super::options::NetOptions;
 use super::stats::{NetStats, add};
 use super::tls::PeerIdentity;
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
+use crate::wire::transit::TransitDelay;
 
 /// The first bytes on the acceptor's foreground stream, which confirm that the link was accepted. In TLS 1.3 the
 /// dialler's handshake completes before the acceptor has checked the dialler's certificate.
@@ -147,6 +150,9 @@ struct Inner {
     frames_received: AtomicU64,
     bytes_received: AtomicU64,
     reads: AtomicU64,
+    opened: Instant,
+    /// Used only on links that were accepted from native clients.
+    transit: Mutex<TransitDelay>,
 }
 
 struct Queue {
@@ -177,6 +183,12 @@ impl PartialEq for Link {
 }
 
 impl Link {
+    /// Returns how long the client request with `ticket`, which has just arrived on this link, was delayed in transit.
+    pub(crate) fn transit_delay_us(&self, ticket: u64) -> u64 {
+        let arrived_us = (entropy::instant() - self.0.opened).as_micros() as u64;
+        self.0.transit.lock().expect("no code panics while holding this lock").observe(ticket, arrived_us)
+    }
+
     /// Returns an ID that is unique among the links of one endpoint.
     pub fn id(&self) -> u64 {
         self.0.id
@@ -334,6 +346,8 @@ impl Link {
             frames_received: AtomicU64::new(0),
             bytes_received: AtomicU64::new(0),
             reads: AtomicU64::new(0),
+            opened: entropy::instant(),
+            transit: Mutex::default(),
         }));
         tokio::spawn(write(link.clone()));
         tokio::spawn(read_datagrams(link.clone(), sink.clone()));

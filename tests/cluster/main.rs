@@ -15,5 +15,6 @@ mod bad_input;
 mod commands;
 mod faults;
 mod harness;
+mod late_requests;
 mod outage;
 mod transfer;

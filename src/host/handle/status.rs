@@ -73,6 +73,9 @@ impl Handle {
         ] {
             counters.insert(name.into(), count);
         }
+        // The lanes count the requests that expire later, so add to their total.
+        *counters.entry("expired_requests_total".into()).or_default() +=
+            self.inner.expired_in_transit.load(Ordering::Relaxed);
         let mut requests = RequestStatus::default();
         self.inner.lanes.iter().for_each(|lane| lane.requests.tell(&mut requests));
         let view = self.view();

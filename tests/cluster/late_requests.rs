@@ -1,0 +1,40 @@
+//! A native client's request that reaches a node after its deadline is not executed.
+
+use std::time::Duration;
+
+use tidewater::data::op::Outcome;
+
+use crate::harness::{Cluster, PATIENCE, until, within};
+
+#[tokio::test]
+async fn a_write_that_waited_in_the_socket_past_its_deadline_is_not_applied() {
+    let cluster = Cluster::start(3).await;
+    within(PATIENCE * 2, async {
+        let client = cluster.client().await.within(PATIENCE);
+        cluster.level(&client).await;
+        client.set("key", "acknowledged").await.expect("all nodes are up");
+        // Open a link to every node, so that the write is sent whichever node it goes to.
+        for member in client.layout().0.members {
+            client.status(member.id).await.expect("all nodes are up");
+        }
+
+        (1..=3).for_each(|node| cluster.pause(node));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let error = client.within(Duration::from_millis(300)).set("key", "late").await.expect_err("no node runs");
+        assert_eq!(error.outcome(), Outcome::Unknown, "the write was sent: {error}");
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        (1..=3).for_each(|node| cluster.resume(node));
+
+        until("a node has refused the late write", PATIENCE, async || {
+            let mut expired = 0;
+            for node in 1..=3 {
+                expired += cluster.metric(node, "expired_requests_total").await;
+            }
+            expired > 0
+        })
+        .await;
+        assert_eq!(client.get("key").await.expect("all nodes are up").value.as_deref(), Some(&b"acknowledged"[..]));
+        client.set("key", "later").await.expect("requests that arrive in time still run");
+    })
+    .await;
+}
