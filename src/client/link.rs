@@ -32,6 +32,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
         receiver: Arc<dyn FrameReceiver>,
     ) -> BoxFuture<'a, Result<Dialled, String>>;
 
+    /// Returns the time that resolving `address` may take, in addition to the dial timeout.
+    fn lookup_allowance(&self, _address: &str) -> Duration {
+        Duration::ZERO
+    }
+
     /// Closes all open connections and prevents new ones.
     fn close(&self);
 }

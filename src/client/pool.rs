@@ -256,9 +256,46 @@ impl Pool {
 
 async fn dial(pool: &Pool, address: &str, name: Option<&str>) -> Result<(String, Link), String> {
     let shared = Arc::new(LinkState::new(pool.options.in_flight_max, pool.options.frame_bytes_max));
-    match tokio::time::timeout(pool.options.dial_timeout, pool.transport.dial(address, name, shared.clone())).await {
+    let time_limit = pool.options.dial_timeout.saturating_add(pool.transport.lookup_allowance(address));
+    match tokio::time::timeout(time_limit, pool.transport.dial(address, name, shared.clone())).await {
         Ok(Ok(dialled)) => Ok((dialled.name, Link::new(dialled.wire, shared))),
         Ok(Err(why)) => Err(why),
-        Err(_) => Err(format!("could not connect within {} ms", pool.options.dial_timeout.as_millis())),
+        Err(_) => Err(format!("could not connect within {} ms", time_limit.as_millis())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::link::{BoxFuture, Dialled, FrameReceiver};
+
+    /// A transport whose name lookup outlasts the dial timeout, after which the node refuses the connection.
+    struct SlowLookup;
+
+    impl Transport for SlowLookup {
+        fn dial<'a>(
+            &'a self,
+            _: &'a str,
+            _: Option<&'a str>,
+            _: Arc<dyn FrameReceiver>,
+        ) -> BoxFuture<'a, Result<Dialled, String>> {
+            Box::pin(async {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                Err("refused by the node".to_owned())
+            })
+        }
+
+        fn lookup_allowance(&self, _: &str) -> Duration {
+            Duration::from_secs(60)
+        }
+
+        fn close(&self) {}
+    }
+
+    #[tokio::test]
+    async fn a_slow_name_lookup_does_not_use_up_the_dial_timeout() {
+        let options = PoolOptions { in_flight_max: 1, frame_bytes_max: 1_024, dial_timeout: Duration::from_millis(1) };
+        let pool = Arc::new(Pool::new(Arc::new(SlowLookup), options));
+        assert_eq!(pool.seed("n1.example:9001").await.err().as_deref(), Some("refused by the node"));
     }
 }

@@ -1,5 +1,6 @@
 //! The QUIC implementation of the client's transport traits.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use super::options::ClientOptions;
 use crate::net::endpoint::{Endpoint, NetError};
 use crate::net::link::{CloseCode, Link, LinkEnd, SendError, Sink};
 use crate::net::options::NetOptions;
+use crate::net::resolve::LOOKUP_TIMEOUT;
 use crate::wire::frame::{Class, FrameError};
 
 /// The time allowed for notifying nodes that the client is closing.
@@ -46,6 +48,10 @@ impl Transport for Quic {
             let link = link.map_err(|error| error.to_string())?;
             Ok(Dialled { name: link.peer().name().to_owned(), wire: Box::new(QuicSender(link)) })
         })
+    }
+
+    fn lookup_allowance(&self, address: &str) -> Duration {
+        if address.parse::<SocketAddr>().is_ok() { Duration::ZERO } else { LOOKUP_TIMEOUT }
     }
 
     fn close(&self) {
