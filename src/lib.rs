@@ -51,12 +51,16 @@
 //! `data`, `ring`, `wire`, `node` and `sim` are pure: they use no clock, socket, thread or file.
 
 #[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
 pub mod api;
 #[doc(hidden)]
 pub mod cli;
 pub mod client;
 mod config;
 pub mod data;
+#[doc(hidden)]
+pub mod devcluster;
 #[doc(hidden)]
 pub mod host;
 pub mod net;
@@ -67,6 +71,7 @@ pub mod ring;
 pub mod sim;
 #[doc(hidden)]
 pub mod storage;
+mod transfer;
 pub mod wire;
 
 pub use client::{Client, ClientError, ClientOptions};

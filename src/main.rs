@@ -1,14 +1,16 @@
-//! Parse, run, exit code.
+//! The `tidewater` binary: selects the allocator and runs the command line.
 
 use std::process::ExitCode;
 
-// It serves RocksDB too. What is freed is what it gives out next, and still in the processor's cache: a `SET` takes 9 % less CPU than with mimalloc,
-// which goes through a whole page first, and than with glibc's, which also locks where one thread frees what another made.
+// RocksDB uses this allocator too. jemalloc reuses the most recently freed block first, while it is still in the CPU
+// cache. A `SET` takes 9 % less CPU than with mimalloc (which cycles through a whole page first) or glibc (which also
+// takes a lock when one thread frees another thread's allocation).
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-// Where the kernel gives huge pages unasked, they cost a node memory and gave nothing that could be measured.
-// SAFETY: jemalloc reads its settings by this name, as a pointer to text that ends with a zero byte; its own definition is a weak one.
+// Disables transparent huge pages: they increased a node's memory use without a measurable speed-up.
+// SAFETY: jemalloc reads its options from this symbol as a pointer to a NUL-terminated string. Its own definition of
+// the symbol is weak.
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; 10] = b"thp:never\0";
 

@@ -1,4 +1,4 @@
-//! `tidewater completions SHELL`: the script that teaches a shell our verbs, made from the same definitions as the help.
+//! `tidewater completions SHELL`: generates a completion script from the clap definitions.
 
 use std::process::ExitCode;
 
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_shell_gets_a_script_with_every_verb() {
+    fn every_shell_script_lists_the_subcommands() {
         for shell in [clap_complete::Shell::Bash, clap_complete::Shell::Zsh, clap_complete::Shell::Fish] {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "tidewater", &mut script);

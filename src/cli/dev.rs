@@ -1,19 +1,17 @@
-//! `tidewater dev`: starts the nodes of a local cluster, tells how to reach them, watches, and stops them on Ctrl-C.
+//! `tidewater dev`: starts a local cluster, prints its addresses, reports node exits and stops the nodes on Ctrl-C.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
-
 use super::args::start::DevArgs;
-use super::demo;
-use super::local::{LocalCluster, LocalEvent, Wish, restart, restart_command};
 use super::{CliError, print};
+use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, demo_marker, restart, restart_command};
+#[doc(hidden)]
+pub use crate::devcluster::{StopSignals, own_program};
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// How long nodes may take to stop in order.
+/// How long nodes get to shut down gracefully before they are killed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
@@ -23,7 +21,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
         print(&format!("n{number} is back (pid {pid}).\n"))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let wish = Wish {
+    let spec = ClusterSpec {
         nodes: args.nodes,
         resp_port: args.resp_port,
         quic_port: args.quic_port,
@@ -32,10 +30,10 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
         zones: args.zones,
         allow_faults: args.allow_faults,
     };
-    // Before anything is started, so that no Ctrl-C leaves it behind.
+    // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
-    let mut cluster = LocalCluster::open(&args.data, &wish, program)?;
-    demo::hand_over(&args.data)?;
+    let mut cluster = LocalCluster::open(&args.data, &spec, program)?;
+    demo_marker::remove(&args.data)?;
     let started = tokio::select! {
         started = cluster.start_all(args.ready_timeout) => started.map(|()| true),
         () = stop.received() => Ok(false),
@@ -49,39 +47,6 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     watched.map(|()| ExitCode::SUCCESS)
 }
 
-/// The binary that runs now.
-pub fn own_program() -> Result<PathBuf, CliError> {
-    std::env::current_exe().map_err(CliError::io("cannot find this program's own file"))
-}
-
-/// Ctrl-C, a closed terminal, or a request to end.
-pub struct StopSignals {
-    interrupt: SignalStream,
-    terminate: SignalStream,
-    hang_up: SignalStream,
-}
-
-impl StopSignals {
-    /// From now on these signals no longer end the process.
-    pub fn listen() -> Result<Self, CliError> {
-        let listen = |kind| signal(kind).map_err(CliError::io("cannot listen to signals"));
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hang_up: listen(SignalKind::hangup())?,
-        })
-    }
-
-    /// The next of them.
-    pub async fn received(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hang_up.recv() => {}
-        }
-    }
-}
-
 async fn watch(cluster: &mut LocalCluster, stop: &mut StopSignals) -> Result<(), CliError> {
     print(&welcome(cluster))?;
     loop {
@@ -90,7 +55,7 @@ async fn watch(cluster: &mut LocalCluster, stop: &mut StopSignals) -> Result<(),
             () = tokio::time::sleep(WATCH_EVERY) => {}
         }
         for event in cluster.poll() {
-            print(&told(&event, cluster))?;
+            print(&describe(&event, cluster))?;
         }
     }
 }
@@ -99,19 +64,19 @@ async fn stop_all(cluster: &mut LocalCluster, stop: &mut StopSignals) {
     if !cluster.is_running() {
         return;
     }
-    // The terminal may be gone, and that is no reason to leave nodes behind.
-    let _ = print("\nStopping the nodes (again Ctrl-C: at once) ...\n");
-    let late = tokio::select! {
-        late = cluster.stop_all(STOP_GRACE) => Some(late),
+    // Ignore print errors: the nodes must be stopped even if the terminal has closed.
+    let _ = print("\nStopping the nodes (press Ctrl-C again to kill them) ...\n");
+    let killed = tokio::select! {
+        killed = cluster.stop_all(STOP_GRACE) => Some(killed),
         () = stop.received() => None,
     };
-    let late = match late {
-        Some(late) => late,
+    let killed = match killed {
+        Some(killed) => killed,
         None => cluster.stop_all(Duration::ZERO).await,
     };
-    let message = match late.is_empty() {
+    let message = match killed.is_empty() {
         true => "All are stopped; the data is kept.\n".to_owned(),
-        false => format!("Stopped by force: {}. The data is kept.\n", late.join(", ")),
+        false => format!("Stopped by force: {}. The data is kept.\n", killed.join(", ")),
     };
     let _ = print(&message);
 }
@@ -157,7 +122,7 @@ fn welcome(cluster: &LocalCluster) -> String {
     text
 }
 
-fn told(event: &LocalEvent, cluster: &LocalCluster) -> String {
+fn describe(event: &LocalEvent, cluster: &LocalCluster) -> String {
     match event {
         LocalEvent::Back { name, pid } => format!("{name} is back (pid {pid}).\n"),
         LocalEvent::Ended { number, name, how, log_tail } => {

@@ -1,5 +1,6 @@
-//! `tidewater explain`: what every node knows of one key, side by side, in words. Asked of each node itself, so that a node that is
-//! wrong shows it.
+//! `tidewater explain`: shows each node's stored state for one key.
+//!
+//! Every node is queried directly, without a quorum read, so that diverging replicas are visible.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -19,11 +20,11 @@ use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::Dot;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Life, Row, tally_is_live, tally_value};
+use crate::data::row::{Generation, Row, tally_is_live, tally_value};
 use crate::ring::layout::Member;
 use crate::wire::status::KeyStatus;
 
-type Told = (Member, Result<KeyStatus, String>);
+type NodeReply = (Member, Result<KeyStatus, String>);
 
 pub async fn run(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let (layout, _) = client.layout();
@@ -35,11 +36,11 @@ pub async fn run(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> 
             (at, (member, known))
         });
     }
-    let mut nodes: BTreeMap<usize, Told> = BTreeMap::new();
-    while let Some(told) = asked.join_next().await {
-        nodes.extend(told.ok());
+    let mut nodes: BTreeMap<usize, NodeReply> = BTreeMap::new();
+    while let Some(reply) = asked.join_next().await {
+        nodes.extend(reply.ok());
     }
-    let nodes: Vec<Told> = nodes.into_values().collect();
+    let nodes: Vec<NodeReply> = nodes.into_values().collect();
     match args.request.connect.output {
         Output::Text => print(&page(&nodes))?,
         Output::Json => {
@@ -51,21 +52,21 @@ pub async fn run(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> 
     Ok(if nodes.iter().all(|(_, known)| known.is_ok()) { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
-/// Everything that some owner has seen.
-fn union(nodes: &[Told]) -> Context {
+/// The union of the owners' causal contexts for the key's partition.
+fn union(nodes: &[NodeReply]) -> Context {
     let mut seen = Context::default();
     owners(nodes).for_each(|(_, known)| seen.join(&known.seen));
     seen
 }
 
-fn owners(nodes: &[Told]) -> impl Iterator<Item = (&str, &KeyStatus)> {
+fn owners(nodes: &[NodeReply]) -> impl Iterator<Item = (&str, &KeyStatus)> {
     nodes.iter().filter_map(|(member, known)| {
         let known = known.as_ref().ok().filter(|known| known.owner)?;
         Some((member.name.as_str(), known))
     })
 }
 
-fn page(nodes: &[Told]) -> String {
+fn page(nodes: &[NodeReply]) -> String {
     let seen = union(nodes);
     let mut lines = Vec::new();
     let mut notes = String::new();
@@ -74,33 +75,33 @@ fn page(nodes: &[Told]) -> String {
         match known {
             Ok(known) => {
                 let part = if known.owner { "owner" } else { "stand-in" };
-                let mut says = Vec::new();
+                let mut facts = Vec::new();
                 if known.owner {
                     let more = if known.more { " and more" } else { "" };
-                    says.push(format!("{}{more}", render::counted(known.rows.len() as u64, "row")));
+                    facts.push(format!("{}{more}", render::counted(known.rows.len() as u64, "row")));
                     match known.seen.lacks(&seen) {
-                        0 => says.push("has seen all".to_owned()),
-                        lacks => says.push(format!("lacks {} of the partition", render::counted(lacks, "mutation"))),
+                        0 => facts.push("in sync".to_owned()),
+                        lacks => facts.push(format!("lacks {} of the partition", render::counted(lacks, "mutation"))),
                     }
                     if known.syncing {
-                        says.push("is taking all rows of the partition".to_owned());
+                        facts.push("is running a full sync of the partition".to_owned());
                     }
                     if !known.dead.is_empty() {
                         let count = known.dead.len() as u64;
-                        says.push(format!("knows of {} removed before they came", render::counted(count, "mutation")));
+                        facts.push(format!("has {} removed before arrival", render::counted(count, "mutation")));
                     }
                 }
                 for (owner, count) in &known.hints {
-                    says.push(format!("keeps {} for {owner}", render::counted(*count, "hint")));
+                    facts.push(format!("keeps {} for {owner}", render::counted(*count, "hint")));
                 }
-                if says.is_empty() {
-                    says.push("holds nothing of it".to_owned());
+                if facts.is_empty() {
+                    facts.push("has no data for this key".to_owned());
                 }
-                lines.push(vec![name.clone(), part.to_owned(), says.join(", ")]);
-                if known.owner && known.rows.iter().any(|(_, row)| waits(row)) {
+                lines.push(vec![name.clone(), part.to_owned(), facts.join(", ")]);
+                if known.owner && known.rows.iter().any(|(_, row)| is_garbage(row)) {
                     let _ = match &known.held {
                         Some(held) => writeln!(notes, "{name} {}", held_by(held)),
-                        None => writeln!(notes, "{name} will ask when what has been deleted can be dropped"),
+                        None => writeln!(notes, "{name} has tombstones waiting to be garbage-collected"),
                     };
                 }
             }
@@ -113,16 +114,16 @@ fn page(nodes: &[Told]) -> String {
     format!("{title}{}\n{}{gap}{notes}", columns(&lines), rows(nodes))
 }
 
-/// The time that all rows are told by: each by its own node's clock, equal ones would read differently. The middle one, since a clock may be
-/// wrong.
-fn wall_ms(nodes: &[Told]) -> u64 {
+/// The median of the nodes' clocks, used as "now" for all relative times. One shared reference makes identical rows
+/// print identically, and the median tolerates a wrong clock.
+fn wall_ms(nodes: &[NodeReply]) -> u64 {
     let mut clocks: Vec<u64> = nodes.iter().filter_map(|(_, known)| Some(known.as_ref().ok()?.wall_ms)).collect();
     clocks.sort_unstable();
     clocks.get(clocks.len() / 2).copied().unwrap_or_default()
 }
 
-/// Each row once, with who holds it so.
-fn rows(nodes: &[Told]) -> String {
+/// Formats each distinct row once, with the owners that store it.
+fn rows(nodes: &[NodeReply]) -> String {
     let wall_ms = wall_ms(nodes);
     let all: Vec<&str> = owners(nodes).map(|(name, _)| name).collect();
     let silent = nodes.iter().any(|(_, known)| known.is_err());
@@ -136,7 +137,7 @@ fn rows(nodes: &[Told]) -> String {
         }
     }
     if holders.is_empty() {
-        return "no owner that answered holds anything of it\n".to_owned();
+        return "no owner that answered has rows for this key\n".to_owned();
     }
     let line = |((_, entry), names): ((Path, String), Vec<&str>)| {
         let on = if names == all { everywhere.to_owned() } else { format!("only on {}", names.join(", ")) };
@@ -145,8 +146,8 @@ fn rows(nodes: &[Told]) -> String {
     columns(&holders.into_iter().map(line).collect::<Vec<_>>())
 }
 
-/// Is this a row that is kept only until the floor has passed it?
-fn waits(row: &Row) -> bool {
+/// Returns true if the row only records a deletion and is waiting for garbage collection.
+fn is_garbage(row: &Row) -> bool {
     match row {
         Row::Register(register) => register.payload.is_none(),
         Row::Counter { tally, floor } => !tally_is_live(tally, floor),
@@ -161,20 +162,20 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
         Row::Register(register) => {
             let what = match &register.payload {
                 Some(payload) => format!("string {}", shortened(payload)),
-                None => "delete row".to_owned(),
+                None => "tombstone".to_owned(),
             };
             vec![format!(
                 "{what}{}{}{}",
                 by(register.dot),
                 when(register.stamp, wall_ms),
-                ends(register.deadline_ms, wall_ms)
+                expiry(register.deadline_ms, wall_ms)
             )]
         }
         Row::Field(entries) => entries
             .iter()
             .map(|entry| {
                 let value = entry.payload.as_ref().map(|payload| shortened(payload)).unwrap_or_default();
-                let of = (of_life(entry.life), by(entry.dot), when(entry.stamp, wall_ms));
+                let of = (generation(entry.life), by(entry.dot), when(entry.stamp, wall_ms));
                 format!("field {} = {value}{}{}{}", text(&path.member), of.0, of.1, of.2)
             })
             .collect(),
@@ -185,15 +186,15 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
                     Component::Flag => "flag on".to_owned(),
                     _ => format!("member {}", text(&path.member)),
                 };
-                format!("{what}{}{}", of_life(birth.life), by(birth.dot))
+                format!("{what}{}{}", generation(birth.life), by(birth.dot))
             })
             .collect(),
         Row::Sibling(sibling) => {
-            vec![format!("sibling {}{}{}", shortened(&sibling.payload), of_life(sibling.life), by(sibling.dot))]
+            vec![format!("sibling {}{}{}", shortened(&sibling.payload), generation(sibling.life), by(sibling.dot))]
         }
         Row::Counter { tally, floor } => {
             let worth = tally_value(tally, floor);
-            let life = path.life().map(of_life).unwrap_or_default();
+            let life = path.life().map(generation).unwrap_or_default();
             let tally = tally.map(|tally| by(tally.dot)).unwrap_or_default();
             let floor = floor.map(|floor| format!(", {} removed{}", floor.total, by(floor.dot))).unwrap_or_default();
             vec![format!("count of {worth}{}{life}{tally}{floor}", field(path))]
@@ -211,12 +212,12 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
             )]
         }
         Row::Deadline(deadline) => {
-            let life = path.life().map(of_life).unwrap_or_default();
+            let life = path.life().map(generation).unwrap_or_default();
             let at = match deadline.at_ms {
-                Some(_) => ends(deadline.at_ms, wall_ms),
+                Some(_) => expiry(deadline.at_ms, wall_ms),
                 None => ", none".to_owned(),
             };
-            vec![format!("deadline{life}{at}{}{}", by(deadline.dot), when(deadline.stamp, wall_ms))]
+            vec![format!("expiry{life}{at}{}{}", by(deadline.dot), when(deadline.stamp, wall_ms))]
         }
     }
 }
@@ -235,17 +236,17 @@ fn moment(at_ms: u64, wall_ms: u64) -> String {
     if at_ms > wall_ms { format!("in {away}") } else { format!("{away} ago") }
 }
 
-fn ends(at_ms: Option<u64>, wall_ms: u64) -> String {
+fn expiry(at_ms: Option<u64>, wall_ms: u64) -> String {
     match at_ms {
-        Some(at_ms) if at_ms > wall_ms => format!(", ends {}", moment(at_ms, wall_ms)),
-        Some(at_ms) => format!(", ended {}", moment(at_ms, wall_ms)),
+        Some(at_ms) if at_ms > wall_ms => format!(", expires {}", moment(at_ms, wall_ms)),
+        Some(at_ms) => format!(", expired {}", moment(at_ms, wall_ms)),
         None => String::new(),
     }
 }
 
-/// Life 0 is the usual one.
-fn of_life(life: Life) -> String {
-    if life == Life(0) { String::new() } else { format!(" of life {:x}", life.0) }
+/// Formats a TTL generation. Generation 0 is the default and is omitted.
+fn generation(life: Generation) -> String {
+    if life == Generation(0) { String::new() } else { format!(" in TTL generation {:x}", life.0) }
 }
 
 fn shortened(payload: &[u8]) -> String {
@@ -256,7 +257,7 @@ fn shortened(payload: &[u8]) -> String {
     }
 }
 
-fn node_json((member, known): &Told, wall_ms: u64) -> Value {
+fn node_json((member, known): &NodeReply, wall_ms: u64) -> Value {
     match known {
         Ok(known) => json!({
             "name": member.name,
@@ -305,7 +306,7 @@ mod tests {
         let dot = Dot { incarnation: Incarnation(7 << 32), counter };
         let stamp = Stamp { hlc: Hlc::from_wall_ms(5_000), incarnation: dot.incarnation };
         let payload = payload.map(bytes::Bytes::from_static);
-        let register = Register { dot, stamp, life: Life(0), deadline_ms: None, payload, removes: Vec::new() };
+        let register = Register { dot, stamp, life: Generation(0), deadline_ms: None, payload, removes: Vec::new() };
         KeyStatus {
             name: name.into(),
             partition: Partition(3),
@@ -323,30 +324,30 @@ mod tests {
     }
 
     #[test]
-    fn it_says_who_differs_and_what_a_delete_row_waits_for() {
+    fn output_shows_diverging_replicas_and_gc_blockers() {
         let held = HeldStatus { partition: Partition(3), for_ms: 70_000, by: vec!["n3".into()], told: false };
         let deleted = KeyStatus { held: Some(held), ..known("n1", 2, None) };
         let stale = KeyStatus { hints: [("n3".to_owned(), 1)].into(), ..known("n2", 1, Some(b"hello")) };
         let nodes =
             [(member("n1"), Ok(deleted)), (member("n2"), Ok(stale)), (member("n3"), Err("no answer".to_owned()))];
         let page = page(&nodes);
-        for told in [
+        for expected in [
             "partition 3",
             "n2  owner  1 row, lacks 1 mutation of the partition, keeps 1 hint for n3",
             "n3  -      does not answer: no answer",
-            "delete row, by 00000007.2, 4.0 s ago",
+            "tombstone, by 00000007.2, 4.0 s ago",
             "only on n1",
             "string hello, by 00000007.1",
             "n1 has waited",
             "no answer yet from n3",
         ] {
-            assert!(page.contains(told), "{told:?} is not in\n{page}");
+            assert!(page.contains(expected), "{expected:?} is not in\n{page}");
         }
     }
 
     #[test]
-    fn equal_copies_are_told_once_whatever_their_nodes_clocks_say() {
-        let at = |name: &str, wall_ms: u64| -> Told {
+    fn identical_rows_print_once_despite_clock_skew() {
+        let at = |name: &str, wall_ms: u64| -> NodeReply {
             (member(name), Ok(KeyStatus { wall_ms, ..known(name, 1, Some(b"hello")) }))
         };
         let page = page(&[at("n1", 5_003), at("n2", 5_001), at("n3", 5_002)]);

@@ -1,5 +1,7 @@
-//! The verbs about one key: ask, print, exit code. `--explain` tells the receipt on the standard error, so that the value alone is on
-//! the standard output; `--output json` has both in one object.
+//! Subcommands that read or write keys.
+//!
+//! `--explain` prints the receipt to standard error, so standard output holds only the value. `--output json` prints
+//! both in one object.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -19,10 +21,10 @@ use crate::client::{Answer, Client};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
 
-/// Asks and prints.
+/// Runs a key subcommand, prints its result and returns the exit code.
 ///
 /// # Errors
-/// What the client or a node refused, with its exit code.
+/// Fails if the arguments are invalid, the cluster is unreachable or the request is rejected.
 pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
     check(&verb)?;
     let client = connect::for_request(verb.request()).await.map_err(|error| match verb.change_id() {
@@ -61,27 +63,27 @@ pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
     done
 }
 
-/// What clap cannot judge.
+/// Validates the argument constraints that clap cannot express.
 fn check(verb: &KeysVerb) -> Result<(), CliError> {
     match verb {
         KeysVerb::Hset(args) if args.pairs.len() % 2 != 0 => Err(CliError::usage(format!(
-            "hset takes fields and values in turn; {} words were given: the last field has no value",
+            "hset takes pairs of field and value, but {} arguments were given: the last field has no value",
             args.pairs.len()
         ))),
         KeysVerb::Del(args) if args.keys.len() > 1 && args.request.op_id.is_some() => {
-            Err(CliError::usage("--op-id names one change: delete one key with it"))
+            Err(CliError::usage("--op-id identifies a single write: delete one key with it"))
         }
         _ => Ok(()),
     }
 }
 
-/// One request under the name that was given, if one was.
+/// Sends one request, using the operation ID from `--op-id` if one was given.
 async fn ask(client: &Client, request: &RequestArgs, key: &Bytes, op: Op) -> Result<Answer<Reply>, CliError> {
     let named = request.op_id.map(|op_id| client.named(op_id));
     Ok(named.as_ref().unwrap_or(client).request(key, op).await?)
 }
 
-/// What one answer looks like.
+/// A reply formatted as text and JSON. `absent` selects exit code 4.
 struct Shown {
     text: String,
     value: Value,
@@ -97,13 +99,13 @@ impl Shown {
         Self { absent, ..self }
     }
 
-    /// Said on the standard error, and nothing on the standard output.
+    /// A missing value. In text mode it is reported on standard error, and standard output stays empty.
     fn absent() -> Self {
         Self { text: String::new(), value: Value::Null, absent: true }
     }
 }
 
-/// Prints an answer in the form asked for.
+/// Prints a reply in the requested format and returns the exit code. `read` is true if the request was a read.
 fn show<T>(
     client: &Client,
     request: &RequestArgs,
@@ -139,14 +141,14 @@ fn show<T>(
     Ok(ExitCode::from(if shown.absent { EXIT_ABSENT } else { super::EXIT_DONE }))
 }
 
-/// A bug, told: the reply is not what the operation promises.
-fn odd(reply: &Reply) -> CliError {
-    CliError::failed(format!("the node answered something that was not asked: {reply:?}"))
+/// The error for a reply whose type does not match the request, which indicates a bug.
+fn unexpected(reply: &Reply) -> CliError {
+    CliError::failed(format!("the node's reply does not match the request: {reply:?}"))
 }
 
 async fn get(client: &Client, args: &GetArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::Get).await?;
-    let Reply::Value(value) = &answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Value(value) = &answer.value else { return Err(unexpected(&answer.value)) };
     if let (true, Some(value)) = (args.raw, value) {
         let mut out = io::stdout().lock();
         out.write_all(value).and_then(|()| out.flush()).map_err(CliError::io("the standard output"))?;
@@ -187,48 +189,49 @@ async fn put(client: &Client, args: &PutArgs) -> Result<ExitCode, CliError> {
         None => SetExpiry::Never,
     };
     let answer = ask(client, &args.request, &args.key, Op::Set { value, expiry, condition, old: false }).await?;
-    let Reply::Bool(written) = answer.value else { return Err(odd(&answer.value)) };
-    let said = match (written, condition) {
+    let Reply::Bool(written) = answer.value else { return Err(unexpected(&answer.value)) };
+    let message = match (written, condition) {
         (true, _) => "written",
         (false, Condition::Absent) => "not written: the key is there",
         (false, _) => "not written: the key is not there",
     };
-    show(client, &args.request, &args.key, false, &answer, Shown::new(said, json!(written)).absent_when(!written))
+    show(client, &args.request, &args.key, false, &answer, Shown::new(message, json!(written)).absent_when(!written))
 }
 
-/// A deadline in milliseconds since 1970 by the nodes' time, which they judge it by: this machine's clock may be wrong.
+/// Returns the time `after` from now, in milliseconds since the Unix epoch. Uses the cluster's clock, because the nodes
+/// evaluate expiries and the local clock may be wrong.
 async fn from_now(client: &Client, after: std::time::Duration) -> u64 {
     client.learn_time().await;
     client.time_ms().saturating_add(u64::try_from(after.as_millis()).unwrap_or(u64::MAX))
 }
 
 async fn del(client: &Client, args: &DelArgs) -> Result<ExitCode, CliError> {
-    let (mut code, mut told) = (ExitCode::SUCCESS, Ok(()));
+    let (mut code, mut printed) = (ExitCode::SUCCESS, Ok(()));
     for key in &args.keys {
         let answer = ask(client, &args.request, key, Op::Delete).await?;
-        let Reply::Bool(deleted) = answer.value else { return Err(odd(&answer.value)) };
-        let said = if deleted { "deleted" } else { "nothing was there" };
-        let said = if args.keys.len() > 1 { format!("{}: {said}", text(key)) } else { said.to_owned() };
-        // All are deleted, whether or not anybody reads on.
-        match show(client, &args.request, key, false, &answer, Shown::new(said, json!(deleted))) {
+        let Reply::Bool(deleted) = answer.value else { return Err(unexpected(&answer.value)) };
+        let message = if deleted { "deleted" } else { "nothing was there" };
+        let message = if args.keys.len() > 1 { format!("{}: {message}", text(key)) } else { message.to_owned() };
+        // Delete every key even if standard output has been closed.
+        match show(client, &args.request, key, false, &answer, Shown::new(message, json!(deleted))) {
             Ok(ExitCode::SUCCESS) => {}
             Ok(shown) => code = shown,
-            Err(error) => told = Err(error),
+            Err(error) => printed = Err(error),
         }
     }
-    told.map(|()| code)
+    printed.map(|()| code)
 }
 
 async fn exists(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::Exists).await?;
-    let Reply::Bool(there) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Bool(there) = answer.value else { return Err(unexpected(&answer.value)) };
     let shown = Shown::new(if there { "yes" } else { "no" }, json!(there)).absent_when(!there);
     show(client, &args.request, &args.key, true, &answer, shown)
 }
 
 async fn ttl(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::Deadline).await?;
-    let Reply::Deadline(deadline) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Deadline(deadline) = answer.value else { return Err(unexpected(&answer.value)) };
     let shown = match deadline {
         None => Shown::absent(),
         Some(None) => Shown::new("never expires", json!({ "expire_at_ms": null })),
@@ -248,8 +251,8 @@ async fn expire(client: &Client, args: &ExpireArgs) -> Result<ExitCode, CliError
     };
     let condition = crate::data::op::DeadlineCondition::Always;
     let answer = ask(client, &args.request, &args.key, Op::SetDeadline { at_ms, condition }).await?;
-    let Reply::Bool(done) = answer.value else { return Err(odd(&answer.value)) };
-    // A key that had no deadline to lose is answered like one that is not there.
+    let Reply::Bool(done) = answer.value else { return Err(unexpected(&answer.value)) };
+    // The reply is false both for a missing key and for a key that has no expiry to remove.
     let is_there = done || args.never && client.exists(&args.key).await?.value;
     let shown = match (is_there, args.after) {
         (false, _) => Shown::absent(),
@@ -260,12 +263,12 @@ async fn expire(client: &Client, args: &ExpireArgs) -> Result<ExitCode, CliError
 }
 
 async fn increment(client: &Client, args: &IncrArgs, by: Decimal) -> Result<ExitCode, CliError> {
-    // Asked as a decimal number, so that 0.5 and then 1 give 1.5; whole sums print as integers all the same.
+    // A decimal increment lets 0.5 + 1 give 1.5; whole sums still print as integers.
     let answer = ask(client, &args.request, &args.key, Op::Increment { by, integer: false }).await?;
     let sum = match &answer.value {
         Reply::Decimal(sum) => *sum,
         Reply::Integer(sum) => Decimal::from_integer(*sum),
-        other => return Err(odd(other)),
+        other => return Err(unexpected(other)),
     };
     let value = match sum.to_integer() {
         Some(integer) => json!(integer),
@@ -281,7 +284,7 @@ async fn members(
     done: &str,
 ) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, op(args.members.clone())).await?;
-    let Reply::Integer(count) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };
     let shown = Shown::new(format!("{count} {done}"), json!(count));
     show(client, &args.request, &args.key, false, &answer, shown)
 }
@@ -297,7 +300,7 @@ async fn set_members(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliErr
 
 async fn set_contains(client: &Client, args: &MembersArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::SetContains { members: args.members.clone() }).await?;
-    let Reply::Bools(each) = &answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Bools(each) = &answer.value else { return Err(unexpected(&answer.value)) };
     let line = |(member, there): (&Bytes, &bool)| match (args.members.len(), there) {
         (1, true) => "yes".to_owned(),
         (1, false) => "no".to_owned(),
@@ -313,18 +316,18 @@ async fn hash_set(client: &Client, args: &HsetArgs) -> Result<ExitCode, CliError
     let distinct = fields.iter().map(|(field, _)| field).collect::<BTreeSet<_>>().len() as i64;
     let op = Op::HashSet { fields, absent_only: args.if_absent };
     let answer = ask(client, &args.request, &args.key, op).await?;
-    let Reply::Integer(count) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };
     let left = if args.if_absent { distinct - count } else { 0 };
-    let said = match left {
+    let message = match left {
         0 => format!("written, {count} new"),
         left => format!("{count} written, {left} left as they were"),
     };
-    show(client, &args.request, &args.key, false, &answer, Shown::new(said, json!(count)).absent_when(left > 0))
+    show(client, &args.request, &args.key, false, &answer, Shown::new(message, json!(count)).absent_when(left > 0))
 }
 
 async fn hash_get(client: &Client, args: &FieldsArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::HashGet { fields: args.fields.clone() }).await?;
-    let Reply::Values(values) = &answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Values(values) = &answer.value else { return Err(unexpected(&answer.value)) };
     let json = values.iter().map(|value| value.as_deref().map_or(Value::Null, json_bytes)).collect();
     let shown = match &values[..] {
         [None] => Shown::absent(),
@@ -351,7 +354,7 @@ async fn hash_all(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError>
 
 async fn hash_remove(client: &Client, args: &FieldsArgs) -> Result<ExitCode, CliError> {
     let answer = ask(client, &args.request, &args.key, Op::HashRemove { fields: args.fields.clone() }).await?;
-    let Reply::Integer(count) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };
     show(client, &args.request, &args.key, false, &answer, Shown::new(format!("{count} removed"), json!(count)))
 }
 
@@ -362,7 +365,7 @@ async fn siblings_put(client: &Client, args: &SiblingsPutArgs) -> Result<ExitCod
 }
 
 fn siblings(client: &Client, request: &RequestArgs, key: &Bytes, answer: Answer<Reply>) -> Result<ExitCode, CliError> {
-    let Reply::Siblings { values, context } = &answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Siblings { values, context } = &answer.value else { return Err(unexpected(&answer.value)) };
     let context = render::hexadecimal(context);
     let mut lines: Vec<String> = values.iter().map(|value| text(value)).collect();
     lines.push(format!("context {context}"));
@@ -377,13 +380,13 @@ async fn flag(client: &Client, args: &FlagArgs) -> Result<ExitCode, CliError> {
         Some(state) => Op::FlagSet { on: state == FlagState::On },
     };
     let answer = ask(client, &args.request, &args.key, op).await?;
-    let Reply::Bool(is) = answer.value else { return Err(odd(&answer.value)) };
+    let Reply::Bool(is) = answer.value else { return Err(unexpected(&answer.value)) };
     let word = |on: bool| if on { "on" } else { "off" };
-    let said = match args.state {
+    let message = match args.state {
         None => word(is).to_owned(),
         Some(state) => format!("{} (was {})", word(state == FlagState::On), word(is)),
     };
-    show(client, &args.request, &args.key, args.state.is_none(), &answer, Shown::new(said, json!(is)))
+    show(client, &args.request, &args.key, args.state.is_none(), &answer, Shown::new(message, json!(is)))
 }
 
 async fn whereabouts(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {

@@ -1,6 +1,6 @@
-//! `tidewater sim`: the simulator by hand. One seed replayed line by line, a range on all cores, or a failing seed made smaller.
+//! `tidewater sim`: replays one seed, runs a range of seeds in parallel, or shrinks a failing seed.
 //!
-//! The same seed gives the same trace, and so the same hash, on every machine and with every number of jobs.
+//! A seed produces the same trace and trace hash on every machine and with any number of jobs.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 use super::args::Output;
 use super::args::sim::SimArgs;
-use super::progress::Progress;
 use super::render::{self, columns};
 use super::{CliError, EXIT_FAILED, print};
+use crate::admin::progress::Progress;
 use crate::net::entropy;
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
@@ -23,13 +23,13 @@ use crate::sim::summary::{FaultCount, Summary, rare};
 use crate::sim::{self, Lines, SimOptions, Verdict};
 use crate::wire::counters::meaning;
 
-/// Failures that are told in full.
-const TOLD_MAX: usize = 20;
-/// Seeds of one checker's failures that are listed.
+/// The maximum number of failures printed in detail.
+const REPORTED_MAX: usize = 20;
+/// The maximum number of failing seeds listed per checker.
 const LISTED_MAX: usize = 12;
 
 pub async fn run(args: SimArgs) -> Result<ExitCode, CliError> {
-    // It computes and nothing else, for minutes: not on the runtime's own threads.
+    // The simulation is CPU-bound for minutes, so it must not run on the async worker threads.
     tokio::task::spawn_blocking(move || simulate(&args))
         .await
         .map_err(|error| CliError::failed(format!("the simulation ended early: {error}")))?
@@ -75,8 +75,8 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
             let _ = writeln!(out, "events        {}", render::count(verdict.events));
             match &verdict.violation {
                 None => {
-                    let _ = writeln!(out, "level after   {}", seconds(verdict.level_after_us));
-                    let _ = writeln!(out, "every promise was kept");
+                    let _ = writeln!(out, "in sync after {}", seconds(verdict.level_after_us));
+                    let _ = writeln!(out, "all invariants held");
                 }
                 Some(violation) => {
                     let _ = writeln!(
@@ -87,9 +87,9 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
                         violation.message
                     );
                     if !args.trace {
-                        let _ = writeln!(out, "to see how    {}", command(args, seed, " --trace"));
+                        let _ = writeln!(out, "trace with    {}", command(args, seed, " --trace"));
                     }
-                    let _ = writeln!(out, "smaller       {}", command(args, seed, " --shrink"));
+                    let _ = writeln!(out, "shrink with   {}", command(args, seed, " --shrink"));
                 }
             }
             print(&out)?;
@@ -98,7 +98,7 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     Ok(exit(verdict.violation.is_some()))
 }
 
-/// What to type to have this seed again.
+/// The shell command that replays `seed` with the current options, followed by the flags in `more`.
 fn command(args: &SimArgs, seed: u64, more: &str) -> String {
     let hurt = if args.hurt == SimArgs::HURT { String::new() } else { format!(" --hurt {}ms", args.hurt.as_millis()) };
     let plant = args.plant.map(|planted| format!(" --plant {}", planted.name())).unwrap_or_default();
@@ -127,29 +127,29 @@ fn seconds(us: u64) -> String {
     format!("{}.{:03} s", render::count(us / 1_000_000), us / 1_000 % 1_000)
 }
 
-// --- a smaller world
+// --- shrinking
 
 fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     let options = options(args, Lines::All);
     let plan = Plan::draw(&Random::new(seed), options.hurt_us, options.aim);
     let whole = plan.clone();
-    let progress = Progress::new("shrinking", "smaller worlds", None, args.output == Output::Json);
+    let progress = Progress::new("shrinking", "smaller scenarios", None, args.output == Output::Json);
     let found = shrink(seed, plan, &options, args.tries, |best: &Shrunk| {
         progress.advance(0);
         progress.say(&format!("{} tried: {}", render::count(best.tried), size(&best.plan)));
     });
     progress.finish();
     let Some(found) = found else {
-        print(&format!("seed {seed} keeps every promise: there is nothing to shrink\n"))?;
+        print(&format!("seed {seed} violates no invariant: there is nothing to shrink\n"))?;
         return Ok(ExitCode::SUCCESS);
     };
     let violation = found.verdict.violation.as_ref().expect("it fails, or nothing would have been found");
     match args.output {
         Output::Json => {
-            let mut told = verdict_json(&found.verdict);
-            told["plan"] = json!(format!("{:?}", found.plan));
-            told["tried"] = json!(found.tried);
-            print(&format!("{told}\n"))?;
+            let mut object = verdict_json(&found.verdict);
+            object["plan"] = json!(format!("{:?}", found.plan));
+            object["tried"] = json!(found.tried);
+            print(&format!("{object}\n"))?;
         }
         Output::Text => {
             let mut out = String::new();
@@ -164,7 +164,7 @@ fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
                 writeln!(out, "BROKEN  '{}' at {}: {}", violation.checker, seconds(violation.at_us), violation.message);
             let _ = writeln!(out, "plan    {:#?}", found.plan);
             if !args.trace {
-                let _ = writeln!(out, "to see how    {}", command(args, seed, " --shrink --trace"));
+                let _ = writeln!(out, "trace with    {}", command(args, seed, " --shrink --trace"));
             }
             print(&out)?;
         }
@@ -174,7 +174,7 @@ fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
 
 fn size(plan: &Plan) -> String {
     format!(
-        "{} nodes, {} owners, {} partitions, {} clients, {} keys of a kind, {} of trouble with {}",
+        "{} nodes, {} owners, {} partitions, {} clients, {} keys per type, {} of fault injection with {}",
         plan.nodes,
         plan.replicas,
         plan.partitions,
@@ -185,7 +185,7 @@ fn size(plan: &Plan) -> String {
     )
 }
 
-// --- a range
+// --- a range of seeds
 
 fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
     let seeds = args.seeds.clone();
@@ -228,7 +228,8 @@ fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
     Ok(exit(summary.failed_count() > 0 || !unmet(args, &summary).is_empty()))
 }
 
-/// What should have been met. Of worlds with an aim it is not expected that they meet everything.
+/// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not
+/// expected to cover them all.
 fn unmet(args: &SimArgs, summary: &Summary) -> Vec<(String, &'static str)> {
     if args.aim == Aim::Usual { summary.unmet() } else { Vec::new() }
 }
@@ -238,7 +239,7 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
     let simulated_s = summary.simulated_us / 1_000_000;
     let _ = writeln!(
         out,
-        "{} seeds, {} events, {} simulated seconds ({:.1} hours) in {}: level within {} of healing\n",
+        "{} seeds, {} events, {} simulated seconds ({:.1} hours) in {}: converged within {} of healing\n",
         render::count(summary.seeds),
         render::count(summary.events),
         render::count(simulated_s),
@@ -252,7 +253,7 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
     }
     out.push_str(&columns(&rows));
     out.push('\n');
-    let mut rows = vec![["PATH", "TIMES", "WHAT"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["PATH", "TIMES", "MEANING"].map(str::to_owned).to_vec()];
     for (name, what) in rare() {
         let count = summary.coverage.get(name).copied().unwrap_or(0);
         rows.push(vec![name.to_string(), render::count(count), what.to_string()]);
@@ -263,14 +264,14 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
     }
     out.push_str(&columns(&rows));
     for (name, what) in unmet(args, summary) {
-        let _ = writeln!(out, "\nNEVER MET in {} seeds: {name} ({what})", render::count(summary.seeds));
+        let _ = writeln!(out, "\nNOT COVERED in {} seeds: {name} ({what})", render::count(summary.seeds));
     }
     for (checker, seeds) in &summary.failed {
         let listed: Vec<String> = seeds.iter().take(LISTED_MAX).map(u64::to_string).collect();
         let more = if seeds.len() > LISTED_MAX { ", ..." } else { "" };
         let _ = writeln!(out, "\nBROKEN '{checker}' by {} seeds: {}{more}", seeds.len(), listed.join(", "));
     }
-    for (seed, verdict) in summary.failures.iter().take(TOLD_MAX) {
+    for (seed, verdict) in summary.failures.iter().take(REPORTED_MAX) {
         if let Some(violation) = &verdict.violation {
             let _ = writeln!(
                 out,
@@ -283,7 +284,7 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
         }
     }
     if summary.failed_count() == 0 && unmet(args, summary).is_empty() {
-        out.push_str("\nevery promise was kept\n");
+        out.push_str("\nall invariants held\n");
     }
     out
 }
@@ -293,8 +294,8 @@ fn summary_json(args: &SimArgs, summary: &Summary, took: Duration) -> Value {
         .faults
         .iter()
         .map(|(name, count)| {
-            let told = json!({ "times": count.times, "seeds": count.seeds, "failed": count.failed });
-            (name.to_string(), told)
+            let object = json!({ "times": count.times, "seeds": count.seeds, "failed": count.failed });
+            (name.to_string(), object)
         })
         .collect::<serde_json::Map<_, _>>()
         .into();

@@ -7,14 +7,17 @@
 //! ```
 
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::admin::certificates::CertSubject as Bearer;
+use crate::admin::certificates::CertSubject;
+pub use crate::admin::certificates::{create_authority, issue_certificate, open_authority};
 use crate::host::clock;
-use crate::net::tls::{ClusterAuthority, Identity, Role, hosts_of, write_certificate, write_key};
+use crate::net::tls::{Identity, Role, hosts_of};
 
 use super::args::Output;
 use super::args::tls::{TlsArgs, TlsInitArgs, TlsIssueArgs, TlsRole, TlsShowArgs, TlsVerb};
@@ -45,7 +48,7 @@ fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
     let authority = open_authority(&args.dir)?;
     let folder = args.out.as_ref().unwrap_or(&args.dir);
     let hosts = hosts(args, folder)?;
-    let bearer = Bearer { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
+    let bearer = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
     issue_certificate(&authority, folder, bearer, args.force)?;
     let (name, out, days) = (&args.name, folder.display(), args.days);
     let hosts = if hosts.is_empty() { String::new() } else { format!("Hosts: {}.\n", hosts.join(", ")) };
@@ -151,97 +154,6 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
     Ok(if all_valid { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
-/// Creates `dir/ca.crt` and `dir/ca.key`. Fails if either exists.
-pub fn create_authority(dir: &Path, cluster: &str, days: u32) -> Result<ClusterAuthority, CliError> {
-    create_folder(dir)?;
-    let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
-    for path in [&certificate, &key] {
-        if path.exists() {
-            let message = format!(
-                "{} exists already: a second authority would shut out all that the first one let in. Use another --dir, or \
-                 remove it first",
-                path.display()
-            );
-            return Err(CliError::failed(message));
-        }
-    }
-    let authority = ClusterAuthority::create(cluster, days, clock::wall_ms()).map_err(failed)?;
-    write_key(&key, &authority.key_pem()).map_err(failed)?;
-    write_certificate(&certificate, authority.certificate_pem()).map_err(failed)?;
-    Ok(authority)
-}
-
-/// Loads the authority from `dir/ca.crt` and `dir/ca.key`.
-pub fn open_authority(dir: &Path) -> Result<ClusterAuthority, CliError> {
-    ClusterAuthority::load(&dir.join("ca.crt"), &dir.join("ca.key")).map_err(|error| {
-        CliError::failed(format!("{error}\nMake one with: tidewater tls init --dir {}", dir.display()))
-    })
-}
-
-/// The subject and validity of a certificate to issue.
-pub struct Bearer<'a> {
-    pub name: &'a str,
-    pub role: Role,
-    /// Further host names and addresses, for Redis clients that verify the host.
-    pub hosts: &'a [String],
-    pub days: u32,
-}
-
-/// Writes `NAME.crt`, `NAME.key` and, if missing, `ca.crt` into `out`. Fails if the certificate exists and `force` is
-/// false, or if `out` holds the `ca.crt` of a different authority.
-pub fn issue_certificate(
-    authority: &ClusterAuthority,
-    out: &Path,
-    bearer: Bearer,
-    force: bool,
-) -> Result<(), CliError> {
-    let Bearer { name, role, hosts, days } = bearer;
-    // Issue first: this validates the name before it is used in a path.
-    let issued = authority.issue(name, role, hosts, days, clock::wall_ms()).map_err(failed)?;
-    let (certificate, key) = (out.join(format!("{name}.crt")), out.join(format!("{name}.key")));
-    if name == "ca" {
-        return Err(CliError::usage("'ca' is the authority's own file name: choose another --name"));
-    }
-    let root = out.join("ca.crt");
-    let has_root = root.exists();
-    if has_root && !fs::read_to_string(&root).is_ok_and(|text| text.contains(authority.certificate_pem().trim())) {
-        return Err(CliError::failed(format!(
-            "{} is another authority's: what this one issues would not be believed beside it. Use another --out, or remove it first",
-            root.display()
-        )));
-    }
-    create_folder(out)?;
-    if force {
-        remove(&certificate)?;
-        remove(&key)?;
-    } else if let Some(there) = [&certificate, &key].into_iter().find(|path| path.exists()) {
-        return Err(CliError::failed(format!("{} exists already: replace it with --force", there.display())));
-    }
-    write_key(&key, &issued.key_pem).map_err(failed)?;
-    write_certificate(&certificate, &issued.certificate_pem).map_err(failed)?;
-    if !has_root {
-        write_certificate(&root, authority.certificate_pem()).map_err(failed)?;
-    }
-    Ok(())
-}
-
-fn create_folder(dir: &Path) -> Result<(), CliError> {
-    fs::create_dir_all(dir).map_err(CliError::io(format!("cannot make the folder {}", dir.display())))
-}
-
-fn remove(path: &PathBuf) -> Result<(), CliError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(CliError::Io { what: format!("cannot remove {}", path.display()), error })
-        }
-        _ => Ok(()),
-    }
-}
-
-fn failed(error: impl std::fmt::Display) -> CliError {
-    CliError::failed(error.to_string())
-}
-
 fn role_name(role: Role) -> &'static str {
     match role {
         Role::Node => "node",
@@ -264,8 +176,8 @@ mod tests {
 
     use super::*;
 
-    fn bearer(name: &str, role: Role) -> Bearer<'_> {
-        Bearer { name, role, hosts: &[], days: 30 }
+    fn bearer(name: &str, role: Role) -> CertSubject<'_> {
+        CertSubject { name, role, hosts: &[], days: 30 }
     }
 
     #[test]
@@ -316,7 +228,7 @@ mod tests {
         };
         assert_eq!(hosts(&renewal(&[]), out).expect("nothing is replaced"), named(&[]));
         let first = named(&["n1.example.net", "*.example.net", "10.0.0.1", "2001:db8::1"]);
-        let bearer = Bearer { hosts: &first, ..bearer("n1", Role::Node) };
+        let bearer = CertSubject { hosts: &first, ..bearer("n1", Role::Node) };
         issue_certificate(&authority, out, bearer, false).expect("a certificate");
         assert_eq!(hosts(&renewal(&[]), out).expect("they are read"), first);
         assert_eq!(hosts(&renewal(&["other.net"]), out).expect("they were given"), named(&["other.net"]));

@@ -1,4 +1,4 @@
-//! What people and machines get wrong, a test each: what they are told, and that the node goes on.
+//! Tests that invalid input and environment faults produce clear errors and that the node keeps serving.
 
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use tidewater::cli::tls::{Bearer, create_authority, issue_certificate};
+use tidewater::admin::certificates::{self, CertSubject, create_authority, issue_certificate};
 use tidewater::client::Client;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
@@ -25,7 +25,7 @@ use crate::harness::{Cluster, PATIENCE, Said, command, free_ports, http_get, sai
 
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// `tidewater node` with a cluster's settings and what else is given.
+/// Runs `tidewater node` with the configuration file `config` and extra arguments.
 async fn node(config: &Path, more: &[&str]) -> Said {
     said(command(["node", "--config"]).arg(config).args(more)).await
 }
@@ -37,8 +37,8 @@ fn told(text: &str, parts: &[&str]) {
     }
 }
 
-/// The node is the process that it was, and serves.
-async fn goes_on(cluster: &mut Cluster, number: u16, pid: u32) {
+/// Asserts that the node still runs as process `pid` and serves requests.
+async fn assert_serving(cluster: &mut Cluster, number: u16, pid: u32) {
     cluster.local.poll();
     assert_eq!(cluster.node(number).pid(), Some(pid), "{}", cluster.log(number));
     let mut resp = cluster.resp(number).await;
@@ -60,7 +60,7 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
         told(&refused.to_string(), &["32769 bytes", "32768 are allowed", "key_size_max"]);
         client.set(&key[1..], "x").await.expect("just large enough");
 
-        // The one above the node's limit, the other above what fits into a message: neither is tried twice.
+        // The first size exceeds the node's value limit and the second the message limit. Neither is retried.
         for size in [(8 << 20) + 1, 20 << 20] {
             let refused = client.within(PATIENCE).set("large", vec![b'v'; size]).await.expect_err("too large");
             assert!(matches!(refused, ClientError::Refused { attempts: 1, .. }), "{refused:?}");
@@ -81,13 +81,13 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
         std::fs::write(&file, vec![0; (8 << 20) + 1]).expect("written");
         let said = cluster.run(["put", "cli", "--file", file.to_str().expect("text")]).await.expect(1);
         told(&said.err, &["8388609 bytes", "value_size_max"]);
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_settings_are_told_with_line_field_and_what_is_allowed() {
+async fn invalid_settings_report_line_field_and_range() {
     within(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let config = &cluster.node(1).config;
@@ -146,12 +146,12 @@ async fn a_wrong_type_is_refused_and_leaves_the_value() {
         let said = cluster.run(["sadd", "text", "m"]).await.expect(1);
         told(&said.err, &["wrong kind of value"]);
         assert_eq!(client.get("text").await.expect("read").value.as_deref(), Some(&b"hello"[..]));
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
     })
     .await;
 }
 
-/// Remembers how its link ended.
+/// A link sink that reports only how the link closed.
 struct Ends(tokio::sync::mpsc::UnboundedSender<LinkEnd>);
 
 impl Sink for Ends {
@@ -162,22 +162,22 @@ impl Sink for Ends {
     }
 }
 
-/// Dials as `identity` and sends each of these as a frame; gives how the link ended.
+/// Connects as `identity`, sends the frames and returns how the link closed.
 async fn send_frames(identity: Identity, address: &str, frames: &[Bytes]) -> LinkEnd {
-    // What this side holds for a frame may be more than what the other does.
+    // Raise the local frame limit, so that frames above the node's limit can be sent.
     let options = NetOptions { frame_bytes_max: 64 << 20, ..NetOptions::default() };
     let endpoint = Endpoint::client(identity, options).expect("a socket");
-    let (tell, mut ends) = tokio::sync::mpsc::unbounded_channel();
-    let link = endpoint.dial_any(address, Arc::new(Ends(tell))).await.expect("let in");
+    let (sender, mut ends) = tokio::sync::mpsc::unbounded_channel();
+    let link = endpoint.dial_any(address, Arc::new(Ends(sender))).await.expect("let in");
     for frame in frames {
-        // It may be over already.
+        // The node may already have closed the link.
         let _ = link.send(Class::Foreground, frame);
     }
     within(PATIENCE, ends.recv()).await.expect("it ends")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rubbish_from_a_client_ends_its_link_and_is_counted() {
+async fn invalid_client_frame_closes_the_link_and_is_counted() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
@@ -196,12 +196,12 @@ async fn rubbish_from_a_client_ends_its_link_and_is_counted() {
         told(&end.text, &["17825792 bytes", "quic.frame_size_max"]);
         assert_eq!(cluster.metric(1, "frames_broken_total").await, 1);
 
-        // No QUIC at all.
+        // Datagrams that are not QUIC.
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
         for piece in noise.chunks(1_200) {
             socket.send_to(piece, &address).expect("sent");
         }
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
         let client = cluster.client().await;
         client.set("a", "x").await.expect("other links are not disturbed");
     })
@@ -209,7 +209,7 @@ async fn rubbish_from_a_client_ends_its_link_and_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rubbish_from_a_peer_is_dropped_and_counted() {
+async fn invalid_peer_frame_is_dropped_and_counted() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
@@ -220,15 +220,15 @@ async fn rubbish_from_a_peer_is_dropped_and_counted() {
         let wall_ms = tidewater::net::entropy::wall_ms();
         let n3 = Identity::load(&file("ca.crt"), &file("n3.crt"), &file("n3.key"), wall_ms).expect("n3's own");
         let endpoint = Endpoint::client(n3, NetOptions::default()).expect("a socket");
-        let (tell, _ends) = tokio::sync::mpsc::unbounded_channel();
-        let link = endpoint.dial_any(&cluster.node(1).quic, Arc::new(Ends(tell))).await.expect("let in");
+        let (sender, _ends) = tokio::sync::mpsc::unbounded_channel();
+        let link = endpoint.dial_any(&cluster.node(1).quic, Arc::new(Ends(sender))).await.expect("let in");
         for byte in 0..32_u8 {
             link.send(Class::ALL[usize::from(byte) % 3], &Bytes::from(vec![0xff - byte; 100])).expect("taken");
             link.send_datagram(Bytes::from(vec![byte; 100])).expect("taken");
         }
         until("the frames are counted", PATIENCE, async || cluster.metric(1, "frames_refused_total").await == 32).await;
         told(&cluster.log(1), &["cannot decode a peer's frame"]);
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
         link.close(tidewater::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;
         let client = cluster.client().await;
@@ -238,7 +238,7 @@ async fn rubbish_from_a_peer_is_dropped_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupt_resp_frame_ends_its_connection_with_a_word() {
+async fn corrupt_resp_frame_closes_the_connection_with_an_error() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
@@ -261,7 +261,7 @@ async fn a_corrupt_resp_frame_ends_its_connection_with_a_word() {
         let said = resp.reply().await;
         assert!(said.starts_with("-ERR") || said == "(end)", "{said}");
         assert_eq!(other.line("PING").await, "+PONG", "other connections are not disturbed");
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
     })
     .await;
 }
@@ -272,13 +272,13 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let foreign = cluster.path().join("foreign");
-        // Of the same name: only the authority's key tells them apart.
+        // The cluster name is the same; only the CA key differs.
         let authority = create_authority(&foreign, "dev", 30).expect("made");
         for (name, role) in [("client", Role::Client), ("n1", Role::Node)] {
-            let bearer = Bearer { name, role, hosts: &[], days: 30 };
-            issue_certificate(&authority, &foreign, bearer, false).expect("issued");
+            let subject = CertSubject { name, role, hosts: &[], days: 30 };
+            issue_certificate(&authority, &foreign, subject, false).expect("issued");
         }
-        let identity = tidewater::cli::connect::identity(&foreign).expect("good in itself");
+        let identity = certificates::identity(&foreign).expect("good in itself");
         let options = ClientOptions::new(cluster.local.addresses(), identity);
         let refused = Client::connect(options).await.expect_err("not of this cluster").to_string();
         told(&refused, &["another authority issued its certificate", &cluster.node(1).quic]);
@@ -289,17 +289,17 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
             said(command(["get", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(&foreign)).await.expect(1);
         told(&said.err, &["another authority issued its certificate"]);
 
-        // One who believes in this cluster's authority, with a certificate of the other.
+        // A client that trusts this cluster's CA but has a certificate from the other CA.
         let mixed = cluster.path().join("mixed");
         std::fs::create_dir(&mixed).expect("made");
         std::fs::copy(cluster.local.tls_dir().join("ca.crt"), mixed.join("ca.crt")).expect("copied");
         for name in ["client.crt", "client.key"] {
             std::fs::copy(foreign.join(name), mixed.join(name)).expect("copied");
         }
-        let refused = tidewater::cli::connect::identity(&mixed).expect_err("they do not fit").to_string();
+        let refused = certificates::identity(&mixed).expect_err("they do not fit").to_string();
         told(&refused, &["was not issued by the authority", "client.crt"]);
 
-        // A node with a foreign certificate does not even start.
+        // A node with a certificate from another CA does not start.
         let (certificate, key) = (foreign.join("n1.crt"), foreign.join("n1.key"));
         cluster.stop(1).await;
         let config = cluster.node(1).config.clone();
@@ -308,7 +308,7 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let said = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
         told(&said.err, &["was not issued by the authority"]);
 
-        // Nor does one whose own is refused since it was stolen.
+        // Nor does a node whose own certificate has been revoked.
         let file = |name: &str| config.with_file_name(name);
         let wall_ms = tidewater::net::entropy::wall_ms();
         let own = Identity::load(&file("ca.crt"), &file("n1.crt"), &file("n1.key"), wall_ms).expect("good");
@@ -317,13 +317,13 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         cluster.restart(1).await;
         assert_ne!(cluster.pid(1), pid);
         let pid = cluster.pid(1);
-        goes_on(&mut cluster, 1, pid).await;
+        assert_serving(&mut cluster, 1, pid).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_folder_of_another_node_or_format_or_in_use_is_left_as_it_is() {
+async fn unusable_data_directory_is_rejected_unchanged() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client().await;
@@ -339,31 +339,31 @@ async fn a_data_folder_of_another_node_or_format_or_in_use_is_left_as_it_is() {
         assert!(said.err.contains("is in use by") && said.err.contains(&holder), "{}", said.err);
 
         cluster.stop(1).await;
-        let before = picture(&first);
+        let before = listing(&first);
         let said = node(&config, &["--set", &other]).await.expect(1);
         told(&said.err, &["belongs to node \"n1\"", "this node is called \"n2\"", &first.display().to_string()]);
         let strange = format!("data={}", cluster.path().display());
         let said = node(&config, &["--set", &strange]).await.expect(1);
         told(&said.err, &["is not Tidewater's"]);
-        assert_eq!(picture(&first), before, "it is as it was");
+        assert_eq!(listing(&first), before, "it is as it was");
 
         let said = node(&config, &["--set", "layout.partitions=512"]).await.expect(1);
         told(&said.err, &["filled under another layout", "layout.partitions was 1024, is 512", "set [layout] back"]);
-        let before = picture(&second);
+        let before = listing(&second);
         let of_first =
             |setting: &str, file: &str| format!("{setting}={}", cluster.node(1).config.with_file_name(file).display());
         let (certificate, key) = (of_first("tls.certificate", "n1.crt"), of_first("tls.key", "n1.key"));
         let said = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
         told(&said.err, &["is that of node n1, but this is node n2", "tidewater tls issue"]);
-        assert_eq!(picture(&second), before, "it is as it was");
+        assert_eq!(listing(&second), before, "it is as it was");
 
         let marker = second.join("tidewater.toml");
         let good = std::fs::read_to_string(&marker).expect("there");
         std::fs::write(&marker, good.replace(&format!("format = {FORMAT}"), "format = 99")).expect("written");
-        let before = picture(&second);
+        let before = listing(&second);
         let said = node(&config, &[]).await.expect(1);
         told(&said.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
-        assert_eq!(picture(&second), before, "it is as it was");
+        assert_eq!(listing(&second), before, "it is as it was");
         std::fs::write(&marker, good).expect("written");
 
         cluster.start_all().await;
@@ -373,8 +373,8 @@ async fn a_data_folder_of_another_node_or_format_or_in_use_is_left_as_it_is() {
     .await;
 }
 
-/// The files of a folder with their lengths, but for the lock, which says who had it last.
-fn picture(folder: &Path) -> Vec<(PathBuf, u64)> {
+/// Lists a directory's files with their sizes, except the lock file, which records its last holder.
+fn listing(folder: &Path) -> Vec<(PathBuf, u64)> {
     let files = tidewater::cli::import::sources::walk(folder.to_owned()).map(|file| file.expect("readable"));
     let named = |file: PathBuf| (file.metadata().expect("there").len(), file);
     let mut files: Vec<_> = files.map(named).map(|(length, file)| (file, length)).collect();
@@ -384,7 +384,7 @@ fn picture(folder: &Path) -> Vec<(PathBuf, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_in_use_is_told_with_its_setting() {
+async fn port_in_use_error_names_the_setting() {
     within(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let config = cluster.node(1).config.clone();
@@ -404,7 +404,7 @@ async fn a_port_in_use_is_told_with_its_setting() {
     .await;
 }
 
-/// A small file system of its own, gone at the end.
+/// A small tmpfs, unmounted on drop.
 struct SmallDisk {
     folder: TempDir,
 }
@@ -412,7 +412,7 @@ struct SmallDisk {
 impl SmallDisk {
     const MIB: u64 = 160;
 
-    /// `None`: this machine does not let us.
+    /// Returns `None` if this machine does not permit mounting.
     fn mount() -> Option<Self> {
         let folder = tempfile::tempdir().expect("a folder");
         let size = format!("size={}m", Self::MIB);
@@ -429,11 +429,11 @@ impl SmallDisk {
         }
     }
 
-    /// Takes room until `left` bytes are free; no more than is there.
+    /// Writes a ballast file until only `left` bytes are free.
     fn fill(&self, left: u64) {
         use std::io::Write as _;
         let mut file = std::fs::File::options().create(true).append(true).open(self.ballast()).expect("opened");
-        // At once: n3 looks at its disk every now and then, and this is about what comes between two looks.
+        // Fill quickly, so that the disk becomes full between two of n3's periodic free-space checks.
         let piece = vec![0; 64 << 10];
         let wanted = self.free().saturating_sub(left).div_ceil(64 << 10) + u64::from(left == 0);
         for _ in 0..wanted {
@@ -462,15 +462,15 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily, should a node of a failed test still be ending.
+        // Unmount lazily, because a node of a failed test may still be exiting.
         let _ = Command::new("umount").arg("--lazy").arg(self.folder.path()).status();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_costs_its_node_and_nothing_else() {
+async fn full_disk_affects_only_its_own_node() {
     within(Duration::from_secs(90), async {
-        // Declared first, so that it goes after the nodes.
+        // Declared first, so that it is dropped after the nodes.
         let Some(disk) = SmallDisk::mount() else { return };
         let mut cluster = Cluster::make_alone(3).await;
         let config = cluster.node(3).config.clone();
@@ -478,14 +478,14 @@ async fn a_full_disk_costs_its_node_and_nothing_else() {
         let store = cluster.node(3).store.clone();
         std::os::unix::fs::symlink(disk.folder.path().join("store"), &store).expect("linked");
         std::fs::create_dir(disk.folder.path().join("store")).expect("made");
-        // A little memory, so that little is enough to fill it.
+        // A small memory budget makes the node flush early, so few writes are needed to reach the full disk.
         std::fs::write(&config, text.replace("256MiB", "32MiB")).expect("written");
         cluster.start_all().await;
         cluster.until_all_see_each_other().await;
         let pid = cluster.pid(3);
         let client = cluster.client().await.within(Duration::from_secs(10));
 
-        // Nearly full: that node refuses what would grow and says why; the others go on; removing is how room is made.
+        // Nearly full: n3 rejects writes that need space but accepts deletes, and the other nodes keep serving.
         client.set("to be removed", vec![b'x'; 1 << 20]).await.expect("there is room");
         disk.fill(50 << 20);
         let mut third = cluster.resp(3).await;
@@ -497,7 +497,7 @@ async fn a_full_disk_costs_its_node_and_nothing_else() {
         disk.empty();
         until("n3 takes writes again", PATIENCE, async || third.line("SET a x").await == "+OK").await;
 
-        // Full all at once, while it writes.
+        // The disk fills up suddenly during writes.
         let mut acknowledged = Vec::new();
         let began = Instant::now();
         'rounds: for round in 0.. {
@@ -530,9 +530,9 @@ async fn a_full_disk_costs_its_node_and_nothing_else() {
         let refused = cluster.resp(3).await.line("TW.WITH WRITE one -- SET a x").await;
         told(&refused, &["-STOREFAILED ", "n3", "fenced"]);
         let said = cluster.run(["status"]).await.expect(1);
-        told(&said.out, &["n3 is fenced: ", "fenced"]);
+        told(&said.out, &["n3 has a failed store: ", "failed"]);
 
-        // The others do not miss it, and nothing that was acknowledged is missing.
+        // The other nodes keep serving, and no acknowledged write is lost.
         for at in 0..20 {
             let key = format!("after:{at}");
             client.set(&key, "x").await.expect("n1 and n2 are enough");
@@ -543,7 +543,7 @@ async fn a_full_disk_costs_its_node_and_nothing_else() {
             assert!(!found.is_empty() && found.iter().all(|found| found == byte), "{key}");
         }
 
-        // With room again and after a restart it comes level.
+        // With free space and a restart, n3 catches up.
         disk.empty();
         cluster.stop(3).await;
         cluster.restart(3).await;

@@ -1,4 +1,4 @@
-//! Every verb of the command line, as a person or a script meets it: what is printed, where, and the exit code.
+//! Tests each subcommand's standard output, standard error and exit code.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidewater::cli::process::{ReadyFile, Signal};
+use tidewater::devcluster::process::{ReadyFile, Signal};
+use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 use tokio::sync::RwLockReadGuard;
 
 use crate::harness::{
@@ -25,27 +26,27 @@ pub fn told(text: &str, parts: &[&str]) {
     }
 }
 
-/// `words` as typed, but for quotes.
+/// Runs a command line, split at spaces; quoting is not supported.
 pub async fn run(cluster: &Cluster, line: &str) -> Said {
     cluster.run(line.split(' ')).await
 }
 
-/// The exit code, and the standard output without the last line end.
+/// Runs a command line and returns its exit code and its standard output without trailing whitespace.
 pub async fn asked(cluster: &Cluster, line: &str) -> (i32, String) {
     let said = run(cluster, line).await;
     (said.code, said.out.trim_end().to_owned())
 }
 
-/// Ctrl-C, for a child that has not been waited for.
+/// Sends SIGINT (Ctrl-C) to an unreaped child process.
 pub fn interrupt(pid: u32) {
     let pid = libc::pid_t::try_from(pid).expect("a process id");
-    // SAFETY: kill takes two integers; the process is a child of ours that has not been waited for.
+    // SAFETY: kill takes two integers, and the process is an unreaped child of this one.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGINT) }, 0);
 }
 
 // --- dev
 
-/// `tidewater dev`, and the nodes that it leaves behind if the test fails.
+/// A running `tidewater dev`. Dropping it also kills any nodes that a failed test left running.
 struct Dev {
     child: Child,
     data: PathBuf,
@@ -92,7 +93,7 @@ impl Dev {
         ReadyFile::read(&self.data.join(format!("n{number}/store"))).map(|process| process.pid)
     }
 
-    /// Ctrl-C; gives the exit code.
+    /// Sends SIGINT and returns the exit code.
     async fn stop(&mut self) -> Option<i32> {
         interrupt(self.child.id());
         let mut status = None;
@@ -151,15 +152,15 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         }
         let mut resp = Resp::connect(&format!("127.0.0.1:{first}")).await;
         assert_eq!(resp.line("SET a kept").await, "+OK");
-        // The commands that it suggests are right as they stand.
+        // The suggested command must work exactly as printed.
         let suggested =
             welcome.lines().find_map(|line| line.trim().strip_prefix("tidewater status")).expect("suggested");
         let status = said(&mut command(["status"].into_iter().chain(suggested.split_whitespace()))).await.expect(0);
-        // Below them it may say what the nodes have not heard of each other yet.
+        // Count only table rows: warnings about missing anti-entropy reports may follow the table.
         assert_eq!(status.out.lines().filter(|line| line.contains(" z1 ")).count(), 3, "{}", status.out);
 
         let dev_with = async |words: &[&str]| said(command(["dev", "--data"]).arg(&data).args(words)).await;
-        told(&dev_with(&[]).await.expect(1).err, &["another `tidewater dev` watches", "--data"]);
+        told(&dev_with(&[]).await.expect(1).err, &["another `tidewater dev` is already running", "--data"]);
         told(&dev_with(&["--nodes", "5"]).await.expect(2).err, &["was made with --nodes 3", "layout is fixed"]);
 
         ReadyFile::read(&data.join("n2/store")).expect("open").signal(Signal::Kill).expect("ours");
@@ -169,14 +170,14 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         assert!(http_get(&format!("127.0.0.1:{}", first + 4), "/health").await.is_none(), "it stays down");
 
         told(&dev_with(&["--restart", "7"]).await.expect(2).err, &["there is no node 7", "1 to 3"]);
-        told(&dev_with(&["--restart", "1"]).await.expect(1).err, &["n1 runs already (pid "]);
+        told(&dev_with(&["--restart", "1"]).await.expect(1).err, &["n1 is already running (pid "]);
         told(&dev_with(&["--restart", "2"]).await.expect(0).out, &["n2 is back (pid "]);
         dev.says("n2 is back (pid ").await;
 
         assert_eq!(dev.stop().await, Some(0));
         dev.says("All are stopped; the data is kept.").await;
         for number in 1..=3 {
-            assert_eq!(dev.pid(number), None, "n{number}, whoever started it");
+            assert_eq!(dev.pid(number), None, "n{number} is stopped, even if another process restarted it");
         }
         drop(dev);
 
@@ -195,10 +196,26 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
     .await;
 }
 
+#[test]
+fn generated_configs_parse_and_share_one_layout() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let spec = ClusterSpec { nodes: Some(5), zones: Some(2), ..ClusterSpec::default() };
+    let cluster = LocalCluster::open(&folder.path().join("data"), &spec, PathBuf::from(PROGRAM)).expect("made");
+    let parse = |node: &LocalNode| {
+        let text = std::fs::read_to_string(&node.config).expect("generated");
+        let loaded = tidewater::cli::config::parse("node.toml", &text, folder.path(), &[], &[]);
+        loaded.unwrap_or_else(|error| panic!("{error}")).config
+    };
+    let configs: Vec<_> = cluster.nodes().iter().map(parse).collect();
+    assert!(configs.iter().all(|config| config.layout == configs[0].layout));
+    assert_eq!(configs[4].resp.listen.to_string(), "127.0.0.1:7005");
+    assert_eq!(configs[1].layout.members[1].zone, "z2");
+}
+
 // --- node, status
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_check_tells_every_setting_and_probe_whether_it_is_open() {
+async fn node_check_prints_settings_and_probe_reports_readiness() {
     within(LONGEST, async {
         let mut cluster = Cluster::make(1).await;
         let config = cluster.node(1).config.clone();
@@ -226,11 +243,11 @@ async fn node_check_tells_every_setting_and_probe_whether_it_is_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_serves_and_stops_while_nobody_reads_its_log() {
+async fn blocked_log_pipe_does_not_block_the_node() {
     within(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let (_unread, mut log) = std::io::pipe().expect("a pipe");
-        // SAFETY: the descriptor is open, and fcntl touches no memory of ours.
+        // SAFETY: the descriptor is open, and this fcntl accesses no memory.
         let size = unsafe { libc::fcntl(log.as_raw_fd(), libc::F_SETPIPE_SZ, 4_096) };
         log.write_all(&vec![b'.'; usize::try_from(size).expect("its size")]).expect("it is full now");
         let mut node = command(["node", "--config"]);
@@ -248,10 +265,11 @@ async fn a_node_serves_and_stops_while_nobody_reads_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_tells_how_the_nodes_are_in_words_and_by_exit_code() {
+async fn status_reports_health_in_text_json_and_exit_code() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         let level = run(&cluster, "status --wait level --timeout 20s").await.expect(0);
+        run(&cluster, "status --wait in-sync --timeout 20s").await.expect(0);
         let lines: Vec<&str> = level.out.lines().collect();
         assert_eq!(lines.len(), 4, "{}", level.out);
         told(lines[0], &["NODE", "ZONE", "UP", "PARTITIONS", "HINTS", "LAG", "BEHIND", "STORE", "UPTIME", "VERSION"]);
@@ -278,13 +296,13 @@ async fn status_tells_how_the_nodes_are_in_words_and_by_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_waits_for_a_cluster_that_is_only_being_started() {
+async fn status_waits_for_a_starting_cluster() {
     within(LONGEST, async {
         let mut cluster = Cluster::make(1).await;
         let mut status = command(["status", "--wait", "up", "--timeout", "20s", "--connect", &cluster.node(1).quic]);
         status.arg("--tls-dir").arg(cluster.local.tls_dir());
         let start = async {
-            // Longer than a link is dialled.
+            // Longer than the client's dial timeout.
             tokio::time::sleep(Duration::from_millis(2_200)).await;
             cluster.start_all().await;
         };
@@ -297,7 +315,7 @@ async fn status_waits_for_a_cluster_that_is_only_being_started() {
 // --- keys
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_verb_about_keys_prints_its_answer_and_its_exit_code() {
+async fn key_subcommands_print_results_and_exit_codes() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for (line, code, out) in [
@@ -358,7 +376,7 @@ async fn every_verb_about_keys_prints_its_answer_and_its_exit_code() {
         told(&run(&cluster, "get nothing").await.err, &["(not there)"]);
         told(&asked(&cluster, "sismember fruit apple plum").await.1, &["apple", "yes", "plum", "no"]);
 
-        // Siblings are written against the context that was read.
+        // A sibling write replaces the values covered by the context from an earlier read.
         for value in ["[1]", "[2]"] {
             run(&cluster, &format!("siblings put cart {value}")).await.expect(0);
         }
@@ -372,7 +390,7 @@ async fn every_verb_about_keys_prints_its_answer_and_its_exit_code() {
         let wrong = run(&cluster, &format!("siblings put other x --context {context}")).await.expect(1);
         told(&wrong.err, &["context is not one that was given out for this key"]);
 
-        // Bytes go in and out as they are.
+        // Binary values round-trip unchanged.
         let picture: Vec<u8> = (0..=255).cycle().take(100_000).collect();
         let (file, copy) = (cluster.path().join("picture"), cluster.path().join("copy"));
         std::fs::write(&file, &picture).expect("written");
@@ -388,7 +406,7 @@ async fn every_verb_about_keys_prints_its_answer_and_its_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_verb_speaks_json() {
+async fn key_subcommands_print_json() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for (line, value) in [
@@ -427,7 +445,7 @@ async fn every_verb_speaks_json() {
         run(&cluster, "put bytes --file bytes").await.expect(0);
         let bytes = run(&cluster, "get bytes --output json").await.expect(0).json();
         assert_eq!(bytes["value"], json!({ "base64": "/wA=" }));
-        // One object a line, also for several keys.
+        // Several keys produce one JSON object per line.
         let several = run(&cluster, "del c bytes --output json").await.expect(0);
         for line in several.out.lines() {
             let answer: Value = serde_json::from_str(line).expect("JSON");
@@ -439,7 +457,7 @@ async fn every_verb_speaks_json() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_is_explained_compared_and_dropped() {
+async fn tombstone_is_explained_scrubbed_and_collected() {
     within(LONGEST, async {
         let cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
@@ -451,12 +469,12 @@ async fn what_was_deleted_is_explained_compared_and_dropped() {
         );
         run(&cluster, "del gone --write all --timeout 10s").await.expect(0);
         let explained = run(&cluster, "explain gone").await.expect(0);
-        told(&explained.out, &["n1  owner  1 row", "delete row, by ", "drop"]);
+        told(&explained.out, &["n1  owner  1 row", "tombstone, by ", "garbage-collect"]);
         let json = run(&cluster, "explain gone --output json").await.expect(0).json();
         assert_eq!(json["nodes"].as_array().map(Vec::len), Some(3), "{json}");
         assert_eq!(json["nodes"][0]["rows"][0]["component"], "Register", "{json}");
         told(&run(&cluster, "scrub --wait 60s").await.expect(0).out, &["NODE  PARTITIONS", "n3    1,024"]);
-        // All nodes are there: nothing keeps the delete row for long.
+        // All nodes are up, so the tombstone is garbage-collected soon.
         loop {
             let status = run(&cluster, "status --output json").await.expect(0).json();
             let left = |node: &Value| node["garbage"].as_u64();
@@ -465,7 +483,7 @@ async fn what_was_deleted_is_explained_compared_and_dropped() {
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        told(&run(&cluster, "explain gone").await.expect(0).out, &["no owner that answered holds anything of it"]);
+        told(&run(&cluster, "explain gone").await.expect(0).out, &["no owner that answered has rows for this key"]);
         run(&cluster, "get gone --read all").await.expect(4);
         assert_eq!(run(&cluster, "sismember kept a b --read all").await.expect(0).err, "");
     })
@@ -473,7 +491,7 @@ async fn what_was_deleted_is_explained_compared_and_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
+async fn where_and_receipts_name_the_replicas() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
@@ -487,7 +505,7 @@ async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
         assert_eq!(tagged["slot"], other["slot"], "keys with one tag live together");
         assert_eq!(tagged["nodes"].as_array().map(Vec::len), Some(3));
 
-        // The value on the standard output, the receipt beside it.
+        // The value goes to standard output and the receipt to standard error.
         let written = run(&cluster, "put a x --write all --durable quorum --timeout 10s --explain").await.expect(0);
         assert_eq!(written.out, "written\n");
         told(
@@ -508,7 +526,7 @@ async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
             run(&cluster, &format!("put a x --write {level} --timeout 10s")).await.expect(0);
         }
 
-        // By its name a change counts once, whoever repeats it.
+        // A write repeated with the same operation ID is applied once.
         let op_id = tidewater::Client::new_op_id();
         for _ in 0..2 {
             let counted = run(&cluster, &format!("incr n 5 --op-id {op_id} --explain")).await.expect(0);
@@ -517,7 +535,7 @@ async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
         }
         told(&run(&cluster, &format!("incr n 5 --op-id {op_id} --explain")).await.err, &["counts once"]);
 
-        // Impossible combinations are refused before anything is tried.
+        // Unsatisfiable consistency levels are rejected before the request is sent.
         for (line, part) in [
             ("put a y --write 4", "WRITE 4 is out of range: with 3 replicas use 1 to 3"),
             ("get a --read 9", "READ 9 is out of range"),
@@ -530,8 +548,8 @@ async fn where_and_explain_tell_who_holds_a_key_and_who_answered() {
         }
         assert_eq!(asked(&cluster, "get a").await, (0, "x".to_owned()));
 
-        // Not known whether it happened: the exit code says so, the message how to find out. When the node that is silent happens to be
-        // tried first, or is known to be away before the write is sent on, then nothing happened, and that is said as well.
+        // An unknown outcome gives exit code 3 and a retry hint. If the paused node is tried first, or is marked down
+        // before the write is replicated, the write is not applied (exit code 1), so the test tries again.
         let mut message = String::new();
         for round in 1.. {
             cluster.pause(3);
@@ -590,7 +608,7 @@ async fn acknowledgements_are_spread_over_zones_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_options_and_a_cluster_out_of_reach_are_told_with_what_to_do() {
+async fn usage_and_connection_errors_give_advice() {
     within(LONGEST, async {
         let cluster = Cluster::make(1).await;
         for (line, part) in [
@@ -632,7 +650,7 @@ async fn bad_options_and_a_cluster_out_of_reach_are_told_with_what_to_do() {
         told(&missing.err, &["nowhere", "ca.crt", "`tidewater dev` makes them", "tidewater tls issue --role client"]);
         let asleep = run(&cluster, "get a --timeout 1s").await.expect(1);
         told(&asleep.err, &["no node answered", &cluster.node(1).quic, "Is the cluster running?", "tidewater dev"]);
-        // An earlier try under the name may have been applied.
+        // An earlier attempt with the same operation ID may have been applied.
         let named = "--op-id 01890000-0000-7000-8000-000000000000";
         let unsure = run(&cluster, &format!("incr n {named} --timeout 300ms")).await.expect(3);
         told(&unsure.err, &["no node answered", "it may have been applied", named]);
@@ -641,13 +659,13 @@ async fn bad_options_and_a_cluster_out_of_reach_are_told_with_what_to_do() {
     .await;
 }
 
-/// Without an address and a certificate.
+/// Runs a command line without the cluster's address and certificate.
 async fn run_bare(cluster: &Cluster, line: &str) -> Said {
     said(command(line.split_whitespace()).current_dir(cluster.path())).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_made_shown_and_good() {
+async fn certificates_are_created_shown_and_accepted() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let at = |name: &str| cluster.path().join(name);
@@ -690,7 +708,7 @@ async fn certificates_are_made_shown_and_good() {
         );
         assert_eq!(shown["certificates"][0]["fingerprint"].as_str().map(str::len), Some(64));
 
-        // One of this cluster's authority opens its door, one of the shop's does not.
+        // The cluster accepts a certificate from its own CA and rejects one from the "shop" CA.
         let tls = cluster.local.tls_dir();
         said(
             command(["tls", "issue", "--name", "client", "--role", "client", "--dir"])
@@ -710,7 +728,7 @@ async fn certificates_are_made_shown_and_good() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn completions_are_scripts_that_know_every_verb() {
+async fn completion_scripts_list_the_subcommands() {
     within(LONGEST, async {
         let cluster = Cluster::make(1).await;
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {

@@ -1,5 +1,5 @@
-//! Faults on demand: a command hurts running nodes as it says, clients are not touched by what is done to packets, and a node that
-//! does not allow it refuses.
+//! Tests of `tidewater faults`: each fault takes effect, network faults spare clients, and nodes reject faults unless
+//! started with `--allow-faults`.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,31 +14,31 @@ async fn run(cluster: &Cluster, line: &str) -> Said {
 }
 
 #[track_caller]
-fn told(said: &Said, parts: &[&str]) {
+fn assert_prints(said: &Said, parts: &[&str]) {
     for part in parts {
         assert!(said.out.contains(part), "wanted: {part}\ngot: {said:#?}");
     }
 }
 
-/// What `faults show` says of one node.
+/// One node's faults from `faults show --output json`.
 async fn shown(cluster: &Cluster, number: usize) -> Value {
     let said = run(cluster, "faults show --output json").await.expect(0);
     said.json()["nodes"][number - 1]["faults"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_cut_off_from_the_others_but_not_from_clients_until_it_is_healed() {
+async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
     within(LONGEST, async {
         let cluster = Cluster::start_hurtable(3).await;
         let client = cluster.client().await;
         run(&cluster, "put a before").await.expect(0);
 
         let cut = run(&cluster, "faults cut n1 n2,n3 --for 60s").await.expect(0);
-        told(&cut, &["cut, n1 | n2, n3, for 1 m 00 s"]);
+        assert_prints(&cut, &["cut, n1 | n2, n3, for 1 m 00 s"]);
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
         cluster.until_seen_up(1, &[]).await;
         cluster.until_seen_up(2, &["n3"]).await;
-        // The news that a link has broken may come a moment before that of who is down.
+        // n1 may notice the broken links shortly before it marks its peers as down.
         let mut refused = one.line("TW.WITH OWNERS yes -- SET a lost").await;
         for _ in 0..20 {
             if refused.starts_with("-TIMEOUT") {
@@ -49,11 +49,11 @@ async fn a_node_is_cut_off_from_the_others_but_not_from_clients_until_it_is_heal
         assert!(refused.starts_with("-NOREPLICAS"), "{refused}");
         assert_eq!(one.line("TW.WITH WRITE any -- SADD members one").await, ":1", "n1 goes on by itself");
         assert_eq!(two.line("SET a after").await, "+OK", "two of three go on");
-        // Asked over QUIC, as its peers ask it: n1 answers, so clients are not cut off.
+        // `status` uses QUIC, like the peers do. n1 replies, so the cut does not affect clients.
         let status = run(&cluster, "status").await.expect(0);
-        told(
+        assert_prints(
             &status,
-            &["n1 is cut off from n2 (", "n3 is cut off from n1 (", "any client may hurt n1, n2, n3 on purpose"],
+            &["n1 is cut off from n2 (", "n3 is cut off from n1 (", "fault injection is enabled on n1, n2, n3"],
         );
         assert!(shown(&cluster, 1).await["packets"]["cut"].as_u64() > Some(0));
 
@@ -65,7 +65,7 @@ async fn a_node_is_cut_off_from_the_others_but_not_from_clients_until_it_is_heal
         assert_eq!(one.line("TW.WITH READ one -- GET a").await, "after");
         assert_eq!(two.line("TW.WITH READ one -- SCARD members").await, ":1");
 
-        // One direction: either end suffices, and it heals by itself.
+        // A one-way cut is installed on both nodes and expires by itself.
         run(&cluster, "faults cut n1 n2 --one-way --for 1s").await.expect(0);
         let ends = [shown(&cluster, 1).await, shown(&cluster, 2).await];
         assert_eq!(ends.map(|end| end["network"][0]["fault"].clone()), ["cut_out", "cut_in"]);
@@ -89,7 +89,7 @@ async fn a_node_is_cut_off_from_the_others_but_not_from_clients_until_it_is_heal
     .await;
 }
 
-/// Seconds since 1970 by a node's `TIME`.
+/// A node's reply to `TIME`, in seconds since the Unix epoch.
 async fn time_of(resp: &mut crate::harness::Resp) -> i64 {
     assert_eq!(resp.line("TIME").await, "*2");
     let seconds = resp.reply().await.parse().expect("seconds");
@@ -98,7 +98,7 @@ async fn time_of(resp: &mut crate::harness::Resp) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
+async fn clock_pause_kill_and_wipe_faults_take_effect() {
     within(LONGEST, async {
         let mut cluster = Cluster::start_hurtable(3).await;
         let client = cluster.client().await;
@@ -109,11 +109,11 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
         cluster.until_all_see_each_other().await;
         let mut one = cluster.resp(1).await;
         let real_s = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() as i64;
-        told(&run(&cluster, "faults clock n1 +1h").await.expect(0), &["clock 1 h 00 m ahead: n1", "n1  done"]);
+        assert_prints(&run(&cluster, "faults clock n1 +1h").await.expect(0), &["clock 1 h 00 m ahead: n1", "n1  done"]);
         let wrong = [
             "n1 has its clock 1 h 00 m ahead (until it is healed)",
             "n1's clock is 1 h 00 m ahead of",
-            ": it goes by the others'",
+            "; it is using its peers' time",
         ];
         until("n1 has noticed", PATIENCE, async || {
             let out = run(&cluster, "status").await.expect(0).out;
@@ -123,7 +123,7 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
         let ahead_s = time_of(&mut one).await - real_s();
         assert!(ahead_s.abs() <= 5, "it has the time from the others: {ahead_s}");
         for at in 0..50 {
-            assert_eq!(one.line(&format!("SET key:{at} x")).await, "+OK", "what it stamps is taken by the others");
+            assert_eq!(one.line(&format!("SET key:{at} x")).await, "+OK", "its peers accept its timestamps");
         }
         run(&cluster, "faults heal n1").await.expect(0);
         let ahead_s = time_of(&mut one).await - real_s();
@@ -136,7 +136,7 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
         };
         let began = Instant::now();
         run(&cluster, "faults pause n2 --for 2s").await.expect(0);
-        until("n2 stands still", PATIENCE, async || is_stopped()).await;
+        until("n2 is suspended", PATIENCE, async || is_stopped()).await;
         assert_eq!(two.line("PING").await, "+PONG");
         assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
         assert!(!is_stopped() && cluster.pid(2) == pid, "the same process goes on by itself");
@@ -144,9 +144,9 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
         run(&cluster, "faults kill n3").await.expect(0);
         cluster.until_gone(3).await;
         let unreached = run(&cluster, "faults loss n1 n3 5%").await.expect(1);
-        told(&unreached, &["n1  done", "n3  NOT DONE"]);
+        assert_prints(&unreached, &["n1  done", "n3  NOT DONE"]);
         let enough = run(&cluster, "faults cut n1 n3").await.expect(0);
-        told(&enough, &["n1  done", "n3  not done here, but the other side is enough"]);
+        assert_prints(&enough, &["n1  done", "n3  not done here, but the other side is enough"]);
         run(&cluster, "faults heal n1").await.expect(1);
         cluster.restart(3).await;
 
@@ -160,7 +160,7 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
             assert_eq!(
                 three.line(&format!("TW.WITH READ one -- GET key:{at}")).await,
                 "x",
-                "it has got all from the others"
+                "the wiped node has copied every key"
             );
         }
     })
@@ -168,7 +168,7 @@ async fn nodes_stand_still_die_lose_their_disk_and_the_time_when_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_does_not_allow_faults_refuses_each_and_says_how_to_allow_them() {
+async fn faults_are_rejected_unless_enabled() {
     within(LONGEST, async {
         let cluster = Cluster::start(2).await;
         let pid = cluster.pid(1);
@@ -181,12 +181,15 @@ async fn a_node_that_does_not_allow_faults_refuses_each_and_says_how_to_allow_th
             "faults heal n1",
         ] {
             let refused = run(&cluster, line).await.expect(1);
-            told(&refused, &["n1  NOT DONE", "n1 does not allow fault injection: start it with --allow-faults"]);
+            assert_prints(
+                &refused,
+                &["n1  NOT DONE", "n1 does not allow fault injection: start it with --allow-faults"],
+            );
         }
-        told(&run(&cluster, "faults show").await.expect(0), &["n1  takes no orders for faults"]);
+        assert_prints(&run(&cluster, "faults show").await.expect(0), &["n1  has fault injection disabled"]);
         assert_eq!(cluster.pid(1), pid);
         assert!(!cluster.node(1).store.join("wipe").exists());
-        assert!(!run(&cluster, "status").await.expect(0).out.contains("on purpose"));
+        assert!(!run(&cluster, "status").await.expect(0).out.contains("fault injection"));
     })
     .await;
 }

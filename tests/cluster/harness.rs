@@ -1,4 +1,5 @@
-//! A cluster for one test. Whatever becomes of the test, its processes are gone when the cluster is.
+//! A local cluster for one test, plus minimal RESP, HTTP and command-line clients. Dropping the cluster kills its
+//! processes.
 
 use std::ffi::OsStr;
 use std::future::Future;
@@ -10,10 +11,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tidewater::cli::connect;
-use tidewater::cli::local::{LocalCluster, LocalNode, Wish};
-use tidewater::cli::process::Signal;
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
+use tidewater::admin::certificates;
+use tidewater::devcluster::process::Signal;
+use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 use tidewater::net::tls::Identity;
 use tidewater::{Client, ClientOptions};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -22,38 +23,38 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater");
-/// How long anything may take that takes well under a second on an idle machine.
+/// The timeout for operations that take well under a second on an idle machine.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Light tests run side by side, heavy ones alone: the machine may have two cores.
-static TURN: RwLock<()> = RwLock::const_new(());
+/// Light tests share this lock and heavy tests hold it exclusively, because the machine may have only two cores.
+static TEST_LOCK: RwLock<()> = RwLock::const_new(());
 
-enum Turn {
+enum TestLock {
     Shared {
         _guard: RwLockReadGuard<'static, ()>,
     },
     Alone {
         _guard: RwLockWriteGuard<'static, ()>,
     },
-    /// That of another cluster of the same test.
+    /// Another cluster of the same test already holds the lock.
     Same,
 }
 
-/// A light test's turn, for one that starts its processes itself.
+/// Takes the shared test lock, for a light test that starts its own processes.
 pub async fn light_turn() -> RwLockReadGuard<'static, ()> {
-    TURN.read().await
+    TEST_LOCK.read().await
 }
 
-/// Ends a test that hangs.
+/// Runs `test` and panics if it takes longer than `longest`.
 pub async fn within<T>(longest: Duration, test: impl Future<Output = T>) -> T {
     tokio::time::timeout(longest, test).await.unwrap_or_else(|_| panic!("not done after {longest:?}"))
 }
 
-/// Waits until it is so.
-pub async fn until(what: &str, longest: Duration, mut is_so: impl AsyncFnMut() -> bool) {
+/// Polls `condition` until it returns true. Panics with the description `what` after `longest`.
+pub async fn until(what: &str, longest: Duration, mut condition: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
-    while !is_so().await {
-        assert!(began.elapsed() < longest, "not so after {longest:?}: {what}");
+    while !condition().await {
+        assert!(began.elapsed() < longest, "condition not met after {longest:?}: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -61,76 +62,77 @@ pub async fn until(what: &str, longest: Duration, mut is_so: impl AsyncFnMut() -
 pub struct Cluster {
     pub local: LocalCluster,
     folder: TempDir,
-    _turn: Turn,
+    _lock: TestLock,
 }
 
 impl Cluster {
-    /// Running nodes; other tests may run meanwhile.
+    /// Starts a cluster; other tests may run concurrently.
     pub async fn start(nodes: u16) -> Self {
         let mut cluster = Self::make(nodes).await;
         cluster.start_all().await;
         cluster
     }
 
-    /// Running nodes, spread over zones turn by turn.
+    /// Starts a cluster whose nodes are assigned to zones round-robin.
     pub async fn start_in_zones(nodes: u16, zones: u16) -> Self {
-        let mut cluster = Self::open(nodes, zones, false, Turn::Shared { _guard: TURN.read().await });
+        let mut cluster = Self::open(nodes, zones, false, TestLock::Shared { _guard: TEST_LOCK.read().await });
         cluster.start_all().await;
         cluster
     }
 
-    /// A second cluster for a test that has this one. It must not wait for a turn: whoever waits to be alone waits for that test.
+    /// Starts a second cluster for the same test. It does not take the test lock again, which would deadlock with a
+    /// heavy test waiting for exclusive access.
     pub async fn start_another(&self, nodes: u16) -> Self {
-        let mut cluster = Self::open(nodes, 1, false, Turn::Same);
+        let mut cluster = Self::open(nodes, 1, false, TestLock::Same);
         cluster.start_all().await;
         cluster
     }
 
-    /// Running nodes, and no other test beside.
+    /// Starts a cluster while no other test runs.
     pub async fn start_alone(nodes: u16) -> Self {
-        let mut cluster = Self::open(nodes, 1, false, Turn::Alone { _guard: TURN.write().await });
+        let mut cluster = Self::open(nodes, 1, false, TestLock::Alone { _guard: TEST_LOCK.write().await });
         cluster.start_all().await;
         cluster
     }
 
-    /// Running nodes that take orders for faults.
+    /// Starts a cluster with fault injection enabled.
     pub async fn start_hurtable(nodes: u16) -> Self {
-        let mut cluster = Self::open(nodes, 1, true, Turn::Shared { _guard: TURN.read().await });
+        let mut cluster = Self::open(nodes, 1, true, TestLock::Shared { _guard: TEST_LOCK.read().await });
         cluster.start_all().await;
         cluster
     }
 
-    /// Folder, certificates and settings; nothing runs.
+    /// Creates the directory, certificates and configuration without starting any node.
     pub async fn make(nodes: u16) -> Self {
-        Self::open(nodes, 1, false, Turn::Shared { _guard: TURN.read().await })
+        Self::open(nodes, 1, false, TestLock::Shared { _guard: TEST_LOCK.read().await })
     }
 
-    /// As [`make`](Self::make), and no other test beside.
+    /// Like [`make`](Self::make), while no other test runs.
     pub async fn make_alone(nodes: u16) -> Self {
-        Self::open(nodes, 1, false, Turn::Alone { _guard: TURN.write().await })
+        Self::open(nodes, 1, false, TestLock::Alone { _guard: TEST_LOCK.write().await })
     }
 
-    fn open(nodes: u16, zones: u16, allow_faults: bool, turn: Turn) -> Self {
+    fn open(nodes: u16, zones: u16, allow_faults: bool, lock: TestLock) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let first = free_ports(nodes);
-        let wish = Wish {
+        let spec = ClusterSpec {
             nodes: Some(nodes),
             resp_port: Some(first),
             quic_port: Some(first),
             http_port: Some(first + nodes),
             zones: Some(zones),
             allow_faults,
-            ..Wish::default()
+            ..ClusterSpec::default()
         };
-        let local = LocalCluster::open(&folder.path().join("data"), &wish, PathBuf::from(PROGRAM)).expect("made");
-        Self { local, folder, _turn: turn }
+        let local = LocalCluster::open(&folder.path().join("data"), &spec, PathBuf::from(PROGRAM)).expect("made");
+        Self { local, folder, _lock: lock }
     }
 
     pub async fn start_all(&mut self) {
         self.local.start_all(PATIENCE).await.expect("all start");
     }
 
-    /// A place for the test's own files.
+    /// A temporary directory for the test's files, and the working directory of [`run`](Self::run).
     pub fn path(&self) -> &Path {
         self.folder.path()
     }
@@ -148,7 +150,7 @@ impl Cluster {
     }
 
     pub fn identity(&self) -> Identity {
-        connect::identity(&self.local.tls_dir()).expect("made with the cluster")
+        certificates::identity(&self.local.tls_dir()).expect("made with the cluster")
     }
 
     pub fn client_options(&self) -> ClientOptions {
@@ -159,13 +161,13 @@ impl Cluster {
         Client::connect(self.client_options()).await.expect("a node answers")
     }
 
-    /// kill -9; returns when it is gone.
+    /// Sends SIGKILL to a node and waits for it to exit.
     pub async fn kill(&mut self, number: u16) {
         self.local.signal(number, Signal::Kill).expect("ours");
         self.until_gone(number).await;
     }
 
-    /// Stops one node in order.
+    /// Stops a node gracefully and waits for it to exit.
     pub async fn stop(&mut self, number: u16) {
         self.local.signal(number, Signal::Terminate).expect("ours");
         self.until_gone(number).await;
@@ -183,39 +185,39 @@ impl Cluster {
         self.local.start(number, PATIENCE).await.expect("it starts again");
     }
 
-    /// Stands still, neither dead nor answering.
+    /// Suspends a node with SIGSTOP: its sockets stay open but it does not reply.
     pub fn pause(&self, number: u16) {
-        self.tell(number, libc::SIGSTOP);
+        self.send_signal(number, libc::SIGSTOP);
     }
 
     pub fn resume(&self, number: u16) {
-        self.tell(number, libc::SIGCONT);
+        self.send_signal(number, libc::SIGCONT);
     }
 
-    fn tell(&self, number: u16, signal: libc::c_int) {
+    fn send_signal(&self, number: u16, signal: libc::c_int) {
         let pid = libc::pid_t::try_from(self.pid(number)).expect("a process id");
-        // SAFETY: kill takes two integers; the process is a child of ours that has not been waited for.
+        // SAFETY: kill takes two integers, and the process is an unreaped child of this one.
         assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "{}", std::io::Error::last_os_error());
     }
 
-    /// Waits until nobody lacks anything.
+    /// Waits until the cluster has converged: no hints are pending and no replica is missing writes.
     pub async fn level(&self, client: &Client) {
         let mut last = String::new();
         let began = Instant::now();
         loop {
-            let census = Census::take(client, Duration::from_secs(2)).await;
-            if census.is_level() {
+            let status = ClusterStatus::poll(client, Duration::from_secs(2)).await;
+            if status.is_in_sync() {
                 return;
             }
-            if census.text() != last {
-                last = census.text();
+            if status.text() != last {
+                last = status.text();
             }
-            assert!(began.elapsed() < Duration::from_secs(40), "not level:\n{last}");
+            assert!(began.elapsed() < Duration::from_secs(40), "not in sync:\n{last}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Waits until `number` believes just these nodes to be up, itself left out.
+    /// Waits until the peers that node `number` considers up and connected are exactly `wanted`.
     pub async fn until_seen_up(&self, number: u16, wanted: &[&str]) {
         let http = self.node(number).http.clone();
         until(&format!("n{number} sees {wanted:?} up"), PATIENCE, async || {
@@ -232,7 +234,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every node believes every other to be up; which of them a client asks is then the same.
+    /// Waits until every node considers all others up, so that the choice of coordinator does not affect a test.
     pub async fn until_all_see_each_other(&self) {
         let names: Vec<String> = self.local.nodes().iter().map(|node| node.name.clone()).collect();
         for (number, own) in (1..).zip(&names) {
@@ -241,7 +243,7 @@ impl Cluster {
         }
     }
 
-    /// A number on a node's page of metrics.
+    /// Reads one value from a node's `/metrics` page.
     pub async fn metric(&self, number: u16, name: &str) -> u64 {
         let (_, page) = http_get(&self.node(number).http, "/metrics").await.expect("it answers");
         let line = page.lines().find_map(|line| line.strip_prefix(&format!("tidewater_{name} ")));
@@ -252,7 +254,7 @@ impl Cluster {
         Resp::connect(&self.node(number).resp).await
     }
 
-    /// The command line against this cluster.
+    /// Runs `tidewater` with the given arguments against this cluster.
     pub async fn run<A: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = A>) -> Said {
         let mut command = command(words);
         command.env("TIDEWATER_CONNECT", self.local.addresses().join(",")).env("TIDEWATER_TLS", self.local.tls_dir());
@@ -266,7 +268,7 @@ impl Drop for Cluster {
         for number in 1..=self.local.plan.nodes {
             let _ = self.local.signal(number, Signal::Kill);
         }
-        // The folder goes next, and nobody may be writing there.
+        // Wait for the nodes to exit before their directory is deleted.
         for _ in 0..100 {
             self.local.poll();
             if !self.local.is_running() {
@@ -277,7 +279,7 @@ impl Drop for Cluster {
     }
 }
 
-/// What a command said, and how it ended.
+/// The exit code, standard output and standard error of a finished command.
 #[derive(Debug)]
 pub struct Said {
     pub code: i32,
@@ -292,7 +294,7 @@ impl Said {
         self
     }
 
-    /// Standard output as one JSON value.
+    /// Parses standard output as one JSON value.
     #[track_caller]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
@@ -317,7 +319,7 @@ pub async fn said(command: &mut tokio::process::Command) -> Said {
     Said { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
 }
 
-/// A Redis client that knows no more than it must.
+/// A minimal Redis client.
 pub struct Resp {
     reader: BufReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
@@ -325,17 +327,18 @@ pub struct Resp {
 
 impl Resp {
     pub async fn connect(address: &str) -> Self {
-        let stream = TcpStream::connect(address).await.expect("the door is open");
+        let stream = TcpStream::connect(address).await.expect("the RESP port is open");
         let (reader, writer) = stream.into_split();
         Self { reader: BufReader::new(reader), writer }
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        // Who is thrown out may find the door shut.
+        // The server may already have closed the connection after a protocol error.
         let _ = self.writer.write_all(bytes).await;
     }
 
-    /// A reply that is no array: `+OK`, `-ERR ...`, `:1`, or the value itself; "(end)" when the connection is over.
+    /// Reads one non-array reply: `+OK`, `-ERR ...`, `:1` or a bulk string's contents. Returns "(end)" if the
+    /// connection is closed.
     pub async fn reply(&mut self) -> String {
         within(Duration::from_secs(30), async {
             let mut line = String::new();
@@ -371,7 +374,7 @@ impl Resp {
     }
 }
 
-/// Status code and body; `None`: nobody answers.
+/// Sends an HTTP GET and returns the status code and body, or `None` if the server does not reply.
 pub async fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
     let ask = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
@@ -386,7 +389,8 @@ pub async fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
     tokio::time::timeout(Duration::from_secs(10), ask).await.ok()?
 }
 
-/// The first of as many ports as some nodes need, free for TCP and UDP at this moment and used by no other test of this process.
+/// Returns the first of `2 * nodes` consecutive ports that are currently free for TCP and UDP and not assigned to
+/// another test in this process.
 pub fn free_ports(nodes: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let count = nodes * 2;

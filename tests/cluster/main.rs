@@ -1,12 +1,12 @@
-//! Clusters of real node processes on this machine: killed, paused, given rubbish, filled up, and asked by the command line.
+//! End-to-end tests that run real node processes on this machine.
 //!
 //! ```text
-//!  harness    a cluster in a folder of its own, on free ports; no process outlives the test, however it ends
-//!  outage     one node away: nobody sees an error; two away: what may be written is, what may not is refused at once
-//!  bad_input  what people and machines get wrong, and what they are told
-//!  commands   the verbs of the command line
+//!  harness    starts a cluster in a temporary directory on free ports, and stops it however the test ends
+//!  outage     behaviour while nodes are killed, paused or wiped
+//!  bad_input  invalid requests, settings, certificates and data directories; a full disk
+//!  commands   the subcommands of the command line
 //!  transfer   import and export
-//!  faults     what `tidewater faults` does to a running cluster, and to one that does not allow it
+//!  faults     `tidewater faults`, with fault injection enabled and disabled
 //! ```
 
 #![cfg(feature = "rocks")]

@@ -1,11 +1,12 @@
-//! Nodes go away while clients write. What was acknowledged is there afterwards, counted exactly; what could not be is said at once.
+//! Tests with nodes failing during writes: acknowledged writes survive, counters stay exact, and unsatisfiable requests
+//! fail quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
 use tidewater::{Client, ClientError, ClientOptions};
@@ -14,26 +15,27 @@ use tokio::task::JoinSet;
 use crate::harness::{Cluster, until, within};
 
 const CLIENTS: usize = 64;
-/// Several clients share each of these.
+/// The number of counters and of sets that the clients share.
 const SHARED: usize = 8;
-/// Between two rounds of one client: enough load to have everything under way, not so much that only the machine is measured.
+/// The pause between a client's rounds: short enough to keep requests in flight, long enough not to saturate the
+/// machine.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What the clients were told.
+/// The results that the clients received.
 #[derive(Default)]
-struct Account {
+struct Ledger {
     stop: AtomicBool,
     acknowledged: AtomicU64,
     retried: AtomicU64,
     errors: Mutex<Vec<String>>,
-    /// Key and its last value, by one client each.
+    /// The last acknowledged value of each string key. Each key has a single writer.
     registers: Mutex<BTreeMap<String, String>>,
     counters: Mutex<BTreeMap<String, i64>>,
     sets: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
-impl Account {
-    /// Notes one answer; true: it was acknowledged.
+impl Ledger {
+    /// Records one result and returns true if the write was acknowledged.
     fn note<T>(&self, what: &str, answer: Result<tidewater::client::Answer<T>, ClientError>) -> bool {
         match answer {
             Ok(answer) => {
@@ -48,14 +50,14 @@ impl Account {
         }
     }
 
-    async fn write_on(&self, client: Client, number: usize) {
+    async fn write_until_stopped(&self, client: Client, number: usize) {
         let shared = number % SHARED;
         let (counter, set) = (format!("counter:{shared}"), format!("set:{shared}"));
         for round in 0_u64.. {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            // One that is written over and over, and now and then one that is new.
+            // Mostly overwrite one key; every fourth round create a new one.
             let register = if round % 4 == 0 { format!("new:{number}:{round}") } else { format!("last:{number}") };
             let value = format!("{number} in round {round}");
             if self.note("set", client.set(&register, value.clone()).await) {
@@ -66,7 +68,7 @@ impl Account {
             if self.note("increment", client.freshly_named(op_id).increment(&counter, by).await) {
                 *self.counters.lock().expect("no panic under it").entry(counter.clone()).or_default() += by;
                 if round % 5 == 0 {
-                    // An asker who did not hear the answer asks again: it counts once.
+                    // Simulate a retry after a lost reply, which must not count twice.
                     self.note("increment again", client.named(op_id).increment(&counter, by).await);
                 }
             }
@@ -78,7 +80,7 @@ impl Account {
         }
     }
 
-    /// Compares everything, each key as all owners have it; gives what is wrong.
+    /// Reads every key from all owners and returns the differences from the acknowledged writes.
     async fn audit(&self, client: &Client) -> Vec<String> {
         let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
         let mut wrong = Vec::new();
@@ -115,7 +117,7 @@ impl Account {
                 found.value.iter().map(|member| String::from_utf8_lossy(member).into_owned()).collect();
             if names != members || !found.receipt.disagreed.is_empty() {
                 let (lost, more) = (members.difference(&names).count(), names.difference(&members).count());
-                wrong.push(format!("{key}: {lost} of {} lost, {more} that nobody added", members.len()));
+                wrong.push(format!("{key}: {lost} of {} lost, {more} unexpected", members.len()));
             }
         }
         wrong
@@ -126,45 +128,46 @@ impl Account {
 async fn each_node_in_turn_is_killed_and_no_client_sees_an_error() {
     within(Duration::from_secs(120), async {
         let mut cluster = Cluster::start_alone(3).await;
-        let account = Arc::new(Account::default());
+        let ledger = Arc::new(Ledger::default());
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             let options = ClientOptions { timeout: Duration::from_secs(10), ..cluster.client_options() };
-            let account = account.clone();
+            let ledger = ledger.clone();
             clients.spawn(async move {
                 let client = Client::connect(options).await.expect("all nodes are up");
-                account.write_on(client.clone(), number).await;
+                ledger.write_until_stopped(client.clone(), number).await;
                 client.close();
             });
         }
-        let acknowledged = || account.acknowledged.load(Ordering::Relaxed);
+        let acknowledged = || ledger.acknowledged.load(Ordering::Relaxed);
         for victim in 1..=3 {
             tokio::time::sleep(Duration::from_millis(700)).await;
             let before = acknowledged();
             cluster.kill(victim).await;
-            // Longer than the others need to take it for down.
+            // Long enough for the other nodes to mark it as down.
             tokio::time::sleep(Duration::from_millis(2_500)).await;
             assert!(acknowledged() - before > 200, "writing goes on without n{victim}");
             cluster.restart(victim).await;
         }
         tokio::time::sleep(Duration::from_millis(700)).await;
-        account.stop.store(true, Ordering::Relaxed);
+        ledger.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = clients.join_next().await {
             ended.expect("no client panics");
         }
-        let errors = account.errors.lock().expect("no panic under it").clone();
+        let errors = ledger.errors.lock().expect("no panic under it").clone();
         assert!(errors.is_empty(), "{} of {}: {:#?}", errors.len(), acknowledged(), &errors[..errors.len().min(8)]);
-        assert!(account.retried.load(Ordering::Relaxed) > 0, "the kills were felt");
+        assert!(ledger.retried.load(Ordering::Relaxed) > 0, "the kills caused retries");
 
         let client = cluster.client().await;
         cluster.level(&client).await;
-        let wrong = account.audit(&client).await;
+        let wrong = ledger.audit(&client).await;
         assert!(wrong.is_empty(), "{} of {}: {:#?}", wrong.len(), acknowledged(), &wrong[..wrong.len().min(8)]);
     })
     .await;
 }
 
-/// With n1 alone: what needs one node is done, what needs two owners is refused at once, by every door, with the names of those missing.
+/// Checks a cluster in which only n1 is reachable. Writes that need one node succeed. Writes that need two owners fail
+/// quickly over QUIC and RESP, with an error that names the missing nodes.
 async fn alone(cluster: &Cluster, client: &Client, round: &str) {
     client.refresh_layout().await.expect("n1 answers");
     for level in [Level::Count(1), Level::Any] {
@@ -198,13 +201,13 @@ async fn alone(cluster: &Cluster, client: &Client, round: &str) {
     assert!(took < Duration::from_millis(500), "{took:?}");
     assert_eq!(resp.line(&format!("TW.WITH READ one -- EXISTS {round}:refused")).await, ":0");
 
-    let census = Census::take(client, Duration::from_secs(1)).await;
-    assert!(!census.is_well() && !census.is_level());
-    assert!(census.text().contains("n2 does not answer") && census.text().contains("n3 does not answer"));
+    let status = ClusterStatus::poll(client, Duration::from_secs(1)).await;
+    assert!(!status.is_healthy() && !status.is_in_sync());
+    assert!(status.text().contains("n2 does not answer") && status.text().contains("n3 does not answer"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_two_of_three_away_one_goes_on_and_two_owners_are_refused_at_once() {
+async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
     within(Duration::from_secs(90), async {
         let mut cluster = Cluster::start_alone(3).await;
         let client = cluster.client().await;
@@ -213,7 +216,8 @@ async fn with_two_of_three_away_one_goes_on_and_two_owners_are_refused_at_once()
         cluster.kill(2).await;
         cluster.kill(3).await;
         cluster.until_seen_up(1, &[]).await;
-        // Whoever answered the client within a second is sent mutations, and what is sent to a dead node may have been done.
+        // The client sends writes to any node that replied within the last second, and a write sent to a dead node has
+        // an unknown outcome.
         tokio::time::sleep(Duration::from_millis(1_100)).await;
         alone(&cluster, &client, "killed").await;
         cluster.restart(2).await;
@@ -222,7 +226,7 @@ async fn with_two_of_three_away_one_goes_on_and_two_owners_are_refused_at_once()
 
         cluster.pause(2);
         cluster.pause(3);
-        // Nobody knows yet: what is written to one or to any does not wait for those who do not answer.
+        // The pauses have not been detected yet, but a write at level one must not wait for the paused nodes.
         let one = client.with(Consistency { write: Level::Count(1), ..Consistency::default() });
         let began = Instant::now();
         one.set("paused:at once", "x").await.expect("n1 answers");
@@ -238,7 +242,11 @@ async fn with_two_of_three_away_one_goes_on_and_two_owners_are_refused_at_once()
             for level in [Level::Count(1), Level::Any] {
                 let found = all.get(format!("{round}:{level}")).await.expect("all answer");
                 assert_eq!(found.value.as_deref(), Some(&b"written alone"[..]));
-                assert!(found.receipt.disagreed.is_empty(), "level means level: {:?}", found.receipt);
+                assert!(
+                    found.receipt.disagreed.is_empty(),
+                    "replicas that are in sync must agree: {:?}",
+                    found.receipt
+                );
             }
             assert_eq!(all.get(format!("{round}:count")).await.expect("all answer").value.as_deref(), Some(&b"2"[..]));
             assert_eq!(all.get(format!("{round}:refused")).await.expect("all answer").value, None);
@@ -247,9 +255,10 @@ async fn with_two_of_three_away_one_goes_on_and_two_owners_are_refused_at_once()
     .await;
 }
 
-/// A machine that stands still (one that is moved, or a laptop that sleeps) is nobody's silence: the answers are there when it goes on.
+/// A node that was stalled (by VM migration or a sleeping laptop) must process the replies that arrived meanwhile
+/// before it times out requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_stopped_for_longer_than_a_deadline_hears_the_answers_first() {
+async fn stalled_node_processes_replies_before_timeouts() {
     const AT_ONCE: usize = 100;
     within(Duration::from_secs(90), async {
         let cluster = Cluster::start_alone(3).await;
@@ -273,12 +282,12 @@ async fn who_was_stopped_for_longer_than_a_deadline_hears_the_answers_first() {
                 refused
             });
         }
-        // The deadline is 2 s.
-        let stands_still = Duration::from_millis(2_500);
+        // The request deadline is 2 s.
+        let stall = Duration::from_millis(2_500);
         for stopped in [&[1][..], &[1, 2, 3], &[1], &[3, 2, 1]] {
             tokio::time::sleep(Duration::from_millis(500)).await;
             stopped.iter().for_each(|number| cluster.pause(*number));
-            tokio::time::sleep(stands_still).await;
+            tokio::time::sleep(stall).await;
             stopped.iter().for_each(|number| cluster.resume(*number));
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -289,9 +298,10 @@ async fn who_was_stopped_for_longer_than_a_deadline_hears_the_answers_first() {
     .await;
 }
 
-/// A Redis client that gives up repeats its command at another node. Nothing says that it is the same.
+/// A Redis client that times out repeats its command on another node. The command has no operation ID, so the stalled
+/// node must not execute its copy later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_redis_client_gave_up_at_a_node_that_was_stopped_is_not_done_when_it_goes_on() {
+async fn stalled_node_drops_commands_of_disconnected_clients() {
     within(Duration::from_secs(60), async {
         let cluster = Cluster::start(3).await;
         let (mut there, mut other) = (cluster.resp(1).await, cluster.resp(2).await);
@@ -319,7 +329,7 @@ async fn what_a_redis_client_gave_up_at_a_node_that_was_stopped_is_not_done_when
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_stopped_in_order_resumes_and_a_killed_one_does_not() {
+async fn only_a_clean_shutdown_keeps_the_incarnation() {
     within(Duration::from_secs(60), async {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client().await;
@@ -335,7 +345,7 @@ async fn a_node_stopped_in_order_resumes_and_a_killed_one_does_not() {
         cluster.restart(2).await;
         let client = cluster.client().await;
         assert_ne!(client.status(member.id).await.expect("it answers").incarnation, incarnation);
-        // A start in order is no event to warn of.
+        // A normal start must not log a warning.
         cluster.level(&client).await;
         assert!(!cluster.log(1).contains("is not a member"), "{}", cluster.log(1));
     })
@@ -343,7 +353,7 @@ async fn a_node_stopped_in_order_resumes_and_a_killed_one_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_is_filled_while_the_others_serve_and_goes_on_where_it_was_killed() {
+async fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
     const KEYS: usize = 20_000;
     let value = |at: usize| format!("{at}:{}", "v".repeat(90));
     within(Duration::from_secs(150), async {
@@ -364,7 +374,7 @@ async fn a_wiped_node_is_filled_while_the_others_serve_and_goes_on_where_it_was_
             }
         }
         cluster.level(&client).await;
-        // What the log still has would be sent from there.
+        // Wait for the logs to be trimmed; otherwise the wiped node would catch up from them instead of by full sync.
         let nodes: Vec<_> = client.layout().0.members.iter().map(|member| member.id).collect();
         until("no log is left", Duration::from_secs(60), async || {
             let mut left = 0;
@@ -393,7 +403,7 @@ async fn a_wiped_node_is_filled_while_the_others_serve_and_goes_on_where_it_was_
         });
         cluster.restart(3).await;
         let mut done = 0;
-        until("a third is taken", Duration::from_secs(40), async || {
+        until("a third of the partitions is synced", Duration::from_secs(40), async || {
             if let Ok(status) = client.status(nodes[2]).await {
                 done = status.sync.done;
             }
@@ -406,7 +416,7 @@ async fn a_wiped_node_is_filled_while_the_others_serve_and_goes_on_where_it_was_
         cluster.restart(3).await;
         cluster.level(&client).await;
         let more = client.status(nodes[2]).await.expect("it is up").sync.done;
-        // What was under way is begun again; what was done is not.
+        // Interrupted partition syncs are repeated; completed ones are not.
         assert!(more <= 1024 - done + 64, "{more} of 1024 partitions were taken after {done} had been");
         assert!(more >= 1024 - done - 64, "{more} of 1024 partitions were taken, and {done} before");
         stop.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! What is imported and exported: by whom it is written, what an import that was interrupted remembers, and what it leaves alone.
+//! Tests of import and export: round trips, resuming, record order, expiry and error reporting.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ fn journals(folder: &Path) -> Vec<PathBuf> {
     entries.filter(|path| path.to_string_lossy().contains(".tidewater-import-")).collect()
 }
 
-/// `tidewater import -`, for which there is nothing to read yet.
+/// Builds a `tidewater import -` command; the caller sets its standard input.
 fn import_input(cluster: &Cluster, more: &[&str]) -> tokio::process::Command {
     let mut import = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
     import.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path());
@@ -38,7 +38,7 @@ fn import_input(cluster: &Cluster, more: &[&str]) -> tokio::process::Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_and_typed_lines_go_in_and_come_out_the_same() {
+async fn files_and_records_round_trip() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let at = |name: &str| cluster.path().join(name);
@@ -60,7 +60,7 @@ async fn files_and_typed_lines_go_in_and_come_out_the_same() {
         for round in 0..2 {
             let typed = run(&cluster, "import typed.ndjson --output json --quiet").await.expect(0).json();
             assert_eq!(typed["complete"], true, "{typed}");
-            // Some would count twice, so all are passed by the second time.
+            // The file contains non-idempotent records, so the journal is kept and the second run skips every record.
             let acknowledged = if round == 0 { (9, 0) } else { (0, 9) };
             assert_eq!(
                 (&typed["acknowledged"], &typed["acknowledged_before"]),
@@ -79,7 +79,7 @@ async fn files_and_typed_lines_go_in_and_come_out_the_same() {
         }
         assert_eq!(asked(&cluster, "siblings get cart").await.1.lines().count(), 3);
 
-        // What is piped in is meant each time.
+        // A completed import from a pipe keeps no journal, so the same input is applied again.
         for sum in ["1", "2"] {
             let mut child = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
             let mut input = child.stdin.take().expect("piped");
@@ -100,7 +100,7 @@ async fn files_and_typed_lines_go_in_and_come_out_the_same() {
         assert_eq!(only.out.lines().count(), 3);
         told(&run(&cluster, "export --output json").await.expect(2).err, &["leave out --output"]);
 
-        // Into an empty cluster, and out again.
+        // Round trip through an empty cluster.
         let other = cluster.start_another(1).await;
         std::fs::copy(at("all.ndjson"), other.path().join("all.ndjson")).expect("copied");
         told(&run(&other, "import all.ndjson").await.expect(0).out, &["13 items acknowledged"]);
@@ -111,7 +111,7 @@ async fn files_and_typed_lines_go_in_and_come_out_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_collection_of_several_pages_takes_several_lines_and_comes_back_whole() {
+async fn multi_page_collection_round_trips() {
     const MEMBERS: usize = 12_000;
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
@@ -144,7 +144,7 @@ async fn a_collection_of_several_pages_takes_several_lines_and_comes_back_whole(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_says_what_it_could_not_write_and_does_the_rest() {
+async fn import_reports_failed_items_and_continues() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines = [
@@ -164,14 +164,17 @@ async fn an_import_says_what_it_could_not_write_and_does_the_rest() {
             told(
                 &said.err,
                 &[
-                    "mixed.ndjson:2: \"strin\" is not known: use key, string, counter",
-                    "mixed.ndjson:3: no JSON",
+                    "mixed.ndjson:2: \"strin\" is not a known field: use key, string, counter",
+                    "mixed.ndjson:3: invalid JSON",
                     "mixed.ndjson:5: Operation against a key holding the wrong kind of value",
                     "large.bin: the value has 8388609 bytes; at most 8388608 are allowed",
                 ],
             );
             let acknowledged = if round == 0 { "import: 3 items acknowledged" } else { "import: 0 items acknowledged" };
-            told(&said.out, &[acknowledged, "1 too large", "3 failed", "not all was acknowledged; repeat the command"]);
+            told(
+                &said.out,
+                &[acknowledged, "1 too large", "3 failed", "not all items were acknowledged; repeat the command"],
+            );
             assert_eq!(asked(&cluster, "get n").await.1, "8", "round {round}");
         }
         assert_eq!(asked(&cluster, "get small.bin").await.1, "x");
@@ -183,7 +186,7 @@ async fn an_import_says_what_it_could_not_write_and_does_the_rest() {
         );
         assert!(said["journal"].as_str().is_some_and(|path| cluster.path().join(path).exists()), "{said}");
 
-        // It fails as well when nobody reads what it says.
+        // The exit code is 1 even if standard output is closed.
         let mut unheard = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
         drop(unheard.stdout.take());
         unheard.stdin.take().expect("piped").write_all(b"rubbish\n").await.expect("taken");
@@ -193,7 +196,7 @@ async fn an_import_says_what_it_could_not_write_and_does_the_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_that_was_killed_goes_on_and_counts_nothing_twice() {
+async fn killed_import_resumes_without_double_counting() {
     const ITEMS: usize = 6_000;
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
@@ -208,7 +211,7 @@ async fn an_import_that_was_killed_goes_on_and_counts_nothing_twice() {
             let text = journals(cluster.path()).first().and_then(|path| std::fs::read_to_string(path).ok());
             text.map_or(0, |text| text.lines().filter(|line| line.starts_with("done ")).count())
         };
-        // Killed outright, then asked to stop.
+        // The first run is killed with SIGKILL and the second is stopped with SIGINT.
         let mut child = import(&["--concurrency", "16"]).spawn().expect("it runs");
         until("some of it is in", PATIENCE, async || done() > 100).await;
         child.kill().await.expect("ours");
@@ -220,13 +223,16 @@ async fn an_import_that_was_killed_goes_on_and_counts_nothing_twice() {
         interrupt(child.id().expect("it runs"));
         let stopped = child.wait_with_output().await.expect("it ends");
         assert_eq!(stopped.status.code(), Some(1));
-        told(&String::from_utf8_lossy(&stopped.stderr), &["import: going on after ", "import: stopping"]);
-        told(&String::from_utf8_lossy(&stopped.stdout), &["not all was acknowledged; repeat the command to go on"]);
+        told(&String::from_utf8_lossy(&stopped.stderr), &["import: resuming after ", "import: stopping"]);
+        told(
+            &String::from_utf8_lossy(&stopped.stdout),
+            &["not all items were acknowledged; repeat the command to resume"],
+        );
 
         let said = said(&mut import(&["--output", "json"])).await.expect(0).json();
         let (now, before) = (said["acknowledged"].as_u64().expect("a number"), said["acknowledged_before"].as_u64());
         assert_eq!(now + before.expect("a number"), ITEMS as u64);
-        assert!(now < ITEMS as u64 - 200, "it went on, and did not begin again: {said}");
+        assert!(now < ITEMS as u64 - 200, "the import resumed instead of restarting: {said}");
         let again = self::said(&mut import(&[])).await.expect(0);
         told(&again.out, &["0 items acknowledged", "6,000 acknowledged before", "would count twice"]);
         let all = run(&cluster, "export --quiet").await.expect(0);
@@ -239,7 +245,7 @@ async fn an_import_that_was_killed_goes_on_and_counts_nothing_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_goes_on_in_an_edited_file_and_keeps_the_order_of_a_key() {
+async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let path = cluster.path().join("all.ndjson");
@@ -257,12 +263,12 @@ async fn an_import_goes_on_in_an_edited_file_and_keeps_the_order_of_a_key() {
         let split = run(&cluster, "export --prefix split --quiet").await.expect(0);
         told(&split.out, &[r#""expire_at_ms":4000000000000"#]);
 
-        // Without the bad line all others stand elsewhere, and there is one count more.
+        // Removing the bad line shifts all other lines; one more increment is appended.
         lines.remove(0);
         lines.push(count.to_owned());
         std::fs::write(&path, lines.join("\n")).expect("written");
         let again = run(&cluster, "import all.ndjson").await.expect(0);
-        told(&again.err, &["going on after 205 items", "--afresh"]);
+        told(&again.err, &["resuming after 205 items", "--afresh"]);
         told(&again.out, &["1 item acknowledged", "205 acknowledged before"]);
         assert_eq!(asked(&cluster, "get n").await.1, "4");
 
@@ -270,7 +276,7 @@ async fn an_import_goes_on_in_an_edited_file_and_keeps_the_order_of_a_key() {
         told(&afresh.out, &["206 items acknowledged"]);
         assert_eq!(asked(&cluster, "get n").await.1, "8");
 
-        // What is changed and changed back is meant each time.
+        // A record that is changed and then changed back is written each time.
         for value in ["1", "2", "1"] {
             let text = format!("{}\n{{\"key\":\"back\",\"string\":\"{value}\"}}", lines.join("\n"));
             std::fs::write(&path, text).expect("written");
@@ -279,12 +285,12 @@ async fn an_import_goes_on_in_an_edited_file_and_keeps_the_order_of_a_key() {
         }
         assert_eq!(asked(&cluster, "get n").await.1, "8");
 
-        // A string that was changed takes the place of what was counted upon it, and that does not count again.
+        // A changed string overwrites the counter that followed it, and the increment is not applied again.
         for (base, code, sum) in [("10", 0, "15"), ("20", 1, "20")] {
             let text = format!("{{\"key\":\"sum\",\"string\":\"{base}\"}}\n{{\"key\":\"sum\",\"counter\":5}}\n");
             std::fs::write(cluster.path().join("sum.ndjson"), text).expect("written");
             let said = run(&cluster, "import sum.ndjson").await.expect(code);
-            assert_eq!(said.err.contains("sum.ndjson:2: passed by"), code == 1, "{said:?}");
+            assert_eq!(said.err.contains("sum.ndjson:2: skipped because"), code == 1, "{said:?}");
             assert_eq!(asked(&cluster, "get sum").await.1, sum);
         }
     })
@@ -292,7 +298,7 @@ async fn an_import_goes_on_in_an_edited_file_and_keeps_the_order_of_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_under_way_is_waited_for_when_all_has_been_read() {
+async fn interrupted_import_waits_for_requests_in_flight() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let mut child = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
@@ -303,8 +309,8 @@ async fn what_is_under_way_is_waited_for_when_all_has_been_read() {
         drop(input);
         let journal = journals(cluster.path()).remove(0);
         let is_sent = async || std::fs::read_to_string(&journal).expect("there").contains("\nname ");
-        until("it is under way", PATIENCE, is_sent).await;
-        // Long enough to find that the input has ended, and for the signal to be heard before the node is.
+        until("the request is in flight", PATIENCE, is_sent).await;
+        // Let the import reach the end of its input, and then handle the signal before the node replies.
         tokio::time::sleep(Duration::from_millis(200)).await;
         interrupt(child.id().expect("it runs"));
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -319,7 +325,7 @@ async fn what_is_under_way_is_waited_for_when_all_has_been_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_lives_does_not_end_by_an_import() {
+async fn import_never_shortens_an_expiry() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for line in ["put text now", "sadd members now", "sadd brief now", "expire brief 1h", "incr count 5"] {
@@ -336,7 +342,7 @@ async fn what_lives_does_not_end_by_an_import() {
         ];
         std::fs::write(cluster.path().join("backup.ndjson"), lines.join("\n")).expect("written");
         let restored = run(&cluster, "import backup.ndjson").await.expect(0);
-        told(&restored.out, &["5 items acknowledged", "2 ended before now"]);
+        told(&restored.out, &["5 items acknowledged", "2 already expired"]);
         for (line, out) in [
             ("get text", "now"),
             ("smembers members", "kept\nnow"),
@@ -352,7 +358,7 @@ async fn what_lives_does_not_end_by_an_import() {
             assert_eq!(deadline["value"]["expire_at_ms"], json!(4_000_000_000_000_u64), "{key}");
         }
 
-        // What the key refuses does not prolong its life.
+        // A record that is rejected for its type must not extend the key's expiry.
         run(&cluster, "sadd hour now").await.expect(0);
         run(&cluster, "expire hour 1h").await.expect(0);
         let line = r#"{"key":"hour","hash":{"f":"v"},"expire_at_ms":4000000000000}"#;
@@ -366,7 +372,7 @@ async fn what_lives_does_not_end_by_an_import() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_a_line_that_failed_its_key_is_left_alone() {
+async fn failed_record_blocks_later_records_of_its_key() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines =
@@ -376,9 +382,12 @@ async fn behind_a_line_that_failed_its_key_is_left_alone() {
         let said = run(&cluster, "import all.ndjson").await.expect(1);
         told(
             &said.err,
-            &["all.ndjson:1: Operation against", "all.ndjson:2: left, since an earlier item of its key failed"],
+            &[
+                "all.ndjson:1: Operation against",
+                "all.ndjson:2: not written, because an earlier item with the same key",
+            ],
         );
-        told(&said.out, &["1 item acknowledged", "1 failed", "1 left behind one that failed"]);
+        told(&said.out, &["1 item acknowledged", "1 failed", "1 blocked by a failed item"]);
         assert_eq!(asked(&cluster, "get k").await.1, "1");
         run(&cluster, "del k").await.expect(0);
         let said = run(&cluster, "import all.ndjson").await.expect(0);
@@ -389,7 +398,7 @@ async fn behind_a_line_that_failed_its_key_is_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_an_unfinished_import_from_a_pipe_a_person_says_what_the_next_one_is() {
+async fn unfinished_pipe_import_requires_journal_or_afresh() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let count = "{\"key\":\"n\",\"counter\":1}\n";
@@ -407,7 +416,7 @@ async fn after_an_unfinished_import_from_a_pipe_a_person_says_what_the_next_one_
         told(&feed(count, &["--journal", name]).await.expect(0).out, &["1 acknowledged before"]);
         assert!(!journal.exists(), "all is done");
 
-        // Ctrl-C ends it though nothing more comes.
+        // Ctrl-C ends an import that is waiting on an idle pipe.
         let mut idle = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
         let mut input = idle.stdin.take().expect("piped");
         input.write_all(count.as_bytes()).await.expect("taken");
@@ -422,23 +431,21 @@ async fn after_an_unfinished_import_from_a_pipe_a_person_says_what_the_next_one_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_tells_what_it_cannot_read_and_does_the_rest() {
+async fn export_reports_unreadable_keys_and_continues() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         run(&cluster, "put good x").await.expect(0);
         let client = cluster.client().await;
         for value in 1..=4_u8 {
-            // Together they are more than a message holds, which the answer to the last one says. It is written all the same.
+            // The last reply fails because the siblings together exceed the message limit, but the write is applied.
             let _ = client.put_sibling("large", vec![value; 5 << 20], None).await;
         }
         client.close();
         let said = run(&cluster, "export --out all.ndjson").await.expect(1);
         told(&said.err, &["export: large: ", "export: 1 key, ", "1 key could not be read; the others are in "]);
-        assert!(!cluster.path().join("all.ndjson").exists(), "no half export looks whole");
-        let part = std::fs::read_to_string(cluster.path().join("all.ndjson.part")).expect("it stands aside");
+        assert!(!cluster.path().join("all.ndjson").exists(), "an incomplete export must not create the output file");
+        let part = std::fs::read_to_string(cluster.path().join("all.ndjson.part")).expect("the partial file is kept");
         assert_eq!(part, "{\"key\":\"good\",\"string\":\"x\"}\n");
     })
     .await;
 }
-
-// --- tls, completions

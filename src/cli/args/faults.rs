@@ -1,4 +1,4 @@
-//! `tidewater faults`: what is to go wrong, where and for how long.
+//! Arguments of `tidewater faults`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wire::fault::{CLOCK_MAX_MS, DELAY_MAX_US, FAULT_MAX_MS, PAUSE_MAX_MS}
 #[command(after_help = "\
 Examples:
   tidewater faults cut n1 n2,n3 --for 20s           n1 on one side, n2 and n3 on the other
-  tidewater faults cut n1 n2 --one-way              what n1 says does not reach n2; what n2 says reaches n1
+  tidewater faults cut n1 n2 --one-way              drop packets from n1 to n2, but not from n2 to n1
   tidewater faults delay n1 n2,n3 20ms --jitter 5ms
   tidewater faults loss n1 n2,n3 5%
   tidewater faults pause n1 --for 10s
@@ -21,12 +21,13 @@ Examples:
   tidewater faults show
   tidewater faults heal
 
-Only nodes that were started with --allow-faults obey; `tidewater dev --allow-faults` starts such. What is
-done to packets is done between nodes, never to clients, whose commands so reach both sides of a cut.
-A later fault of the same kind between the same nodes takes the place of the earlier; others stay. Without
---for a fault stays until it is healed or the node ends.
+Nodes accept these commands only if started with --allow-faults (`tidewater dev --allow-faults`).
+Network faults affect only traffic between nodes, so clients can still reach both sides of a cut.
+A new fault replaces an earlier one of the same kind between the same nodes; other faults remain.
+Without --for, a fault lasts until it is healed or the node exits.
 
-Exit code 1: a node refused or was not reached, and no other could do its part; what was done stays.")]
+Exit code 1: a node rejected the command or was unreachable, and no other node could apply the fault
+instead. Faults applied on other nodes are not rolled back.")]
 pub struct FaultsArgs {
     #[command(subcommand)]
     pub verb: FaultsVerb,
@@ -34,27 +35,27 @@ pub struct FaultsArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum FaultsVerb {
-    /// Let no packet pass between two sides
+    /// Drop all packets between two groups of nodes
     Cut(CutArgs),
-    /// Send packets later
+    /// Delay packets
     Delay(DelayArgs),
-    /// Lose a share of the packets
+    /// Drop a percentage of packets
     Loss(ShareArgs),
-    /// Send a share of the packets twice
+    /// Duplicate a percentage of packets
     Duplicate(ShareArgs),
-    /// Send packets out of order, each up to some time later
+    /// Reorder packets by delaying each one by a random time
     Reorder(ReorderArgs),
-    /// Stop whole processes for a while; they go on by themselves
+    /// Suspend node processes for a fixed time; they resume by themselves
     Pause(PauseArgs),
-    /// Kill processes at once, as kill -9 does
+    /// Kill node processes immediately, like kill -9
     Kill(NodesArgs),
-    /// Kill processes and have them start with an empty store, as if the disk were new
+    /// Kill node processes and erase their stores at the next start, like a disk replacement
     Wipe(NodesArgs),
-    /// Put wall clocks forward or back
+    /// Shift nodes' wall clocks forward or back
     Clock(ClockArgs),
-    /// End faults: all, or those of some nodes and what others do to these
+    /// Remove all faults, or only the faults on and towards the given nodes
     Heal(HealArgs),
-    /// Show which faults are on and what they have done
+    /// Show the active faults and the packets they have affected
     Show(ShowArgs),
 }
 
@@ -74,17 +75,17 @@ impl FaultsVerb {
     }
 }
 
-/// Names or ids of nodes, as they were typed.
+/// Node names or IDs as given on the command line, not yet checked against the layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Nodes(pub Vec<String>);
 
-/// Between whom, which way, for how long.
+/// Flags shared by network faults: direction, duration and connection.
 #[derive(Args, Clone, Debug)]
 pub struct SidesArgs {
-    /// Only from the first side to the second
+    /// Affect only packets from the first group to the second
     #[arg(long)]
     pub one_way: bool,
-    /// Heal by itself after this, up to 24h [default: until it is healed]
+    /// Heal automatically after this time, up to 24h [default: only `faults heal` ends the fault]
     #[arg(long = "for", value_name = "TIME", value_parser = lasting)]
     pub lasting: Option<Duration>,
     #[command(flatten)]
@@ -93,10 +94,10 @@ pub struct SidesArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct CutArgs {
-    /// One side: names or ids of nodes
+    /// First group: comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub left: Nodes,
-    /// The other side
+    /// Second group
     #[arg(value_name = "PEERS", value_parser = nodes)]
     pub right: Nodes,
     #[command(flatten)]
@@ -105,16 +106,16 @@ pub struct CutArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct DelayArgs {
-    /// One side: names or ids of nodes
+    /// First group: comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub left: Nodes,
-    /// The other side
+    /// Second group
     #[arg(value_name = "PEERS", value_parser = nodes)]
     pub right: Nodes,
-    /// How much later, each way, up to 10s: a round trip takes twice as much longer. 0: no longer
+    /// Delay in each direction, up to 10s (a round trip takes twice this much longer); 0 removes the delay
     #[arg(value_name = "TIME", value_parser = delay)]
     pub delay: Duration,
-    /// And up to this much more, each packet for itself
+    /// Maximum additional random delay per packet
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub jitter: Option<Duration>,
     #[command(flatten)]
@@ -123,13 +124,13 @@ pub struct DelayArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct ShareArgs {
-    /// One side: names or ids of nodes
+    /// First group: comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub left: Nodes,
-    /// The other side
+    /// Second group
     #[arg(value_name = "PEERS", value_parser = nodes)]
     pub right: Nodes,
-    /// How many of a hundred, each way: 5%, 0.1%. 0%: none any longer
+    /// Percentage of packets in each direction, such as 5% or 0.1%; 0% removes the fault
     #[arg(value_name = "SHARE", value_parser = share_ppm)]
     pub share_ppm: u32,
     #[command(flatten)]
@@ -138,13 +139,13 @@ pub struct ShareArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct ReorderArgs {
-    /// One side: names or ids of nodes
+    /// First group: comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub left: Nodes,
-    /// The other side
+    /// Second group
     #[arg(value_name = "PEERS", value_parser = nodes)]
     pub right: Nodes,
-    /// The most that a packet is held back, up to 10s. 0: no longer
+    /// Maximum delay per packet, up to 10s; 0 removes the fault
     #[arg(value_name = "TIME", value_parser = delay)]
     pub jitter: Duration,
     #[command(flatten)]
@@ -153,7 +154,7 @@ pub struct ReorderArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct NodesArgs {
-    /// Names or ids of nodes
+    /// Comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub nodes: Nodes,
     #[command(flatten)]
@@ -164,7 +165,7 @@ pub struct NodesArgs {
 pub struct PauseArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// How long, up to 10m; nobody can end it sooner but by kill -CONT on the machine
+    /// Duration, up to 10m; only kill -CONT on the node's machine ends the pause earlier
     #[arg(long = "for", value_name = "TIME", required = true, value_parser = pausing)]
     pub lasting: Duration,
 }
@@ -173,17 +174,17 @@ pub struct PauseArgs {
 pub struct ClockArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// How far from the machine's clock, up to 24h: +1h, -30s. 0: right again
+    /// Offset from the machine's clock, up to 24h, such as +1h or -30s; 0 removes the offset
     #[arg(value_name = "OFFSET", allow_hyphen_values = true, value_parser = offset_ms)]
     pub offset_ms: i64,
-    /// Right again by itself after this, up to 24h [default: when it is healed]
+    /// Heal automatically after this time, up to 24h [default: only `faults heal` ends the fault]
     #[arg(long = "for", value_name = "TIME", value_parser = lasting)]
     pub lasting: Option<Duration>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct HealArgs {
-    /// Names or ids of nodes [default: all]
+    /// Comma-separated node names or IDs [default: all]
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub nodes: Option<Nodes>,
     #[command(flatten)]
@@ -196,7 +197,7 @@ pub struct ShowArgs {
     pub connect: ConnectArgs,
 }
 
-/// Reads `n1` and `n1,n2`.
+/// Parses a comma-separated node list such as `n1,n2`.
 fn nodes(text: &str) -> Result<Nodes, String> {
     let names: Vec<String> = text.split(',').map(str::to_owned).collect();
     if names.iter().any(String::is_empty) {
@@ -205,9 +206,9 @@ fn nodes(text: &str) -> Result<Nodes, String> {
     Ok(Nodes(names))
 }
 
-fn within(text: &str, least: Duration, most: Duration, told: &str) -> Result<Duration, String> {
+fn within(text: &str, least: Duration, most: Duration, expected: &str) -> Result<Duration, String> {
     let time = duration(text)?;
-    if (least..=most).contains(&time) { Ok(time) } else { Err(format!("'{text}' is not allowed: use {told}")) }
+    if (least..=most).contains(&time) { Ok(time) } else { Err(format!("'{text}' is not allowed: use {expected}")) }
 }
 
 fn lasting(text: &str) -> Result<Duration, String> {
@@ -222,9 +223,9 @@ fn delay(text: &str) -> Result<Duration, String> {
     within(text, Duration::ZERO, Duration::from_micros(DELAY_MAX_US.into()), "0 to 10s, as 500us or 20ms")
 }
 
-/// Reads `5%` and `0.1%` as parts per million.
+/// Parses a percentage such as `5%` or `0.1%` into parts per million.
 fn share_ppm(text: &str) -> Result<u32, String> {
-    let wrong = || format!("'{text}' is no share: use 0% to 100%, with up to four decimals, as 5% or 0.1%");
+    let wrong = || format!("'{text}' is not a percentage: use 0% to 100%, with up to four decimals, as 5% or 0.1%");
     let number = text.strip_suffix('%').ok_or_else(wrong)?;
     let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
     let are_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -235,11 +236,11 @@ fn share_ppm(text: &str) -> Result<u32, String> {
     if ppm <= 1_000_000 { Ok(ppm) } else { Err(wrong()) }
 }
 
-/// Reads `+1h`, `-30s`, `1h`, `0`.
+/// Parses a signed duration such as `+1h`, `-30s`, `1h` or `0` into milliseconds.
 fn offset_ms(text: &str) -> Result<i64, String> {
     let wrong = || {
         format!(
-            "'{text}' is no offset: use a sign and a time of whole milliseconds up to 24h, as +1h or -30s; 0 is right"
+            "'{text}' is not a clock offset: use a sign and a time of whole milliseconds up to 24h, as +1h or -30s, or 0"
         )
     };
     let (sign, time) = match text.strip_prefix('-') {
@@ -304,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn wrong_words_are_refused_with_what_is_right() {
-        for (line, told) in [
+    fn invalid_arguments_name_the_accepted_values() {
+        for (line, expected) in [
             ("tidewater faults", "cut"),
             ("tidewater faults cutt n1 n2", "cut"),
             ("tidewater faults cut n1", "<PEERS>"),
@@ -322,7 +323,7 @@ mod tests {
             ("tidewater faults kill", "<NODES>"),
         ] {
             let error = parse(line).expect_err(line).to_string();
-            assert!(error.contains(told), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 }

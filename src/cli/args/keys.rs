@@ -1,4 +1,4 @@
-//! The verbs that ask about one key or a few.
+//! Arguments of the subcommands that read or write keys.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,23 +13,23 @@ use crate::data::id::OpId;
 const WHERE_EXAMPLES: &str = "\
 Examples:
   tidewater where user:17
-  tidewater where '{cart}:17' --output json      keys with one {tag} live together";
+  tidewater where '{cart}:17' --output json      keys with the same {tag} share a partition";
 
 const EXPLAIN_EXAMPLES: &str = "\
 Examples:
   tidewater explain user:17
   tidewater explain user:17 --output json | jq '.nodes[].rows'
 
-A delete row is kept until no older write of the key can come any more; explain names the node that
-it waits for.";
+A tombstone is kept until no older write of the key can still arrive. The output names the nodes
+that garbage collection is waiting for.";
 
-/// The verbs that ask about one key or a few.
+/// The subcommands that read or write keys.
 #[derive(Debug, Subcommand)]
 pub enum KeysVerb {
-    /// Show where a key lives: slot, partition, owners and stand-ins
+    /// Show a key's slot, partition, owners and fallback nodes (stand-ins)
     #[command(after_help = WHERE_EXAMPLES)]
     Where(KeyArgs),
-    /// Show what every node knows of a key: rows, hints, and what a delete row waits for
+    /// Show each node's rows, hints and tombstones for a key
     #[command(after_help = EXPLAIN_EXAMPLES)]
     Explain(KeyArgs),
     /// Read a string
@@ -37,13 +37,13 @@ pub enum KeysVerb {
     /// Write a string
     #[command(visible_alias = "set")]
     Put(PutArgs),
-    /// Delete keys, whatever they hold
+    /// Delete keys of any type
     Del(DelArgs),
-    /// Say whether a key is there (exit code 4: it is not)
+    /// Check whether a key exists (exit code 4 if it does not)
     Exists(KeyArgs),
-    /// Show how long a key has to live
+    /// Show a key's remaining time to live
     Ttl(KeyArgs),
-    /// Set or clear the time a key has to live
+    /// Set or remove a key's time to live
     Expire(ExpireArgs),
     /// Add to a counter
     Incr(IncrArgs),
@@ -55,7 +55,7 @@ pub enum KeysVerb {
     Srem(MembersArgs),
     /// Show the members of a set
     Smembers(KeyArgs),
-    /// Say which members are in a set (exit code 4: not all of them)
+    /// Check which members are in a set (exit code 4 if any is missing)
     Sismember(MembersArgs),
     /// Set fields of a hash
     Hset(HsetArgs),
@@ -67,12 +67,12 @@ pub enum KeysVerb {
     Hdel(FieldsArgs),
     /// Read and write concurrent values with a causal context
     Siblings(SiblingsArgs),
-    /// Read and set a flag; enabling wins over a concurrent disabling
+    /// Read or set a flag; enabling wins over a concurrent disable
     Flag(FlagArgs),
 }
 
 impl KeysVerb {
-    /// How the request is to be made, whichever verb it is.
+    /// The connection and consistency flags of this subcommand.
     pub fn request(&self) -> &RequestArgs {
         match self {
             KeysVerb::Get(args) => &args.request,
@@ -97,7 +97,7 @@ impl KeysVerb {
         }
     }
 
-    /// The name that was given to the change; `None`: none was given, or nothing is to be changed.
+    /// The `--op-id` of a write; `None` if the flag was omitted or the subcommand only reads.
     pub fn change_id(&self) -> Option<OpId> {
         let changes = match self {
             KeysVerb::Where(_)
@@ -125,7 +125,7 @@ impl KeysVerb {
     }
 }
 
-/// A verb with just a key.
+/// Arguments of a subcommand that takes only a key.
 #[derive(Args, Clone, Debug)]
 pub struct KeyArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
@@ -140,14 +140,14 @@ pub struct KeyArgs {
 Examples:
   tidewater get greeting
   tidewater get greeting --read one              the nearest copy
-  tidewater get greeting --read all --explain    every owner, and who disagreed
+  tidewater get greeting --read all --explain    read from every owner and show any that disagreed
   tidewater get picture --raw > picture.png
 
-Exit code 4 says that the key is not there.")]
+Exit code 4: the key does not exist.")]
 pub struct GetArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
     pub key: Bytes,
-    /// Print the bytes as they are, with no line end
+    /// Print the raw bytes without a trailing newline
     #[arg(long, conflicts_with = "output")]
     pub raw: bool,
     #[command(flatten)]
@@ -174,19 +174,19 @@ pub struct PutArgs {
         conflicts_with = "file"
     )]
     pub value: Option<Bytes>,
-    /// Take the value from a file; - is the standard input
+    /// Read the value from a file; - means standard input
     #[arg(long, value_name = "PATH")]
     pub file: Option<PathBuf>,
-    /// Let the value live this long, as 90s, 15m, 12h or 7d
+    /// Time to live, such as 90s, 15m, 12h or 7d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub expire: Option<Duration>,
-    /// Keep the deadline that the key has
+    /// Keep the key's current expiry
     #[arg(long, conflicts_with = "expire")]
     pub keep_ttl: bool,
-    /// Write only when the key is not there (best effort; exit code 4: it is)
+    /// Write only if the key does not exist (best effort; exit code 4 if it exists)
     #[arg(long, conflicts_with = "if_present")]
     pub if_absent: bool,
-    /// Write only when the key is there (best effort; exit code 4: it is not)
+    /// Write only if the key exists (best effort; exit code 4 if it does not)
     #[arg(long)]
     pub if_present: bool,
     #[command(flatten)]
@@ -211,10 +211,10 @@ Examples:
 pub struct ExpireArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
     pub key: Bytes,
-    /// From now, as 90s, 15m, 12h or 7d
+    /// Time to live from now, such as 90s, 15m, 12h or 7d
     #[arg(value_name = "TIME", value_parser = duration, required_unless_present = "never", conflicts_with = "never")]
     pub after: Option<Duration>,
-    /// Let it live for ever
+    /// Remove the key's expiry
     #[arg(long)]
     pub never: bool,
     #[command(flatten)]
@@ -232,14 +232,14 @@ Examples:
 pub struct IncrArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
     pub key: Bytes,
-    /// By how much: an integer or a decimal number
+    /// The amount: an integer or a decimal number
     #[arg(value_name = "BY", default_value = "1", value_parser = decimal, allow_negative_numbers = true)]
     pub by: Decimal,
     #[command(flatten)]
     pub request: RequestArgs,
 }
 
-/// `tidewater sadd KEY MEMBER...` and its kin
+/// `tidewater sadd|srem|sismember KEY MEMBER...`
 #[derive(Args, Clone, Debug)]
 pub struct MembersArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
@@ -259,10 +259,10 @@ Examples:
 pub struct HsetArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
     pub key: Bytes,
-    /// Fields and values in turn
+    /// Alternating field names and values
     #[arg(value_name = "FIELD VALUE", value_parser = bytes(), required = true, num_args = 2..)]
     pub pairs: Vec<Bytes>,
-    /// Leave a field that is there (best effort; exit code 4: not all were written)
+    /// Do not overwrite existing fields (best effort; exit code 4 if any field was skipped)
     #[arg(long)]
     pub if_absent: bool,
     #[command(flatten)]
@@ -285,7 +285,7 @@ pub struct FieldsArgs {
 #[command(after_help = "\
 Examples:
   tidewater siblings get cart                          the values, and a context
-  tidewater siblings put cart '[1,2]' --context CTX    replaces just the values that context saw
+  tidewater siblings put cart '[1,2]' --context CTX    replaces only the values read with CTX
   tidewater siblings put cart '[3]'                    replaces nothing: adds a sibling")]
 pub struct SiblingsArgs {
     #[command(subcommand)]
@@ -294,9 +294,9 @@ pub struct SiblingsArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum SiblingsVerb {
-    /// Show the concurrent values and the context to write with
+    /// Show the concurrent values and the causal context for a later write
     Get(KeyArgs),
-    /// Write one value in place of those that the context saw
+    /// Write a value that replaces the values covered by the context
     Put(SiblingsPutArgs),
 }
 
@@ -306,7 +306,7 @@ pub struct SiblingsPutArgs {
     pub key: Bytes,
     #[arg(value_name = "VALUE", value_parser = bytes(), allow_hyphen_values = true)]
     pub value: Bytes,
-    /// The context that an earlier get printed (hexadecimal)
+    /// The hexadecimal context printed by an earlier `siblings get`
     #[arg(long, value_name = "CTX", value_parser = hexadecimal)]
     pub context: Option<Bytes>,
     #[command(flatten)]
@@ -322,7 +322,7 @@ Examples:
 pub struct FlagArgs {
     #[arg(value_name = "KEY", value_parser = bytes())]
     pub key: Bytes,
-    /// The new state; absent: show it
+    /// The new state; omit it to read the flag
     #[arg(value_enum, value_name = "STATE")]
     pub state: Option<FlagState>,
     #[command(flatten)]

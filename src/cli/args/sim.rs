@@ -1,4 +1,4 @@
-//! `tidewater sim`: which worlds, and what is to be seen of them.
+//! Arguments of `tidewater sim`.
 
 use std::time::Duration;
 
@@ -15,79 +15,81 @@ Examples:
   tidewater sim                            the seeds 0 to 99, on all cores
   tidewater sim --seeds 0..10000 --jobs 2
   tidewater sim --seed 4711                one seed: its verdict, and the hash of its trace
-  tidewater sim --seed 4711 --trace        the same, with one line for each event
-  tidewater sim --seed 4711 --shrink       look for a smaller world that fails the same way
+  tidewater sim --seed 4711 --trace        the same, with one line per event
+  tidewater sim --seed 4711 --shrink       search for a smaller scenario that fails in the same way
 
-A seed holds a whole cluster, its clients and every fault. The same seed gives the same trace on
-every machine. Exit code 1: a promise was broken, or a range of 1,000 seeds and more never met
-some fault or rare path.")]
+A seed determines the cluster, its clients and every fault, and produces the same trace on every
+machine. Exit code 1: an invariant was violated, or a range of at least 1,000 seeds never covered
+some fault or rare code path.")]
 pub struct SimArgs {
-    /// Run this seed alone
+    /// Run only this seed
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "jobs"])]
     pub seed: Option<u64>,
-    /// Run the seeds from A up to, but not with, B
+    /// Run the seeds from A (inclusive) to B (exclusive)
     #[arg(long, value_name = "A..B", default_value = "0..100", value_parser = seeds)]
     pub seeds: std::ops::Range<u64>,
-    /// How many seeds at a time [default: one for each core]
+    /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub jobs: Option<u16>,
-    /// End with the first seed that breaks a promise
+    /// Stop at the first seed that violates an invariant
     #[arg(long, conflicts_with = "seed")]
     pub first: bool,
     /// Print a line for each event
     #[arg(long, requires = "seed")]
     pub trace: bool,
-    /// Look for a smaller world that fails the same way
+    /// Search for a smaller scenario that fails in the same way
     #[arg(long, requires = "seed")]
     pub shrink: bool,
-    /// Worlds to try at most for --shrink
+    /// Maximum number of scenarios that --shrink tries
     #[arg(long, value_name = "COUNT", default_value_t = 500, requires = "shrink")]
     pub tries: u64,
-    /// Which worlds: usual (anything), or one thing all the time: full_syncs, hints, removals, old_disks, lost_sources, retries,
-    /// absences, stalls, resets or deadlines
-    #[arg(long, value_name = "WORLDS", default_value = "usual", value_parser = aim)]
+    /// Scenario family: usual (a mix of all faults), or a focus on one of full_syncs, hints, removals, old_disks,
+    /// lost_sources, retries, absences, stalls, resets or deadlines
+    #[arg(long, value_name = "FAMILY", default_value = "usual", value_parser = aim)]
     pub aim: Aim,
-    /// Break one rule of the nodes on purpose, to see whether it is seen: a name of those that an unknown one lists
+    /// Inject a known bug into the nodes to check that the simulator detects it; an unknown name lists all bugs
     #[arg(long, value_name = "BUG", value_parser = planted)]
     pub plant: Option<Planted>,
-    /// How long trouble lasts before all is healed, in simulated time, up to 10m
+    /// How long faults are injected before they are healed, in simulated time, up to 10m
     #[arg(long, value_name = "TIME", default_value = "8s", value_parser = hurt)]
     pub hurt: Duration,
-    /// The form of what is printed
-    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "text")]
     pub output: Output,
 }
 
 impl SimArgs {
-    /// What `--hurt` is when nothing else is said.
+    /// The default of `--hurt`, the duration of fault injection.
     pub const HURT: Duration = Duration::from_secs(8);
 }
 
 fn planted(name: &str) -> Result<Planted, String> {
     let names: Vec<&str> = Planted::ALL.into_iter().map(Planted::name).collect();
     let found = Planted::ALL.into_iter().find(|planted| planted.name() == name);
-    found.ok_or_else(|| format!("there is no such bug; there are: {}", names.join(", ")))
+    found.ok_or_else(|| format!("unknown bug; use one of: {}", names.join(", ")))
 }
 
 fn aim(name: &str) -> Result<Aim, String> {
     let names: Vec<&str> = Aim::ALL.into_iter().map(Aim::name).collect();
     let found = Aim::ALL.into_iter().find(|aim| aim.name() == name);
-    found.ok_or_else(|| format!("there are no such worlds; there are: {}", names.join(", ")))
+    found.ok_or_else(|| format!("unknown scenario family; use one of: {}", names.join(", ")))
 }
 
-/// Reads `0..10000`: at least one seed, at most ten million.
+/// Parses a range such as `0..10000` that contains between one and ten million seeds.
 fn seeds(text: &str) -> Result<std::ops::Range<u64>, String> {
     let wrong = || format!("'{text}' is not a range of seeds: use A..B with A below B, as 0..10000");
     let (from, to) = text.split_once("..").ok_or_else(wrong)?;
     let (from, to): (u64, u64) = (from.parse().map_err(|_| wrong())?, to.parse().map_err(|_| wrong())?);
     match to.checked_sub(from) {
         None | Some(0) => Err(wrong()),
-        Some(count) if count > 10_000_000 => Err(format!("'{text}' are {count} seeds: use at most 10000000 at a time")),
+        Some(count) if count > 10_000_000 => {
+            Err(format!("'{text}' contains {count} seeds: use at most 10000000 at a time"))
+        }
         Some(_) => Ok(from..to),
     }
 }
 
-/// A time of trouble: 100 ms to 10 minutes.
+/// Parses the duration of fault injection, which must be between 100 ms and 10 minutes.
 fn hurt(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     if (Duration::from_millis(100)..=Duration::from_secs(600)).contains(&time) {

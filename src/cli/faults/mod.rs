@@ -1,10 +1,16 @@
-//! `tidewater faults`: hurts a running cluster on purpose, node by node, and says who obeyed.
+//! `tidewater faults`: sends fault injection commands to the nodes of a running cluster and reports each node's result.
 //!
-//! Both ends of a cut are told, since either is enough and one may be out of reach; what happens to packets on their way out only their
-//! sender can do. Exit code 1: something that was wanted has not come about; nothing is taken back then, the answer says what is on.
+//! A cut is sent to both sides, because either side can enforce it and one may be unreachable. Delay, loss, duplication
+//! and reordering can be applied only by the sender. The exit code is 1 if a requested fault was not applied. Faults
+//! applied on other nodes are not rolled back; the output lists them.
 
+pub(super) mod format;
 mod order;
-pub mod words;
+
+#[doc(hidden)]
+pub mod words {
+    pub use super::format::*;
+}
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,8 +21,8 @@ use tokio::task::JoinSet;
 use super::args::Output;
 use super::args::faults::{FaultsArgs, FaultsVerb};
 use super::render::{self, columns};
-use super::status::Census;
 use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, print};
+use crate::admin::ClusterStatus;
 use crate::client::{Client, ClientError};
 use crate::data::consistency::Consistency;
 use crate::data::op::{Outcome, RequestError};
@@ -32,102 +38,102 @@ pub async fn run(args: FaultsArgs) -> Result<ExitCode, CliError> {
         _ => {
             let (layout, _) = client.layout();
             let plan = order::plan(&args.verb, &layout)?;
-            let told = give(&client, &plan).await;
-            tell(&plan, &told, connect.output)?
+            let replies = send_all(&client, &plan).await;
+            report(&plan, &replies, connect.output)?
         }
     };
     client.close();
     Ok(code)
 }
 
-/// A node that is to stop or die has done so this long after it said that it would, unless its machine is very busy.
-const SOON: Duration = Duration::from_millis(150);
+/// How long a node takes to pause or exit after acknowledging the command, unless its machine is overloaded.
+const TAKE_EFFECT_DELAY: Duration = Duration::from_millis(150);
 
-type Told = Result<FaultStatus, ClientError>;
+type FaultReply = Result<FaultStatus, ClientError>;
 
-/// All at once; the answers stand in the order of the parts.
-async fn give(client: &Client, plan: &Plan) -> Vec<Told> {
+/// Sends all of the plan's commands concurrently and returns the replies in plan order.
+async fn send_all(client: &Client, plan: &Plan) -> Vec<FaultReply> {
     let mut asked = JoinSet::new();
     for (at, part) in plan.parts.iter().enumerate() {
         let (client, node, order) = (client.clone(), part.node.id, part.order.clone());
         asked.spawn(async move { (at, client.fault(node, order).await) });
     }
-    let mut told = asked.join_all().await;
-    if told.iter().any(|(_, told)| told.as_ref().is_ok_and(|status| status.soon.is_some())) {
-        // Who reads that it is done may rely on it.
-        tokio::time::sleep(SOON).await;
+    let mut replies = asked.join_all().await;
+    if replies.iter().any(|(_, reply)| reply.as_ref().is_ok_and(|status| status.soon.is_some())) {
+        // Wait for the pause or exit, so that a script can rely on it once this command returns.
+        tokio::time::sleep(TAKE_EFFECT_DELAY).await;
     }
-    told.sort_by_key(|(at, _)| *at);
-    told.into_iter().map(|(_, told)| told).collect()
+    replies.sort_by_key(|(at, _)| *at);
+    replies.into_iter().map(|(_, reply)| reply).collect()
 }
 
-/// What came of one part.
-enum Fate {
+/// The result of one node's fault command.
+enum NodeResult {
     Done,
-    /// Not here, but where it is enough.
+    /// The command failed on this node, but the other side of the cut enforces it.
     Elsewhere(String),
-    /// It takes no orders, and that is fine.
-    Nothing,
+    /// The node has fault injection disabled, so it has no faults to heal.
+    Disabled,
     Missing(String),
 }
 
-fn fate(part: &Part, told: &Told, plan: &Plan, all: &[Told]) -> Fate {
-    let error = match told {
-        Ok(_) => return Fate::Done,
+fn node_result(part: &Part, reply: &FaultReply, plan: &Plan, all: &[FaultReply]) -> NodeResult {
+    let error = match reply {
+        Ok(_) => return NodeResult::Done,
         Err(error) => error,
     };
     if part.may_refuse && matches!(error.refusal(), Some(RequestError::FaultRefused(_))) {
-        return Fate::Nothing;
+        return NodeResult::Disabled;
     }
-    let done = |node| plan.parts.iter().zip(all).any(|(other, told)| other.node.id == node && told.is_ok());
+    let done = |node| plan.parts.iter().zip(all).any(|(other, reply)| other.node.id == node && reply.is_ok());
     let why = why(error);
     match !part.instead.is_empty() && part.instead.iter().all(|node| done(*node)) {
-        true => Fate::Elsewhere(why),
-        false => Fate::Missing(why),
+        true => NodeResult::Elsewhere(why),
+        false => NodeResult::Missing(why),
     }
 }
 
 fn why(error: &ClientError) -> String {
     match error {
-        ClientError::NoAnswer { last, outcome: Outcome::Unknown, .. } => format!("{last}; it may have been done"),
+        ClientError::NoAnswer { last, outcome: Outcome::Unknown, .. } => format!("{last}; it may have been applied"),
         ClientError::NoAnswer { last, .. } => last.clone(),
         other => other.to_string(),
     }
 }
 
-fn tell(plan: &Plan, told: &[Told], output: Output) -> Result<ExitCode, CliError> {
-    let fates: Vec<Fate> =
-        plan.parts.iter().zip(told).map(|(part, told_one)| fate(part, told_one, plan, told)).collect();
-    let nobody = fates.iter().all(|fate| matches!(fate, Fate::Nothing));
-    let done = !nobody && !fates.iter().any(|fate| matches!(fate, Fate::Missing(_)));
-    let unknown = told.iter().any(|told| told.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown));
+fn report(plan: &Plan, replies: &[FaultReply], output: Output) -> Result<ExitCode, CliError> {
+    let results: Vec<NodeResult> =
+        plan.parts.iter().zip(replies).map(|(part, reply)| node_result(part, reply, plan, replies)).collect();
+    let none_enabled = results.iter().all(|result| matches!(result, NodeResult::Disabled));
+    let done = !none_enabled && !results.iter().any(|result| matches!(result, NodeResult::Missing(_)));
+    let unknown = replies.iter().any(|reply| reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown));
     match output {
         Output::Text => {
-            let row = |(part, fate): (&Part, &Fate)| {
-                let what = match fate {
-                    Fate::Done => "done".to_owned(),
-                    Fate::Elsewhere(why) => format!("not done here, but the other side is enough: {why}"),
-                    Fate::Nothing => "takes no orders for faults (--allow-faults): nothing to heal".to_owned(),
-                    Fate::Missing(why) => format!("NOT DONE: {why}"),
+            let row = |(part, result): (&Part, &NodeResult)| {
+                let what = match result {
+                    NodeResult::Done => "done".to_owned(),
+                    NodeResult::Elsewhere(why) => format!("not done here, but the other side is enough: {why}"),
+                    NodeResult::Disabled => "has fault injection disabled (--allow-faults): nothing to heal".to_owned(),
+                    NodeResult::Missing(why) => format!("NOT DONE: {why}"),
                 };
                 vec![format!("  {}", part.node.name), what]
             };
-            let rows: Vec<_> = plan.parts.iter().zip(&fates).map(row).collect();
+            let rows: Vec<_> = plan.parts.iter().zip(&results).map(row).collect();
             print(&format!("{}\n{}", plan.title, columns(&rows)))?;
         }
         Output::Json => {
-            let node = |((part, fate), told): ((&Part, &Fate), &Told)| {
-                let why = match fate {
-                    Fate::Elsewhere(why) | Fate::Missing(why) => Some(why.as_str()),
-                    Fate::Done | Fate::Nothing => None,
+            let node = |((part, result), reply): ((&Part, &NodeResult), &FaultReply)| {
+                let why = match result {
+                    NodeResult::Elsewhere(why) | NodeResult::Missing(why) => Some(why.as_str()),
+                    NodeResult::Done | NodeResult::Disabled => None,
                 };
                 json!({
-                    "name": part.node.name, "done": matches!(fate, Fate::Done),
-                    "missing": matches!(fate, Fate::Missing(_)), "why": why,
-                    "faults": told.as_ref().ok().map(words::json),
+                    "name": part.node.name, "done": matches!(result, NodeResult::Done),
+                    "missing": matches!(result, NodeResult::Missing(_)), "why": why,
+                    "faults": reply.as_ref().ok().map(format::json),
                 })
             };
-            let nodes: Vec<_> = plan.parts.iter().zip(&fates).zip(told).map(node).collect();
+            let nodes: Vec<_> = plan.parts.iter().zip(&results).zip(replies).map(node).collect();
             print(&format!("{}\n", json!({ "order": plan.title, "done": done, "nodes": nodes })))?;
         }
     }
@@ -142,19 +148,19 @@ async fn show(client: &Client, timeout: Duration, output: Output) -> Result<Exit
     let (layout, _) = client.layout();
     let mut rows = Vec::new();
     let mut nodes = Vec::new();
-    for (member, status) in Census::take(client, timeout).await.nodes {
+    for (member, status) in ClusterStatus::poll(client, timeout).await.nodes {
         let lines = match &status {
             Ok(status) => match &status.faults {
                 Some(faults) if faults.is_healed() && faults.counts == Default::default() => vec!["no faults".into()],
                 Some(faults) => {
-                    let mut lines = words::lines(faults);
+                    let mut lines = format::lines(faults);
                     if lines.is_empty() {
                         lines.push("no faults now".into());
                     }
-                    lines.extend(words::counts(faults));
+                    lines.extend(format::counts(faults));
                     lines
                 }
-                None => vec!["takes no orders for faults (--allow-faults)".into()],
+                None => vec!["has fault injection disabled (--allow-faults)".into()],
             },
             Err(why) => vec![format!("does not answer: {why}")],
         };
@@ -162,7 +168,7 @@ async fn show(client: &Client, timeout: Duration, output: Output) -> Result<Exit
         nodes.push(match status {
             Ok(status) => json!({
                 "name": member.name, "up": true, "allowed": status.faults.is_some(),
-                "faults": status.faults.as_ref().map(words::json),
+                "faults": status.faults.as_ref().map(format::json),
             }),
             Err(why) => json!({ "name": member.name, "up": false, "why": why }),
         });

@@ -1,4 +1,4 @@
-//! From what was typed to who is told what. Asks nobody.
+//! Translates the arguments of `tidewater faults` into one command per node. Performs no I/O.
 
 use std::time::Duration;
 
@@ -9,25 +9,27 @@ use crate::data::id::NodeId;
 use crate::ring::layout::{Layout, Member};
 use crate::wire::fault::{FaultOrder, NetworkFault};
 
-/// What is to be said to whom.
+/// The per-node commands that implement one `tidewater faults` invocation.
 #[derive(Debug)]
 pub struct Plan {
-    /// For people: `cut n1 | n2, n3 for 20.0 s`.
+    /// A description for the output, such as `cut, n1 | n2, n3, for 20.0 s`.
     pub title: String,
     pub parts: Vec<Part>,
 }
 
+/// The fault command for one node.
 #[derive(Debug)]
 pub struct Part {
     pub node: Member,
     pub order: FaultOrder,
-    /// The parts that do the same for this one's share, by their place: one of them is enough. Empty: it has to be done here.
+    /// Nodes whose commands have the same effect as this one if they all succeed. Empty if only this node can apply the
+    /// fault.
     pub instead: Vec<NodeId>,
-    /// Whoever takes no orders has nothing to heal.
+    /// True if a rejection counts as success: a node with fault injection disabled has no faults to heal.
     pub may_refuse: bool,
 }
 
-/// `show` is no order: it has no plan.
+/// Builds the plan for a subcommand. Returns a usage error for `show`, which sends no fault commands.
 pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
     let all = |order: &dyn Fn() -> FaultOrder, nodes: &Nodes, title: &str| {
         let nodes = members(layout, nodes)?;
@@ -36,29 +38,29 @@ pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
         Ok(Plan { title, parts: nodes.into_iter().map(part).collect() })
     };
     match verb {
-        FaultsVerb::Cut(args) => sides(layout, &args.left, &args.right, &args.sides, "cut", Way::EitherEnd),
+        FaultsVerb::Cut(args) => sides(layout, &args.left, &args.right, &args.sides, "cut", AppliedAt::EitherEnd),
         FaultsVerb::Delay(args) => {
             let us = |time: Duration| time.as_micros() as u32;
             let mut faults = vec![NetworkFault::Delay { us: us(args.delay) }];
             faults.extend(args.jitter.map(|jitter| NetworkFault::Jitter { us: us(jitter) }));
             let jitter = args.jitter.map(|jitter| format!(" to {}", render::duration(args.delay + jitter)));
             let title = format!("{}{} delay", render::duration(args.delay), jitter.unwrap_or_default());
-            sides(layout, &args.left, &args.right, &args.sides, &title, Way::AtTheSender(faults))
+            sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
         FaultsVerb::Reorder(args) => {
             let faults = vec![NetworkFault::Jitter { us: args.jitter.as_micros() as u32 }];
             let title = format!("reorder within {}", render::duration(args.jitter));
-            sides(layout, &args.left, &args.right, &args.sides, &title, Way::AtTheSender(faults))
+            sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
         FaultsVerb::Loss(args) => {
-            let title = format!("{} loss", super::words::share(args.share_ppm));
+            let title = format!("{} loss", super::format::share(args.share_ppm));
             let faults = vec![NetworkFault::Loss { ppm: args.share_ppm }];
-            sides(layout, &args.left, &args.right, &args.sides, &title, Way::AtTheSender(faults))
+            sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
         FaultsVerb::Duplicate(args) => {
-            let title = format!("{} duplicates", super::words::share(args.share_ppm));
+            let title = format!("{} duplicates", super::format::share(args.share_ppm));
             let faults = vec![NetworkFault::Duplicate { ppm: args.share_ppm }];
-            sides(layout, &args.left, &args.right, &args.sides, &title, Way::AtTheSender(faults))
+            sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
         FaultsVerb::Pause(args) => {
             let order = || FaultOrder::Pause { for_ms: args.lasting.as_millis() as u64 };
@@ -69,19 +71,19 @@ pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
         FaultsVerb::Clock(args) => {
             let for_ms = args.lasting.map(|time| time.as_millis() as u64);
             let order = || FaultOrder::Clock { offset_ms: args.offset_ms, for_ms };
-            let title = format!("clock {}{}:", super::words::offset(args.offset_ms), lasting(args.lasting));
+            let title = format!("clock {}{}:", super::format::offset(args.offset_ms), lasting(args.lasting));
             all(&order, &args.nodes.nodes, &title)
         }
         FaultsVerb::Heal(args) => heal(layout, &args.nodes.clone().unwrap_or_default()),
-        FaultsVerb::Show(_) => Err(CliError::usage("show gives no order")),
+        FaultsVerb::Show(_) => Err(CliError::usage("`faults show` sends no fault commands")),
     }
 }
 
-/// Where packets can be hit.
-enum Way {
-    /// A cut: where they leave or where they come in; both are told, one is enough.
+/// The end of a link at which a network fault is applied.
+enum AppliedAt {
+    /// A cut, which either the sender or the receiver can enforce. Both get the command.
     EitherEnd,
-    AtTheSender(Vec<NetworkFault>),
+    Sender(Vec<NetworkFault>),
 }
 
 fn sides(
@@ -90,7 +92,7 @@ fn sides(
     right: &Nodes,
     args: &SidesArgs,
     title: &str,
-    way: Way,
+    applied_at: AppliedAt,
 ) -> Result<Plan, CliError> {
     let (left, right) = (members(layout, left)?, members(layout, right)?);
     if let Some(both) = left.iter().find(|member| right.iter().any(|other| other.id == member.id)) {
@@ -102,15 +104,15 @@ fn sides(
     let ids = |side: &[Member]| side.iter().map(|member| member.id).collect::<Vec<_>>();
     let mut parts = Vec::new();
     for (here, there, sends, receives) in [(&left, &right, true, !args.one_way), (&right, &left, !args.one_way, true)] {
-        let faults = match &way {
-            Way::EitherEnd => {
+        let faults = match &applied_at {
+            AppliedAt::EitherEnd => {
                 let out = sends.then_some(NetworkFault::CutOut);
                 out.into_iter().chain(receives.then_some(NetworkFault::CutIn)).collect()
             }
-            Way::AtTheSender(faults) if sends => faults.clone(),
-            Way::AtTheSender(_) => continue,
+            AppliedAt::Sender(faults) if sends => faults.clone(),
+            AppliedAt::Sender(_) => continue,
         };
-        let instead = if matches!(way, Way::EitherEnd) { ids(there) } else { Vec::new() };
+        let instead = if matches!(applied_at, AppliedAt::EitherEnd) { ids(there) } else { Vec::new() };
         parts.extend(here.iter().map(|node| Part {
             node: node.clone(),
             order: FaultOrder::network(ids(there), faults.iter().copied(), for_ms),
@@ -121,7 +123,8 @@ fn sides(
     Ok(Plan { title, parts })
 }
 
-/// The nodes forget all their faults, and all others what they do to these.
+/// Plans a heal: the given nodes clear all their faults, and other nodes clear the faults that target them. An empty
+/// list heals every node.
 fn heal(layout: &Layout, nodes: &Nodes) -> Result<Plan, CliError> {
     let healed = members(layout, nodes)?;
     let peers: Vec<NodeId> = healed.iter().map(|member| member.id).collect();
@@ -132,11 +135,11 @@ fn heal(layout: &Layout, nodes: &Nodes) -> Result<Plan, CliError> {
         };
         Part { node: node.clone(), order, instead: Vec::new(), may_refuse: !peers.contains(&node.id) }
     };
-    let whom = if healed.is_empty() { "all".to_owned() } else { names(&healed) };
-    Ok(Plan { title: format!("heal {whom}"), parts: layout.members.iter().map(part).collect() })
+    let targets = if healed.is_empty() { "all".to_owned() } else { names(&healed) };
+    Ok(Plan { title: format!("heal {targets}"), parts: layout.members.iter().map(part).collect() })
 }
 
-/// Nodes by name or id, each once.
+/// Resolves node names or IDs to layout members, dropping duplicates.
 fn members(layout: &Layout, words: &Nodes) -> Result<Vec<Member>, CliError> {
     let mut found: Vec<Member> = Vec::new();
     for word in &words.0 {
@@ -180,7 +183,7 @@ mod tests {
         Layout { version: 1, parent: 0, replicas: 3, partitions: 16, members }
     }
 
-    /// What each node is told, in order.
+    /// Each node's name and command, in plan order.
     fn orders(line: &str) -> Vec<(String, FaultOrder)> {
         let parts = planned(line).unwrap().parts;
         parts.into_iter().map(|part| (part.node.name, part.order)).collect()
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_told_to_both_ends_and_either_is_enough() {
+    fn cut_is_sent_to_both_sides() {
         let cut = planned("cut n1 n2,n3 --for 20s").unwrap();
         assert_eq!(cut.title, "cut, n1 | n2, n3, for 20.0 s");
         assert_eq!(
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_on_the_way_out_is_told_to_every_sender() {
+    fn outgoing_faults_are_sent_to_every_sender() {
         let faults = [NetworkFault::Delay { us: 20_000 }, NetworkFault::Jitter { us: 5_000 }];
         assert_eq!(
             orders("delay n1 n2 20ms --jitter 5ms"),
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn healing_some_also_ends_what_others_do_to_them() {
+    fn healing_a_node_clears_faults_towards_it() {
         let others = FaultOrder::HealPeers { peers: ids(["n1"]).to_vec() };
         assert_eq!(
             orders("heal n1"),
@@ -247,15 +250,15 @@ mod tests {
     }
 
     #[test]
-    fn nodes_go_by_name_or_id_and_strangers_are_told_whom_there_is() {
+    fn nodes_resolve_by_name_or_id() {
         let id = NodeId::from_name("n2").to_string();
         assert_eq!(orders(&format!("kill n1,{id},n1")).len(), 2);
-        for (line, told) in
+        for (line, expected) in
             [("kill n9", "the layout has no node 'n9'; it has n1, n2, n3"), ("cut n1,n2 n3,n2", "n2 is on both sides")]
         {
             let error = planned(line).unwrap_err();
             assert_eq!(error.exit_code(), crate::cli::EXIT_USAGE);
-            assert!(error.to_string().contains(told), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The demo's voice: one line an act, calm on a terminal, plain in a log.
+//! The demo's console output: coloured and updated in place on a terminal, plain lines elsewhere.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::render;
+use crate::cli::render;
 use crate::net::entropy;
 
 const BOLD: &str = "1";
 const DIM: &str = "2";
 const GREEN: &str = "1;32";
 const RED: &str = "1;31";
-/// How often a long wait speaks where no terminal is.
-const SPEAK_EVERY: Duration = Duration::from_secs(5);
+/// The interval between status lines during a long wait when standard output is not a terminal.
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where it is told. A standard output that has gone does not stop the demo.
+/// Prints the demo's narration to standard output. Write errors are ignored, so a closed pipe does not stop the demo.
 pub struct Stage {
     colours: bool,
     terminal: bool,
     began: Instant,
 }
 
-/// One act under way.
+/// A running phase of the demo; prints detail lines below the phase's heading.
 pub struct Act<'a> {
     stage: &'a Stage,
-    spoke: Mutex<Instant>,
+    last_line: Mutex<Instant>,
 }
 
 impl Stage {
@@ -50,7 +50,7 @@ impl Stage {
         self.put(&format!("{line}\n"));
     }
 
-    /// Lines as they are, a little to the right.
+    /// Prints each line of `text`, indented.
     pub fn block(&self, text: &str) {
         for line in text.lines() {
             self.line(&format!("    {line}"));
@@ -61,7 +61,7 @@ impl Stage {
         self.put(&format!("\n{}\n\n", self.paint(BOLD, title)));
     }
 
-    /// Begins an act: when, what it is called, what happens.
+    /// Starts a phase by printing the elapsed time, the phase's name and its description.
     pub fn act(&self, name: &str, what: &str) -> Act<'_> {
         let at = format!("{:>6.1} s", (entropy::instant() - self.began).as_secs_f64());
         let head = format!("{}  {}", self.paint(DIM, &at), self.paint(BOLD, &format!("{name:<9}")));
@@ -70,31 +70,34 @@ impl Stage {
         } else {
             self.put(&format!("{head} {what}\n"));
         }
-        Act { stage: self, spoke: Mutex::new(entropy::instant()) }
+        Act { stage: self, last_line: Mutex::new(entropy::instant()) }
     }
 
-    /// One line of the account at the end.
+    /// Prints one labelled line of the final report.
     pub fn fact(&self, name: &str, what: &str) {
         self.line(&format!("  {name:<13} {what}"));
     }
 
-    /// The line that matters.
+    /// Prints the final result line, in green if `good` and otherwise in red.
     pub fn verdict(&self, name: &str, what: &str, good: bool) {
         let what = self.paint(if good { GREEN } else { RED }, what);
         self.line(&format!("  {name:<13} {what}\n"));
     }
 
-    /// What to try next.
+    /// Prints commands for the user to try next. `kept` says whether the data directory `data` still exists.
     pub fn closing(&self, data: &Path, kept: bool) {
-        self.line(&format!("{} No process is left.", self.paint(BOLD, "That was all of it.")));
+        self.line(&format!("{} All nodes are stopped.", self.paint(BOLD, "The demo is complete.")));
         self.line("\nTry next:");
-        self.line("  tidewater dev                                  a cluster that stays; it tells how to reach it");
+        self.line("  tidewater dev                                  start a local cluster and print its addresses");
         self.line("  redis-cli -p 7001 set a 1; redis-cli -p 7003 get a");
-        self.line("  tidewater get a --read all --explain           who answered, and who disagreed");
-        self.line("  tidewater where a; tidewater status            where a key lives, how the nodes are");
+        self.line("  tidewater get a --read all --explain           show which replicas replied or disagreed");
+        self.line("  tidewater where a; tidewater status            show a key's owners and each node's health");
         self.line("  tidewater import README.md src; tidewater export | head -3");
         if kept {
-            self.line(&format!("  tidewater dev --data {}           the demo's own data", data.display()));
+            self.line(&format!(
+                "  tidewater dev --data {}           start a cluster on the demo's data",
+                data.display()
+            ));
         }
     }
 }
@@ -108,39 +111,39 @@ impl Default for Stage {
 const INDENT: &str = "                    ";
 
 impl Act<'_> {
-    /// A further line under the act.
+    /// Prints a dimmed detail line.
     pub fn note(&self, what: &str) {
         self.stage.line(&format!("{INDENT}{}", self.stage.paint(DIM, what)));
     }
 
-    /// It has come about.
+    /// Ends the phase with a result line.
     pub fn done(self, what: &str) {
         self.clear();
         self.stage.line(&format!("{INDENT}{what}"));
     }
 
-    /// There is nothing more to say about it.
+    /// Ends the phase without further output.
     pub fn end(self) {
         self.clear();
     }
 
-    /// It has not come about.
+    /// Prints a failure line in red.
     pub fn failed(&self, what: &str) {
         self.clear();
         self.stage.line(&format!("{INDENT}{}", self.stage.paint(RED, what)));
     }
 
-    /// It goes on: in place on a terminal, now and then a line elsewhere.
+    /// Shows the phase's current status: updated in place on a terminal, otherwise as a line every few seconds.
     pub fn tick(&self, what: &str, elapsed: Duration) {
         let line = format!("{INDENT}{what} ({})", render::duration(elapsed));
         if self.stage.terminal {
             self.stage.put(&format!("\r\x1b[2K{}", self.stage.paint(DIM, &line)));
             return;
         }
-        let Ok(mut spoke) = self.spoke.try_lock() else { return };
+        let Ok(mut last_line) = self.last_line.try_lock() else { return };
         let now = entropy::instant();
-        if now - *spoke >= SPEAK_EVERY {
-            *spoke = now;
+        if now - *last_line >= STATUS_INTERVAL {
+            *last_line = now;
             self.stage.line(&line);
         }
     }

@@ -1,4 +1,4 @@
-//! A key as one line of JSON: what `export` writes and `import` reads.
+//! The record format that `export` writes and `import` reads: one JSON object per line.
 //!
 //! ```text
 //!  {"key":"a","string":"x"}                     {"key":"n","counter":5}
@@ -7,53 +7,55 @@
 //!  {"key":"a","string":"x","expire_at_ms":1790000000000}
 //! ```
 //!
-//! Bytes that are no UTF-8 stand as `{"base64":"..."}` wherever a text may stand; a hash with a field that is no UTF-8 is written as
-//! pairs: `"hash":[[field, value], ...]`. Numbers may stand for their text. A key may have several components in one line, and a large
-//! collection several lines. A key that holds several kinds, written on both sides of a partition, has lines for each, with
-//! `"mixes":true` in all of them (see [`Item::mixes`]).
+//! Bytes that are not UTF-8 are written as `{"base64":"..."}` wherever a string is allowed. A hash with such a field
+//! name is written as pairs: `"hash":[[field, value], ...]`. An integer may replace its decimal string. One record may
+//! hold several values for its key, and a large collection may span several records. A key that holds several types,
+//! after writes on both sides of a network partition, has records for each type, all with `"mixes":true` (see
+//! [`Item::mixes`]).
 //!
-//! A string replaces what is there, or with `"mixes":true` only a string, and brings its own deadline. Everything else is added, and all that a
-//! key holds ends together. What is there must not end earlier for that: the item's deadline counts where nothing was, or what was would have
-//! ended before.
+//! A string replaces the key's contents (with `"mixes":true`, only its string) and sets its own expiry. All other types
+//! are added to the existing value and share the key's expiry. An import never shortens that expiry: the record's
+//! expiry applies only if the key did not exist or would have expired earlier.
 //!
-//! A string that is counted upon (`INCR`) is exported as the string it shows, which Redis and Tidewater count on from there: so a
-//! round trip keeps every visible value, not which of it was a counter.
+//! A counter (`INCR`) is exported as its string value, which can be incremented again after import. A round trip
+//! therefore preserves every visible value, but not which strings were counters.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::render::{bytes_of_json, json_bytes};
+use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
 
-/// Members and fields that go in one request, and about how many bytes of them.
+/// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
 const CHUNK_ITEMS: usize = 512;
 const CHUNK_BYTES: usize = 1 << 20;
-/// About how many bytes of members, fields or siblings go in one line, since whoever reads it holds all of it; each counted with what it
-/// takes beside its own.
+/// The approximate size limit of one exported line, which a reader must hold in memory. Each member, field or sibling
+/// counts as its length plus `ENTRY_BYTES`.
 const LINE_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 32;
 
-/// One key with what it holds.
+/// One import or export record: a key, its values and its expiry.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Item {
     pub key: Bytes,
-    /// In the order in which they are written.
+    /// The record's values, in the order in which they are written.
     pub parts: Vec<Part>,
-    /// It leaves what the key holds of other kinds, and is added beside that. Otherwise a string removes it, and all else is refused, since a set
-    /// that meets a string is mostly a mistake. True where the line says so, as export does of a key that held several kinds, and where it holds
-    /// several kinds itself. That the line tells, and not others of its
-    /// file, holds as well when the import is repeated or the file is cut in two.
+    /// If true, the values are added alongside values of other types that the key holds. If false, a string replaces
+    /// other types, and any other type mismatch is rejected as a likely mistake.
+    ///
+    /// Set by `"mixes":true` or when the record itself has several types. The flag depends only on this record, so the
+    /// result is the same when an import is resumed or the file is split.
     pub mixes: bool,
-    /// Milliseconds since 1970.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub expire_at_ms: Option<u64>,
 }
 
-/// One component of a key.
+/// One typed value in a record.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Part {
     String(Bytes),
-    /// Added to what is there.
+    /// An amount to add to the key's current number.
     Counter(Decimal),
     Set(Vec<Bytes>),
     Hash(Vec<(Bytes, Bytes)>),
@@ -61,20 +63,20 @@ pub enum Part {
     Flag(bool),
 }
 
-/// One request of an item.
+/// One of the write requests that import a record.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Step {
     pub op: Op,
-    /// Made twice under two names it would count twice: its name must be remembered before it is sent.
+    /// True if the request is not idempotent, so its operation ID must be journalled before it is sent.
     pub once: bool,
-    /// See [`Item::mixes`].
+    /// Allows the write alongside values of other types; see [`Item::mixes`].
     pub mixes: bool,
 }
 
 impl Item {
-    /// Reads one line. The error says what is wrong and what is allowed.
+    /// Parses one JSON record. The error message names the invalid field and the accepted forms.
     pub fn parse(line: &str) -> Result<Self, String> {
-        let value: Value = serde_json::from_str(line).map_err(|error| format!("no JSON: {error}"))?;
+        let value: Value = serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))?;
         let Value::Object(fields) = value else { return Err("a line must be one object".into()) };
         let mut item = Self { key: Bytes::new(), parts: Vec::new(), mixes: false, expire_at_ms: None };
         let key = fields.get("key").ok_or("the object has no \"key\"")?;
@@ -99,7 +101,7 @@ impl Item {
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
                 other => {
                     return Err(format!(
-                        "\"{other}\" is not known: use key, string, counter, set, hash, siblings, flag, mixes, expire_at_ms"
+                        "\"{other}\" is not a known field: use key, string, counter, set, hash, siblings, flag, mixes, expire_at_ms"
                     ));
                 }
             };
@@ -108,14 +110,14 @@ impl Item {
         if item.parts.is_empty() {
             return Err("the object holds no value: give string, counter, set, hash, siblings or flag".into());
         }
-        // A string comes first: writing it resets what was counted.
+        // Write the string first, because setting a string resets the key's counter.
         item.parts.sort_by_key(|part| !matches!(part, Part::String(_)));
         let first = item.parts[0].kind();
         item.mixes |= item.parts.iter().any(|part| part.kind() != first);
         Ok(item)
     }
 
-    /// One line, with no line end.
+    /// Serialises the record as one line of JSON, without a line terminator.
     pub fn line(&self) -> String {
         let mut fields = Map::new();
         fields.insert("key".into(), json_bytes(&self.key));
@@ -142,42 +144,44 @@ impl Item {
         Value::Object(fields).to_string()
     }
 
-    /// The same as items that each fit a line. Written one after the other they are the whole again.
+    /// Splits the record into records of about 8 MiB at most. Importing all of them restores the original.
     pub fn pieces(self) -> Vec<Self> {
         let Self { key, parts, mixes, expire_at_ms } = self;
         let piece = |part| Self { key: key.clone(), parts: vec![part], mixes, expire_at_ms };
         parts.into_iter().flat_map(Part::pieces).map(piece).collect()
     }
 
-    /// Has its deadline passed at this time?
+    /// Returns true if the record has expired at `wall_ms` (milliseconds since the Unix epoch).
     pub fn has_ended(&self, wall_ms: u64) -> bool {
         self.expire_at_ms.is_some_and(|at_ms| at_ms <= wall_ms)
     }
 
-    /// Does the key hold something else when it is written before another one, instead of after it?
+    /// Returns true if the record overwrites data (a string, hash fields or a flag), so that its order among the key's
+    /// other records affects the result.
     pub fn order_matters(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::Flag(_)))
     }
 
-    /// Does it count on from what is there?
+    /// Returns true if the record increments a counter.
     pub fn counts(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::Counter(_)))
     }
 
-    /// Can it be added to a key that holds this?
+    /// Returns true if the record can be added to a key that holds a value of type `kind`.
     pub fn fits(&self, kind: Kind) -> bool {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
 
-    /// The deadline that it would share with what is there, in milliseconds since 1970. A string alone brings its own, with which
-    /// nothing else ends.
+    /// The record's expiry, if the key's existing values would share it. Returns `None` for a record whose only type is
+    /// a string, because `SET` carries its own expiry.
     pub fn shared_deadline(&self) -> Option<u64> {
         let has_string = self.parts.iter().any(|part| matches!(part, Part::String(_)));
         let has_others = self.parts.iter().any(|part| part.kind() != Kind::String);
         self.expire_at_ms.filter(|_| has_others || !has_string)
     }
 
-    /// The requests that write it, in order. `end_ms`: the deadline that the key gets if it has none after them, in milliseconds since 1970.
+    /// The requests that write this record, in order. If `end_ms` is given, a final request sets it as the key's expiry
+    /// (milliseconds since the Unix epoch) unless the key already has one.
     pub fn steps(&self, end_ms: Option<u64>) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut step = |op, once| steps.push(Step { op, once, mixes: self.mixes });
@@ -208,7 +212,7 @@ impl Item {
             }
         }
         if end_ms.is_some() {
-            // Whoever has given it one meanwhile meant that.
+            // Conditional, so that an expiry set concurrently by another client is kept.
             step(Op::SetDeadline { at_ms: end_ms, condition: DeadlineCondition::None }, false);
         }
         steps
@@ -216,7 +220,7 @@ impl Item {
 }
 
 impl Part {
-    /// Is it a collection with nothing in it?
+    /// Returns true for a set, hash or sibling list with no elements.
     pub fn is_empty(&self) -> bool {
         match self {
             Part::Set(items) | Part::Siblings(items) => items.is_empty(),
@@ -225,7 +229,7 @@ impl Part {
         }
     }
 
-    /// What a key is that holds it.
+    /// The type of a key that holds this value.
     fn kind(&self) -> Kind {
         match self {
             Part::String(_) | Part::Counter(_) => Kind::String,
@@ -236,7 +240,7 @@ impl Part {
         }
     }
 
-    /// Cut so that each piece fits a line; one member, field or sibling may be as long as it is.
+    /// Splits a collection into pieces of at most `LINE_BYTES`. A single larger element gets a piece of its own.
     fn pieces(self) -> Vec<Self> {
         let size = |bytes: &Bytes| bytes.len() + ENTRY_BYTES;
         let cut = |list: &[Bytes]| chunks(list, usize::MAX, LINE_BYTES, size).into_iter();
@@ -258,7 +262,7 @@ fn named<T>(name: &str, read: Result<T, String>) -> Result<T, String> {
 
 fn number(value: &Value) -> Result<Decimal, String> {
     let text = match value {
-        // Of longer ones only the first digits have been read.
+        // The JSON parser has already rounded a number with more than 15 digits to `f64`.
         Value::Number(number)
             if number.is_f64() && number.to_string().bytes().filter(u8::is_ascii_digit).count() > 15 =>
         {
@@ -268,7 +272,7 @@ fn number(value: &Value) -> Result<Decimal, String> {
         Value::String(text) => text.clone(),
         _ => return Err("use a number".into()),
     };
-    Decimal::parse(text.as_bytes()).ok_or_else(|| format!("'{text}' is not a number that can be counted by"))
+    Decimal::parse(text.as_bytes()).ok_or_else(|| format!("'{text}' is not a number in the range of a counter"))
 }
 
 fn list(value: &Value) -> Result<Vec<Bytes>, String> {
@@ -302,7 +306,8 @@ fn hash(pairs: &[(Bytes, Bytes)]) -> Value {
     }
 }
 
-/// Cuts a list so that no part has more items or bytes; one item may be as long as it is.
+/// Splits `items` into chunks of at most `items_max` items and `bytes_max` bytes. A single larger item gets a chunk of
+/// its own.
 fn chunks<T: Clone>(items: &[T], items_max: usize, bytes_max: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut chunks: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
@@ -347,7 +352,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_comes_back_from_its_line(
+        fn record_round_trips(
             key in blob(), part in part(), mixes in any::<bool>(), expire_at_ms in any::<Option<u64>>()
         ) {
             let item = Item { key, parts: vec![part], mixes, expire_at_ms };
@@ -367,13 +372,13 @@ mod tests {
         let item = Item::parse(r#"{"key":"a","set":["x"],"flag":true,"string":"s","expire_at_ms":5}"#).expect("fine");
         let steps = item.steps(item.shared_deadline());
         assert!(matches!(steps[0].op, Op::Set { expiry: SetExpiry::At(5), .. }));
-        assert!(steps.iter().all(|step| step.mixes), "the others stand beside it");
-        assert!(matches!(steps[3].op, Op::SetDeadline { at_ms: Some(5), .. }), "and end with it");
+        assert!(steps.iter().all(|step| step.mixes), "the other types are added alongside the string");
+        assert!(matches!(steps[3].op, Op::SetDeadline { at_ms: Some(5), .. }), "they share its expiry");
         assert_eq!(steps.len(), 4);
     }
 
     #[test]
-    fn what_is_there_gets_no_deadline_from_what_is_added() {
+    fn added_value_sets_the_expiry_conditionally() {
         let item = Item::parse(r#"{"key":"a","set":["x"],"expire_at_ms":5}"#).expect("fine");
         assert_eq!(item.shared_deadline(), Some(5));
         let deadline = Op::SetDeadline { at_ms: Some(5), condition: DeadlineCondition::None };
@@ -384,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_brings_its_own_deadline_and_gives_it_to_nothing_beside_it() {
+    fn string_expiry_is_not_shared() {
         for line in [
             r#"{"key":"a","string":"1","mixes":true,"expire_at_ms":5}"#,
             r#"{"key":"a","string":"1","counter":5,"expire_at_ms":5}"#,
@@ -397,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_fits_only_its_own_kind() {
+    fn record_fits_only_its_own_type() {
         let fits = |line: &str, kind| Item::parse(line).expect(line).fits(kind);
         assert!(fits(r#"{"key":"a","counter":5}"#, Kind::String));
         assert!(fits(r#"{"key":"a","set":["x"]}"#, Kind::Set));
@@ -406,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_stand_beside_another_kind_says_so() {
+    fn mixes_is_explicit_or_implied_by_several_types() {
         let mixes = |line: &str| {
             let item = Item::parse(line).expect(line);
             let steps = item.steps(None);
@@ -421,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_would_count_twice_needs_a_name() {
+    fn only_non_idempotent_steps_are_journalled() {
         let once = |line: &str| {
             let steps = Item::parse(line).expect(line).steps(None);
             steps.iter().map(|step| step.once).collect::<Vec<_>>()
@@ -432,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn long_collections_are_cut() {
+    fn large_collections_are_chunked() {
         let members: Vec<Bytes> = (0..1_200).map(|at| Bytes::from(format!("m{at}"))).collect();
         let parts = vec![Part::Set(members.clone())];
         let item = Item { key: Bytes::from("s"), parts, mixes: false, expire_at_ms: None };
@@ -468,9 +473,9 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_with_what_is_allowed() {
-        for (line, told) in [
-            ("", "no JSON"),
+    fn parse_errors_name_the_accepted_forms() {
+        for (line, expected) in [
+            ("", "invalid JSON"),
             ("[1]", "one object"),
             (r#"{"string":"x"}"#, "no \"key\""),
             (r#"{"key":"a"}"#, "holds no value"),
@@ -483,7 +488,7 @@ mod tests {
             (r#"{"key":"a","string":"x","expire_at_ms":-1}"#, "milliseconds since 1970"),
         ] {
             let error = Item::parse(line).expect_err(line);
-            assert!(error.contains(told), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How faults are told, here and by `tidewater status`.
+//! Formats injected faults for `tidewater faults` and `tidewater status`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::render;
 use crate::wire::fault::{FaultStatus, NetworkFault, PeerFault};
 
-/// One line for each fault that is on, to stand behind the node's name: `is cut off from n2 (18.2 s left)`.
+/// Returns one line per active fault. Each line follows the node's name: `is cut off from n2 (18.2 s left)`.
 pub fn lines(faults: &FaultStatus) -> Vec<String> {
     let mut lines = Vec::new();
     for fault in &faults.network {
@@ -22,7 +22,7 @@ pub fn lines(faults: &FaultStatus) -> Vec<String> {
             NetworkFault::CutOut if other(NetworkFault::CutIn) => format!("is cut off from {name} ({left})"),
             NetworkFault::CutIn if other(NetworkFault::CutOut) => continue,
             NetworkFault::CutOut => format!("does not reach {name} ({left})"),
-            NetworkFault::CutIn => format!("hears nothing from {name} ({left})"),
+            NetworkFault::CutIn => format!("receives no packets from {name} ({left})"),
             NetworkFault::Loss { ppm } => format!("loses {} of its packets to {name} ({left})", share(ppm)),
             NetworkFault::Duplicate { ppm } => format!("sends {} of its packets to {name} twice ({left})", share(ppm)),
             NetworkFault::Delay { us } => format!("sends to {name} {} late ({left})", micros(us)),
@@ -35,7 +35,7 @@ pub fn lines(faults: &FaultStatus) -> Vec<String> {
     lines
 }
 
-/// What has been done to packets; `None`: nothing.
+/// Summarises how many packets the faults have affected; `None` if they have affected none.
 pub fn counts(faults: &FaultStatus) -> Option<String> {
     let counts = &faults.counts;
     let all = [
@@ -43,16 +43,17 @@ pub fn counts(faults: &FaultStatus) -> Option<String> {
         (counts.lost, "lost"),
         (counts.duplicated, "sent twice"),
         (counts.delayed, "delayed"),
-        (counts.overflowed, "lost for lack of room"),
+        (counts.overflowed, "dropped by a full queue"),
     ];
-    let told: Vec<String> = all
+    let parts: Vec<String> = all
         .into_iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| format!("{} {what}", render::count(count)))
         .collect();
-    (!told.is_empty()).then(|| format!("packets so far: {}", told.join(", ")))
+    (!parts.is_empty()).then(|| format!("packets so far: {}", parts.join(", ")))
 }
 
+/// Formats a node's active faults and packet counts as JSON.
 pub fn json(faults: &FaultStatus) -> Value {
     let network = |fault: &PeerFault| {
         let (kind, size) = match fault.fault {
@@ -76,12 +77,12 @@ pub fn json(faults: &FaultStatus) -> Value {
     })
 }
 
-/// `5 %`, `0.1 %`.
+/// Formats parts per million as a percentage: `5 %`, `0.1 %`.
 pub fn share(ppm: u32) -> String {
     format!("{} %", f64::from(ppm) / 10_000.0)
 }
 
-/// `1 h 00 m ahead`, `right`.
+/// Formats a clock offset in milliseconds: `1 h 00 m ahead`, or `right` for zero.
 pub fn offset(ms: i64) -> String {
     let time = render::duration(Duration::from_millis(ms.unsigned_abs()));
     match ms {
@@ -106,7 +107,7 @@ mod tests {
     use crate::wire::fault::ClockFault;
 
     #[test]
-    fn every_fault_has_its_line_and_both_ways_of_a_cut_share_one() {
+    fn each_fault_has_a_line_and_a_two_way_cut_has_one() {
         let fault =
             |name: &str, fault, left_ms| PeerFault { peer: NodeId::from_name(name), name: name.into(), fault, left_ms };
         let faults = FaultStatus {
@@ -132,7 +133,7 @@ mod tests {
                 "sends 5 % of its packets to n3 twice (until it is healed)",
                 "sends to n3 20.0 ms late (until it is healed)",
                 "sends to n3 out of order, up to 500 us late (until it is healed)",
-                "hears nothing from n4 (until it is healed)",
+                "receives no packets from n4 (until it is healed)",
                 "has its clock 1 m 30 s behind (1.5 s left)",
             ]
         );

@@ -1,4 +1,4 @@
-//! What there is to read: files by their paths, lines with a bound.
+//! Import input: directory traversal, keys for files, and a length-limited line reader.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -7,18 +7,20 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
-use crate::cli::CliError;
+use crate::admin::CliError;
 
-/// How a journal is named that nobody has given a name.
+/// The file name prefix of default journals.
 pub const JOURNAL_NAME: &str = ".tidewater-import-";
-/// A line of NDJSON: the largest value that nodes can be set to take (128 MiB), of which JSON may make six times as much, with room to spare.
+/// The maximum length of one record. It allows for the largest configurable value (128 MiB) growing sixfold through
+/// JSON escaping.
 pub const LINE_BYTES_MAX: u64 = 1 << 30;
 
 pub fn is_ndjson(path: &Path) -> bool {
     path.as_os_str() == "-" || path.extension().is_some_and(|extension| extension == "ndjson")
 }
 
-/// Does a path give lines that name their keys, and not files that are named by it? `Usage`: it is neither.
+/// Returns true if `path` is read as records, or false if it is a file or directory stored as values. Returns a usage
+/// error for a missing path or a special file.
 pub fn has_lines(path: &Path) -> Result<bool, CliError> {
     if path.as_os_str() == "-" {
         return Ok(true);
@@ -27,20 +29,21 @@ pub fn has_lines(path: &Path) -> Result<bool, CliError> {
     let metadata = std::fs::metadata(path).map_err(wrong)?;
     if !metadata.is_file() && !metadata.is_dir() {
         return Err(CliError::usage(format!(
-            "{} is neither a file nor a folder: pipe what it gives into `tidewater import -`, which reads NDJSON",
+            "{} is neither a file nor a folder: pipe its contents into `tidewater import -`, which reads NDJSON",
             path.display()
         )));
     }
     Ok(metadata.is_file() && is_ndjson(path))
 }
 
-/// Every file at or below a path, in order of their names. Symbolic links below it are passed by.
+/// Iterates over every file at or below `path`, in name order. Symbolic links below `path` are skipped, so the
+/// traversal cannot loop.
 pub fn walk(path: PathBuf) -> impl Iterator<Item = Result<PathBuf, (PathBuf, io::Error)>> {
     let mut first = true;
     let mut waiting = vec![path];
     std::iter::from_fn(move || {
         while let Some(path) = waiting.pop() {
-            // What was named on the command line may be a link; what is found on the way may not.
+            // Only the root, which the user named, is followed if it is a symbolic link.
             let metadata = if first { std::fs::metadata(&path) } else { std::fs::symlink_metadata(&path) };
             first = false;
             let metadata = match metadata {
@@ -67,8 +70,8 @@ pub fn walk(path: PathBuf) -> impl Iterator<Item = Result<PathBuf, (PathBuf, io:
     })
 }
 
-/// The files that are to be brought in of a path: all but journals, or an import would bring in its own while it writes there. `journal`: the
-/// one that was named.
+/// Like [`walk`], but skips default journals and the explicit `journal`, so that an import does not store its own
+/// journal.
 pub fn files(path: &Path, journal: Option<&Path>) -> impl Iterator<Item = Result<PathBuf, (PathBuf, io::Error)>> {
     let journal = journal.and_then(|journal| std::fs::canonicalize(journal).ok());
     walk(path.to_owned()).filter(move |found| !found.as_ref().is_ok_and(|file| is_journal(file, journal.as_deref())))
@@ -81,7 +84,7 @@ fn is_journal(file: &Path, named: Option<&Path>) -> bool {
     name.as_bytes().starts_with(JOURNAL_NAME.as_bytes()) || named.is_some_and(is_named)
 }
 
-/// The key of a file: its path as typed, without a leading `./`.
+/// The key under which a file is stored: `prefix` followed by the path as given, without a leading `./`.
 pub fn key_of(prefix: &str, path: &Path) -> Bytes {
     let path = path.as_os_str().as_bytes();
     let mut bare = path;
@@ -91,14 +94,15 @@ pub fn key_of(prefix: &str, path: &Path) -> Bytes {
     Bytes::from([prefix.as_bytes(), bare].concat())
 }
 
+/// The result of [`read_line`].
 pub enum Line {
     Text(Vec<u8>),
-    /// It was read past; this many bytes.
+    /// The line exceeded the limit and was skipped; the value is its length in bytes.
     TooLong(u64),
     End,
 }
 
-/// The next line, without its end. Never holds more than `bytes_max`.
+/// Reads the next line without its `\n`, buffering at most `bytes_max` bytes.
 pub async fn read_line(reader: &mut (impl AsyncBufRead + Unpin), bytes_max: u64) -> io::Result<Line> {
     let mut line = Vec::new();
     let mut bytes = 0_u64;
@@ -118,7 +122,7 @@ pub async fn read_line(reader: &mut (impl AsyncBufRead + Unpin), bytes_max: u64)
         if over {
             return Ok(if bytes <= bytes_max { Line::Text(line) } else { Line::TooLong(bytes) });
         }
-        // An empty line at the very end of the input is still a line that was begun.
+        // A non-zero count marks the line as started, so that end of input returns the line instead of `End`.
         bytes = bytes.max(1);
     }
 }
@@ -130,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_walk_is_in_order_and_passes_links_by() {
+    fn walk_is_sorted_and_skips_symlinks() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
         std::fs::create_dir_all(at("b/c")).expect("made");
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn journals_are_not_brought_in() {
+    fn journals_are_not_imported() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
         std::fs::create_dir(at("other")).expect("made");

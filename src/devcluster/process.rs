@@ -1,39 +1,39 @@
-//! Node processes on this machine: who they are, whether they live, and how they are told to stop.
+//! Identifies, monitors and signals node processes on the local machine.
 //!
-//! A node that has opened its doors keeps `node.pid` in its data folder: its process id and the moment, in the kernel's ticks,
-//! at which that process began. Ids are used again, pairs are not: a signal goes to a process only when both agree.
+//! A node that has opened its listeners keeps `node.pid` in its data directory, containing its PID and its start time
+//! in kernel ticks. The kernel reuses PIDs, so a signal is sent only if both values match.
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// A process that is not mistaken for a later one with the same id.
+/// A PID together with the process's start time, which distinguishes it from a later process with the same PID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId {
     pub pid: u32,
-    /// When it began, in ticks since the machine did.
+    /// The process's start time, in clock ticks since boot.
     pub started: u64,
 }
 
-/// What a process is told.
+/// A signal that stops a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// Stop in order.
+    /// SIGTERM: shut down gracefully.
     Terminate,
-    /// Be gone.
+    /// SIGKILL: exit immediately.
     Kill,
 }
 
 impl ProcessId {
-    /// This very process.
+    /// The identity of the current process; `None` if `/proc` cannot be read.
     pub fn own() -> Option<Self> {
         Self::of(std::process::id())
     }
 
-    /// The process that has this id now; `None` when there is none, or only its remains.
+    /// The identity of the process that currently has this PID; `None` if there is no such process or it is a zombie.
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The second field is the program's name in parentheses and may hold anything; the last ')' ends it.
+        // The second field is the program name in parentheses and may contain any character; the last ')' ends it.
         let (_, rest) = stat.rsplit_once(") ")?;
         let mut fields = rest.split(' ');
         let state = fields.next()?;
@@ -45,7 +45,7 @@ impl ProcessId {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Tells it; nothing happens when it is gone.
+    /// Sends the signal. Does nothing if the process has already exited.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         if !self.is_alive() {
             return Ok(());
@@ -55,7 +55,8 @@ impl ProcessId {
             Signal::Kill => libc::SIGKILL,
         };
         let Ok(pid) = libc::pid_t::try_from(self.pid) else { return Ok(()) };
-        // SAFETY: kill takes two integers and touches no memory of ours. `pid` is positive: it names one process, no group.
+        // SAFETY: kill takes two integers and accesses no memory. `pid` is positive, so it names one process, not a
+        // group.
         if unsafe { libc::kill(pid, number) } == 0 {
             return Ok(());
         }
@@ -66,7 +67,7 @@ impl ProcessId {
     }
 }
 
-/// The file that says "I am open", for as long as this lives.
+/// The `node.pid` file that marks a node as ready to serve. The file is removed when this value is dropped.
 #[derive(Debug)]
 pub struct ReadyFile {
     path: PathBuf,
@@ -77,18 +78,19 @@ impl ReadyFile {
         data.join("node.pid")
     }
 
-    /// Says it. Only a node that holds the lock of its data folder may.
+    /// Marks the current process as the ready node of the data directory `data`. The caller must hold that directory's
+    /// lock.
     pub fn write(data: &Path) -> io::Result<Self> {
         let own = ProcessId::own().ok_or_else(|| io::Error::other("this process is not in /proc"))?;
         let path = Self::path(data);
-        // Renamed into place, so that nobody reads half a number.
+        // The rename is atomic, so readers never see a partial file.
         let new = data.join("node.pid.new");
         fs::write(&new, format!("{} {}\n", own.pid, own.started))?;
         fs::rename(&new, &path)?;
         Ok(Self { path })
     }
 
-    /// The node that is open on this data folder, if one is.
+    /// Returns the live process named by the ready file in the data directory `data`, if there is one.
     pub fn read(data: &Path) -> Option<ProcessId> {
         let text = fs::read_to_string(Self::path(data)).ok()?;
         let (pid, started) = text.trim_end().split_once(' ')?;
@@ -99,35 +101,13 @@ impl ReadyFile {
 
 impl Drop for ReadyFile {
     fn drop(&mut self) {
-        // Left behind it does no harm: nobody believes a dead process.
+        // A leftover file is harmless, because `read` ignores dead processes.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// A lock on a folder that ends with the process that holds it.
-#[derive(Debug)]
-pub struct FolderLock {
-    _file: fs::File,
-}
-
-impl FolderLock {
-    /// `None`: somebody else holds it. A file that is not there is made, and is for its owner alone: some come to hold data.
-    pub fn take(path: &Path) -> io::Result<Option<Self>> {
-        use std::os::fd::AsRawFd;
-        use std::os::unix::fs::OpenOptionsExt;
-        let file = fs::OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
-        // SAFETY: the descriptor is open for as long as `file`; flock touches no memory of ours.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-            return Ok(Some(Self { _file: file }));
-        }
-        match io::Error::last_os_error() {
-            error if error.raw_os_error() == Some(libc::EWOULDBLOCK) => Ok(None),
-            error => Err(error),
-        }
-    }
-}
-
-/// The last lines of a text file, however long it is; empty when it cannot be read.
+/// Returns up to `count` last lines of a file, reading at most its final 16 KiB. Returns no lines if the file cannot be
+/// read.
 pub fn last_lines(path: &Path, count: usize) -> Vec<String> {
     const TAIL_BYTES: u64 = 16 << 10;
     let read = || -> io::Result<String> {
@@ -148,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_by_its_beginning_too() {
+    fn process_identity_includes_the_start_time() {
         let own = ProcessId::own().expect("this process lives");
         assert!(own.is_alive());
         let other = ProcessId { started: own.started + 1, ..own };
@@ -157,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_was_killed_is_not_alive_though_unburied() {
+    fn zombie_is_not_alive() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("sleep runs");
         let process = ProcessId::of(child.id()).expect("it lives");
         process.signal(Signal::Kill).expect("it can be killed");
@@ -172,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_file_speaks_for_a_living_process_only() {
+    fn ready_file_requires_a_live_process() {
         let folder = tempfile::tempdir().expect("a folder");
         assert_eq!(ReadyFile::read(folder.path()), None);
         let ready = ReadyFile::write(folder.path()).expect("written");
@@ -186,17 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_locked_once() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("lock");
-        let held = FolderLock::take(&path).expect("no error").expect("it is free");
-        assert!(FolderLock::take(&path).expect("no error").is_none());
-        drop(held);
-        assert!(FolderLock::take(&path).expect("no error").is_some());
-    }
-
-    #[test]
-    fn the_tail_of_a_file_is_told() {
+    fn last_lines_returns_the_tail() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("log");
         assert!(last_lines(&path, 3).is_empty());

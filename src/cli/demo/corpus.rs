@@ -1,22 +1,23 @@
-//! The demo's material: text files of this machine, and the words that each speaks most of.
+//! The demo's input: text files found on this machine, each with its most frequent words.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::CliError;
-use super::import::sources::walk;
+use crate::cli::CliError;
+use crate::transfer::import::sources::walk;
 
 const FILE_BYTES_MAX: u64 = 256 << 10;
-/// All texts are held in memory, to be compared with.
+/// The size limit of the corpus, which stays in memory for the final comparison.
 const ALL_BYTES_MAX: u64 = 128 << 20;
 const ENDINGS: [&str; 5] = ["rs", "md", "toml", "txt", "c"];
-/// Words counted and indexed per file.
+/// The number of most frequent words that are counted and indexed for each file.
 const WORDS_PER_FILE: usize = 12;
 const LETTERS: std::ops::RangeInclusive<usize> = 4..=24;
 
-/// One file: its name below the folder it was found in, what it says, and its most frequent words with how often they occur.
+/// One file of the demo's corpus: its path relative to `root`, its content, and its most frequent words with their
+/// counts.
 #[derive(Clone, Debug)]
 pub struct Text {
     pub root: PathBuf,
@@ -25,7 +26,8 @@ pub struct Text {
     pub words: Vec<(String, i64)>,
 }
 
-/// At most `most` texts from the folders named, or from the sources that cargo has fetched, or from this project's own.
+/// Loads at most `most` text files from the paths in `from`. If `from` is empty, uses the sources in the Cargo registry
+/// or, failing that, `./src`.
 pub fn collect(from: &[PathBuf], most: usize) -> Result<Vec<Text>, CliError> {
     let candidates: Vec<PathBuf> = match from {
         [] => cargo_sources().into_iter().chain([PathBuf::from("src")]).collect(),
@@ -36,7 +38,9 @@ pub fn collect(from: &[PathBuf], most: usize) -> Result<Vec<Text>, CliError> {
             }
             let found = texts(named, most);
             if found.is_empty() {
-                return Err(CliError::usage("no text files were found where --from says: name a folder that has some"));
+                return Err(CliError::usage(
+                    "no text files were found under --from: name a folder with .rs, .md, .toml, .txt or .c files",
+                ));
             }
             return Ok(found);
         }
@@ -50,7 +54,7 @@ pub fn collect(from: &[PathBuf], most: usize) -> Result<Vec<Text>, CliError> {
     Err(CliError::usage("no text files were found in cargo's registry or in ./src: name a folder with --from PATH"))
 }
 
-/// Where the texts come from, for people.
+/// The root directory of the first file, for display.
 pub fn source_of(texts: &[Text]) -> &Path {
     texts.first().map_or(Path::new("."), |text| &text.root)
 }
@@ -70,7 +74,7 @@ fn texts(roots: &[PathBuf], most: usize) -> Vec<Text> {
             }
         }
     }
-    // Evenly over all that was found, so that many crates take part.
+    // Sample the files evenly, so that many crates are represented.
     let wanted = found.len().min(most.max(1));
     let mut texts = Vec::with_capacity(wanted);
     let mut bytes = 0;
@@ -86,7 +90,7 @@ fn texts(roots: &[PathBuf], most: usize) -> Vec<Text> {
         let name = name.to_string_lossy().into_owned();
         texts.push(Text { root: root.clone(), name, content: Bytes::from(content), words });
     }
-    // Two roots may hold a file of the same name, which is one key.
+    // Files with the same relative name under different roots would map to the same key.
     texts.sort_by(|left, right| left.name.cmp(&right.name));
     texts.dedup_by(|left, right| left.name == right.name);
     texts
@@ -98,7 +102,7 @@ fn is_text(file: &Path) -> bool {
     ending.is_some_and(|ending| ENDINGS.contains(&ending)) && file.metadata().is_ok_and(|metadata| fits(metadata.len()))
 }
 
-/// The most frequent words, most frequent first; equals by alphabet.
+/// Returns the most frequent words with their counts, in descending order of count and then alphabetically.
 fn frequent_words(text: &str) -> Vec<(String, i64)> {
     let mut counts: BTreeMap<String, i64> = BTreeMap::new();
     for word in text.split(|letter: char| !letter.is_ascii_alphabetic()) {

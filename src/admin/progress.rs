@@ -1,5 +1,4 @@
-//! How far a long verb has come: a bar on a terminal, now and then a plain line where nobody watches, nothing when asked to be quiet.
-//! Always on the standard error.
+//! Progress reporting on standard error: a bar on a terminal, otherwise a plain line every few seconds.
 
 use std::io::IsTerminal;
 use std::sync::Mutex;
@@ -9,97 +8,98 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::Instant;
 
-use super::render;
+use super::format;
 use crate::net::entropy;
 
-/// How often a plain line is printed.
+/// The interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-/// Counts items and bytes and shows them.
+/// Thread-safe item and byte counters with a progress display.
 pub struct Progress {
     label: &'static str,
-    /// What an item is called, in the plural.
+    /// The plural noun for the counted items, such as "keys".
     noun: &'static str,
-    look: Look,
+    mode: Mode,
     items: AtomicU64,
     bytes: AtomicU64,
     total: Option<AtomicU64>,
     began: Instant,
-    spoke: Mutex<Instant>,
+    last_line: Mutex<Instant>,
 }
 
-enum Look {
+enum Mode {
     Bar(ProgressBar),
     Lines,
     Nothing,
 }
 
 impl Progress {
-    /// `total`: items to come, where that is known.
+    /// Starts a display. `total` is the expected number of items, if known; `quiet` hides the progress but not
+    /// messages.
     pub fn new(label: &'static str, noun: &'static str, total: Option<u64>, quiet: bool) -> Self {
-        let look = if quiet {
-            Look::Nothing
+        let mode = if quiet {
+            Mode::Nothing
         } else if std::io::stderr().is_terminal() {
-            Look::Bar(bar(label, total))
+            Mode::Bar(bar(label, total))
         } else {
-            Look::Lines
+            Mode::Lines
         };
         let began = entropy::instant();
         Self {
             label,
             noun,
-            look,
+            mode,
             items: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             total: total.map(AtomicU64::new),
             began,
-            spoke: Mutex::new(began),
+            last_line: Mutex::new(began),
         }
     }
 
-    /// One more item of so many bytes.
+    /// Counts one finished item of `bytes` bytes.
     pub fn advance(&self, bytes: u64) {
         let items = self.items.fetch_add(1, Ordering::Relaxed) + 1;
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        match &self.look {
-            Look::Bar(bar) => {
+        match &self.mode {
+            Mode::Bar(bar) => {
                 bar.set_position(items);
                 if items.is_multiple_of(16) {
                     bar.set_message(self.rate());
                 }
             }
-            Look::Lines => {
+            Mode::Lines => {
                 let now = entropy::instant();
-                let Ok(mut spoke) = self.spoke.try_lock() else { return };
-                if now - *spoke >= LINE_EVERY {
-                    *spoke = now;
+                let Ok(mut last_line) = self.last_line.try_lock() else { return };
+                if now - *last_line >= LINE_EVERY {
+                    *last_line = now;
                     eprintln!("{}: {}", self.label, self.line());
                 }
             }
-            Look::Nothing => {}
+            Mode::Nothing => {}
         }
     }
 
-    /// It turned out to be another number of items, where one was known.
+    /// Updates the expected number of items. Plain progress lines show it only if `new` was given a total.
     pub fn set_total(&self, items: u64) {
         if let Some(total) = &self.total {
             total.store(items, Ordering::Relaxed);
         }
-        if let Look::Bar(bar) = &self.look {
+        if let Mode::Bar(bar) = &self.mode {
             bar.set_length(items);
         }
     }
 
-    /// Prints a line without disturbing the bar.
+    /// Prints a line to standard error without corrupting the bar.
     pub fn say(&self, line: &str) {
         self.suspend(|| eprintln!("{line}"));
     }
 
-    /// Lets something else print while the bar is away.
+    /// Hides the bar while `print` runs.
     pub fn suspend(&self, print: impl FnOnce()) {
-        match &self.look {
-            Look::Bar(bar) => bar.suspend(print),
-            Look::Lines | Look::Nothing => print(),
+        match &self.mode {
+            Mode::Bar(bar) => bar.suspend(print),
+            Mode::Lines | Mode::Nothing => print(),
         }
     }
 
@@ -115,30 +115,30 @@ impl Progress {
         entropy::instant() - self.began
     }
 
-    /// Takes the bar away. What was counted is still there.
+    /// Removes the bar. The counters remain readable.
     pub fn finish(&self) {
-        if let Look::Bar(bar) = &self.look {
+        if let Mode::Bar(bar) = &self.mode {
             bar.finish_and_clear();
         }
     }
 
     fn line(&self) -> String {
         let of = match &self.total {
-            Some(total) => format!(" of {}", render::count(total.load(Ordering::Relaxed))),
+            Some(total) => format!(" of {}", format::count(total.load(Ordering::Relaxed))),
             None => String::new(),
         };
-        format!("{}{of} {}, {}", render::count(self.items()), self.noun, self.rate())
+        format!("{}{of} {}, {}", format::count(self.items()), self.noun, self.rate())
     }
 
-    /// `123 files/s, 4.5 MiB/s`
+    /// The average throughput so far, such as `123 files/s, 4.5 MiB/s`.
     pub fn rate(&self) -> String {
         let seconds = self.elapsed().as_secs_f64().max(1e-3);
         let items = (self.items() as f64 / seconds).round() as u64;
         match self.bytes() {
-            0 => format!("{} {}/s", render::count(items), self.noun),
+            0 => format!("{} {}/s", format::count(items), self.noun),
             bytes => {
                 let bytes = (bytes as f64 / seconds) as u64;
-                format!("{} {}/s, {}/s", render::count(items), self.noun, render::bytes(bytes))
+                format!("{} {}/s, {}/s", format::count(items), self.noun, format::bytes(bytes))
             }
         }
     }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_told() {
+    fn progress_line_shows_the_counts() {
         let progress = Progress::new("import", "files", Some(1_500), true);
         progress.advance(10);
         progress.advance(20);

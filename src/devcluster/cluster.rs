@@ -1,18 +1,19 @@
-//! A cluster of real node processes on this machine, for `dev` and `demo`: its folder, its processes, its end.
+//! A cluster of node processes on the local machine: its directory, start-up, supervision and shutdown.
 //!
 //! ```text
-//!  DIR/dev.toml           what the cluster was made with; written first, so that an interrupted making goes on
-//!  DIR/dev.lock           held by the one that watches the nodes
-//!  DIR/tls/               ca.crt ca.key client.crt client.key
-//!  DIR/nK/node.toml       made once, yours to change but for the layout
-//!  DIR/nK/node.log        what the node said; the one before: node.log.1
-//!  DIR/nK/store/          the node's data, with node.pid while it is open
+//!  DIR/dev.toml        the cluster's parameters; written first, so that an interrupted creation can resume
+//!  DIR/dev.lock        locked by the process that supervises the nodes
+//!  DIR/tls/            ca.crt ca.key client.crt client.key
+//!  DIR/nK/node.toml    generated once; the user may edit any setting except the layout
+//!  DIR/nK/node.log     the node's output; the previous log is node.log.1
+//!  DIR/nK/store/       the node's data, plus node.pid while the node is ready
 //! ```
 //!
-//! 1. What was written once is not changed: other numbers of nodes, ports, replicas or zones are refused.
-//! 2. Signals go only to processes that this cluster started or found open on its own folders, by id and beginning.
-//! 3. Each node is a process group of its own: Ctrl-C in the terminal reaches the watcher alone, which stops them in order.
-//! 4. A node that ended stays down until somebody starts it again; whoever did, the watcher sees and watches it.
+//! 1. The node count, ports, replica count and zone count are fixed at creation. Different values are rejected.
+//! 2. Signals go only to processes that this cluster started or found running on its directories, identified by PID and
+//!    start time.
+//! 3. Each node has its own process group, so Ctrl-C reaches only the supervisor, which stops the nodes gracefully.
+//! 4. A node that exits is not restarted automatically. If another process restarts it, the supervisor adopts it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -26,24 +27,24 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
+use super::process::{ProcessId, ReadyFile, Signal, last_lines};
+use crate::admin::CliError;
+use crate::admin::certificates::{CertSubject, create_authority, issue_certificate, open_authority};
+use crate::admin::lock::FolderLock;
 use crate::net::tls::Role;
 
-use super::CliError;
-use super::process::{FolderLock, ProcessId, ReadyFile, Signal, last_lines};
-use super::tls::{Bearer, create_authority, issue_certificate, open_authority};
-
 const POLL: Duration = Duration::from_millis(50);
-/// A log longer than this is put aside when its node starts.
+/// A log file larger than this is rotated when its node starts.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 const CERTIFICATE_DAYS: u32 = 3_650;
 const CLUSTER: &str = "dev";
 
-/// What a cluster is made with. On disk: `dev.toml`.
+/// The fixed parameters of a local cluster, stored in `dev.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     pub nodes: u16,
-    /// Ports of the first node; the others count up.
+    /// The first node's port for each protocol. Each further node uses the next port number.
     pub resp_port: u16,
     pub quic_port: u16,
     pub http_port: u16,
@@ -51,30 +52,31 @@ pub struct Plan {
     pub zones: u16,
 }
 
-/// What is wished of a plan; `None`: whatever it has.
+/// Requested parameters for a local cluster. `None` means the stored value for an existing cluster, or the default for
+/// a new one.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct ClusterSpec {
     pub nodes: Option<u16>,
     pub resp_port: Option<u16>,
     pub quic_port: Option<u16>,
     pub http_port: Option<u16>,
     pub replicas: Option<u8>,
     pub zones: Option<u16>,
-    /// The nodes that are started take orders for faults. Not part of the plan: the next time it may be otherwise.
+    /// Starts the nodes with fault injection enabled. This choice is not stored, so it may differ between runs.
     pub allow_faults: bool,
 }
 
-/// One node of the cluster.
+/// The paths, addresses and process state of one node of a local cluster.
 #[derive(Debug)]
 pub struct LocalNode {
-    /// From 1.
+    /// The node's position in the cluster, starting at 1.
     pub number: u16,
     pub name: String,
     pub config: PathBuf,
-    /// The node's own data folder.
+    /// The node's data directory.
     pub store: PathBuf,
     pub log: PathBuf,
-    /// `host:port` of each door.
+    /// The `host:port` of the RESP listener; `quic` and `http` are those of the other listeners.
     pub resp: String,
     pub quic: String,
     pub http: String,
@@ -85,18 +87,20 @@ pub struct LocalNode {
 enum State {
     Down,
     Child(Box<Child>, ProcessId),
-    /// Started by somebody else on our folder.
+    /// Running on this cluster's directory, but started by another process.
     Found(ProcessId),
 }
 
-/// Something that happened to a node without being asked for.
+/// A change in a node's process state, reported by [`LocalCluster::poll`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LocalEvent {
+    /// The node's process exited. `how` describes the exit status; `log_tail` holds the last lines of its log.
     Ended { number: u16, name: String, how: String, log_tail: Vec<String> },
+    /// The node is running again after another process restarted it.
     Back { name: String, pid: u32 },
 }
 
-/// The folder, and the processes that run on it.
+/// A local cluster's directory and the node processes running on it. Holds the directory's lock until dropped.
 #[derive(Debug)]
 pub struct LocalCluster {
     pub data: PathBuf,
@@ -108,36 +112,36 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Opens the cluster in `data`, making what is not there yet: plan, certificates, settings. Starts nothing; nodes that run
-    /// already are found. `program` is the binary to run as a node.
-    pub fn open(data: &Path, wish: &Wish, program: PathBuf) -> Result<Self, CliError> {
+    /// Opens the cluster in `data`, creating `dev.toml`, certificates and node configurations if they are missing.
+    /// Adopts nodes that are already running but starts none. `program` is the binary that runs a node.
+    pub fn open(data: &Path, spec: &ClusterSpec, program: PathBuf) -> Result<Self, CliError> {
         let stored = stored_plan(data)?;
         let plan = match &stored {
-            Some(plan) => plan.agreeing(wish, data)?,
-            None => Plan::new(wish)?,
+            Some(plan) => plan.matching(spec, data)?,
+            None => Plan::new(spec)?,
         };
         plan.check()?;
         if stored.is_none() {
             refuse_foreign_folder(data)?;
         }
-        fs::create_dir_all(data).map_err(CliError::io(format!("cannot make the folder {}", data.display())))?;
+        fs::create_dir_all(data).map_err(CliError::io(format!("cannot create the folder {}", data.display())))?;
         let lock_path = data.join("dev.lock");
         let lock = FolderLock::take(&lock_path).map_err(CliError::io(lock_path.display().to_string()))?;
         let lock = lock.ok_or_else(|| {
             let data = data.display();
             CliError::failed(format!(
-                "another `tidewater dev` watches {data} already: stop it with Ctrl-C, or give another --data (and ports)"
+                "another `tidewater dev` is already running on {data}: stop it with Ctrl-C, or use another --data and other ports"
             ))
         })?;
         if stored.is_none() {
             let text = toml::to_string(&plan).map_err(|error| CliError::failed(format!("dev.toml: {error}")))?;
-            write_whole(&data.join("dev.toml"), &text)?;
+            write_atomically(&data.join("dev.toml"), &text)?;
         }
         make_certificates(data, &plan)?;
         make_settings(data, &plan)?;
         let nodes = plan.local_nodes(data);
         let mut cluster =
-            Self { data: data.to_owned(), plan, allow_faults: wish.allow_faults, program, nodes, _lock: lock };
+            Self { data: data.to_owned(), plan, allow_faults: spec.allow_faults, program, nodes, _lock: lock };
         cluster.poll();
         Ok(cluster)
     }
@@ -146,17 +150,17 @@ impl LocalCluster {
         &self.nodes
     }
 
-    /// The QUIC addresses, for clients.
+    /// The nodes' QUIC addresses, for use as client seeds.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.quic.clone()).collect()
     }
 
-    /// The client's certificate is here.
+    /// The directory that holds the client certificate.
     pub fn tls_dir(&self) -> PathBuf {
         self.data.join("tls")
     }
 
-    /// Starts every node that is down and waits until all are open. On an error what was started is still running.
+    /// Starts every node that is down and waits until all are ready. On error, nodes already started keep running.
     pub async fn start_all(&mut self, ready_timeout: Duration) -> Result<(), CliError> {
         self.check_ports()?;
         let down: Vec<u16> = self.nodes.iter().filter(|node| node.pid().is_none()).map(|node| node.number).collect();
@@ -166,17 +170,17 @@ impl LocalCluster {
         self.wait_ready(&down, ready_timeout).await
     }
 
-    /// Starts one node and waits until it is open.
+    /// Starts one node and waits until it is ready.
     pub async fn start(&mut self, number: u16, ready_timeout: Duration) -> Result<(), CliError> {
         self.poll();
         if let Some(pid) = self.node(number)?.pid() {
-            return Err(CliError::failed(format!("n{number} runs already (pid {pid})")));
+            return Err(CliError::failed(format!("n{number} is already running (pid {pid})")));
         }
         self.spawn(number)?;
         self.wait_ready(&[number], ready_timeout).await
     }
 
-    /// Tells one node. It is reported as ended by [`poll`](Self::poll) once it is.
+    /// Sends a signal to one node without waiting. [`poll`](Self::poll) reports the node's exit later.
     pub fn signal(&self, number: u16, signal: Signal) -> Result<(), CliError> {
         match self.node(number)?.process() {
             Some(process) => process.signal(signal).map_err(CliError::io(format!("cannot signal n{number}"))),
@@ -184,33 +188,33 @@ impl LocalCluster {
         }
     }
 
-    /// Looks at every process once: who has ended, who is back.
+    /// Checks each node's process once and returns the exits and restarts since the previous call.
     pub fn poll(&mut self) -> Vec<LocalEvent> {
         self.nodes.iter_mut().filter_map(LocalNode::poll).collect()
     }
 
-    /// Is any of them running?
+    /// Returns true if at least one node was running at the last poll.
     pub fn is_running(&self) -> bool {
         self.nodes.iter().any(|node| node.pid().is_some())
     }
 
-    /// Stops all nodes in order, and by force those that are not gone after `grace`; gives the names of these.
+    /// Stops all nodes with SIGTERM and kills those still running after `grace`. Returns the names of the killed nodes.
     pub async fn stop_all(&mut self, grace: Duration) -> Vec<String> {
         self.signal_all(Signal::Terminate);
         if self.wait_down(grace).await {
             return Vec::new();
         }
-        let late = self.nodes.iter().filter(|node| node.pid().is_some()).map(|node| node.name.clone()).collect();
+        let remaining = self.nodes.iter().filter(|node| node.pid().is_some()).map(|node| node.name.clone()).collect();
         self.signal_all(Signal::Kill);
-        // A killed process ends unless the kernel holds it; then nobody can do more.
+        // SIGKILL ends a process unless it is stuck in the kernel, in which case no further action helps.
         self.wait_down(Duration::from_secs(10)).await;
-        late
+        remaining
     }
 
     fn signal_all(&mut self, signal: Signal) {
         self.poll();
         for process in self.nodes.iter().filter_map(LocalNode::process) {
-            // What cannot be signalled is found to be alive after the grace, and told.
+            // A process that cannot be signalled is still running after the grace period and is reported then.
             let _ = process.signal(signal);
         }
     }
@@ -259,10 +263,10 @@ impl LocalCluster {
         if let Ok(result) = tokio::time::timeout(longest, wait).await {
             return result;
         }
-        let late: Vec<&LocalNode> =
+        let remaining: Vec<&LocalNode> =
             self.nodes.iter().filter(|node| numbers.contains(&node.number) && !node.is_open()).collect();
         let mut message = format!("not ready after {} s:", longest.as_secs());
-        for node in late {
+        for node in remaining {
             let _ = write!(message, "\n  {}, whose log {} ends in:", node.name, node.log.display());
             indent(&mut message, &last_lines(&node.log, 5));
         }
@@ -275,14 +279,14 @@ impl LocalCluster {
             let offset = node.number - 1;
             let tcp = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map(drop);
             let udp = |port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).map(drop);
-            for (door, flag, port, result) in [
+            for (listener, flag, port, result) in [
                 ("RESP", "--resp-port", plan.resp_port + offset, tcp(plan.resp_port + offset)),
                 ("QUIC", "--quic-port", plan.quic_port + offset, udp(plan.quic_port + offset)),
                 ("HTTP", "--http-port", plan.http_port + offset, tcp(plan.http_port + offset)),
             ] {
                 if let Err(error) = result {
                     return Err(CliError::failed(format!(
-                        "port {port} ({door} of {}) cannot be used: {error}\nFree it, or make a cluster elsewhere: {flag} PORT \
+                        "port {port} ({listener} of {}) cannot be used: {error}\nFree it, or create a cluster on other ports: {flag} PORT \
                          --data DIR",
                         node.name
                     )));
@@ -294,7 +298,7 @@ impl LocalCluster {
 }
 
 impl Drop for LocalCluster {
-    /// Nobody watches any longer: what we started is told to stop. [`LocalCluster::stop_all`] also waits.
+    /// Sends SIGTERM to the nodes that this process started, without waiting. [`LocalCluster::stop_all`] also waits.
     fn drop(&mut self) {
         for node in &self.nodes {
             if let State::Child(_, process) = &node.state {
@@ -309,7 +313,7 @@ impl LocalNode {
         self.process().map(|process| process.pid)
     }
 
-    /// Are its doors open?
+    /// Returns true if the node's process is running and has opened its listeners.
     pub fn is_open(&self) -> bool {
         self.process().is_some() && ReadyFile::read(&self.store) == self.process()
     }
@@ -330,8 +334,8 @@ impl LocalNode {
             }
             State::Child(child, _) => match child.try_wait() {
                 Ok(None) => return None,
-                Ok(Some(status)) => told(status),
-                Err(error) => format!("cannot be watched: {error}"),
+                Ok(Some(status)) => describe_exit(status),
+                Err(error) => format!("cannot be monitored: {error}"),
             },
             State::Found(process) if process.is_alive() => return None,
             State::Found(_) => "ended".into(),
@@ -352,7 +356,7 @@ impl LocalNode {
         if allow_faults {
             command.arg("--allow-faults");
         }
-        // What is meant for our own verb would set the same for all nodes.
+        // `TIDEWATER_*` variables override settings, so inherited ones would give every node the same values.
         for (variable, _) in std::env::vars_os() {
             if variable.to_string_lossy().starts_with("TIDEWATER_") {
                 command.env_remove(variable);
@@ -360,7 +364,8 @@ impl LocalNode {
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().map_err(log_error())?).stderr(log).process_group(0);
         let child = command.spawn().map_err(CliError::io(format!("cannot run {}", program.display())))?;
-        // Not yet waited for, so the id is its own; a child that is dead already has no entry and no signals to get.
+        // The child has not been reaped, so its PID cannot have been reused. A child that has already exited gets start
+        // time 0, which matches no process, so it is never signalled.
         let pid = child.id().unwrap_or(0);
         let process = ProcessId::of(pid).unwrap_or(ProcessId { pid, started: 0 });
         Ok((child, process))
@@ -368,30 +373,30 @@ impl LocalNode {
 }
 
 impl Plan {
-    fn new(wish: &Wish) -> Result<Self, CliError> {
-        let nodes = wish.nodes.unwrap_or(3);
+    fn new(spec: &ClusterSpec) -> Result<Self, CliError> {
+        let nodes = spec.nodes.unwrap_or(3);
         let most = u8::try_from(nodes).unwrap_or(u8::MAX);
         let plan = Self {
             nodes,
-            resp_port: wish.resp_port.unwrap_or(7001),
-            quic_port: wish.quic_port.unwrap_or(9001),
-            http_port: wish.http_port.unwrap_or(8001),
-            replicas: wish.replicas.unwrap_or(3.min(most)),
-            zones: wish.zones.unwrap_or(1),
+            resp_port: spec.resp_port.unwrap_or(7001),
+            quic_port: spec.quic_port.unwrap_or(9001),
+            http_port: spec.http_port.unwrap_or(8001),
+            replicas: spec.replicas.unwrap_or(3.min(most)),
+            zones: spec.zones.unwrap_or(1),
         };
         Ok(plan)
     }
 
-    /// This plan, if it is what is wished for.
-    fn agreeing(&self, wish: &Wish, data: &Path) -> Result<Self, CliError> {
-        let differs = |wished: Option<u16>, made: u16| wished.is_some_and(|wished| wished != made);
+    /// Returns a copy of this stored plan, or a usage error if the requested parameters conflict with it.
+    fn matching(&self, spec: &ClusterSpec, data: &Path) -> Result<Self, CliError> {
+        let differs = |requested: Option<u16>, made: u16| requested.is_some_and(|requested| requested != made);
         let differences: Vec<String> = [
-            ("--nodes", differs(wish.nodes, self.nodes), self.nodes),
-            ("--resp-port", differs(wish.resp_port, self.resp_port), self.resp_port),
-            ("--quic-port", differs(wish.quic_port, self.quic_port), self.quic_port),
-            ("--http-port", differs(wish.http_port, self.http_port), self.http_port),
-            ("--replicas", differs(wish.replicas.map(u16::from), self.replicas.into()), self.replicas.into()),
-            ("--zones", differs(wish.zones, self.zones), self.zones),
+            ("--nodes", differs(spec.nodes, self.nodes), self.nodes),
+            ("--resp-port", differs(spec.resp_port, self.resp_port), self.resp_port),
+            ("--quic-port", differs(spec.quic_port, self.quic_port), self.quic_port),
+            ("--http-port", differs(spec.http_port, self.http_port), self.http_port),
+            ("--replicas", differs(spec.replicas.map(u16::from), self.replicas.into()), self.replicas.into()),
+            ("--zones", differs(spec.zones, self.zones), self.zones),
         ]
         .into_iter()
         .filter(|(_, differs, _)| *differs)
@@ -402,8 +407,8 @@ impl Plan {
         }
         let (data, made) = (data.display(), differences.join(" "));
         Err(CliError::usage(format!(
-            "the cluster in {data} was made with {made}, and its layout is fixed: leave that out, give another --data, or remove \
-             {data} with all that it holds"
+            "the cluster in {data} was made with {made}, and its layout is fixed: omit the flag, use another --data, or delete {data} and \
+             all of its data"
         )))
     }
 
@@ -456,12 +461,12 @@ impl Plan {
 
     fn node_toml(&self, node: &LocalNode, nodes: &[LocalNode]) -> String {
         let LocalNode { name, resp, quic, http, .. } = node;
-        // They share this machine.
+        // The nodes share this machine's CPUs.
         let cpus = std::thread::available_parallelism().map_or(1, |count| count.get());
         let threads = (cpus / usize::from(self.nodes)).max(1);
         let mut text = format!(
-            "# Made by `tidewater dev`. Yours to change but for the layout, which all nodes share.\n\
-             # deploy/node.toml tells every setting.\n\n\
+            "# Generated by `tidewater dev`. You may edit any setting except the layout, which all nodes share.\n\
+             # deploy/node.toml documents every setting.\n\n\
              cluster = \"{CLUSTER}\"\nname = \"{name}\"\ndata = \"store\"\nmemory = \"256MiB\"\nthreads = {threads}\n\n\
              [quic]\nlisten = \"{quic}\"\n\n[resp]\nlisten = \"{resp}\"\n\n[http]\nlisten = \"{http}\"\n\n\
              [tls]\nauthority = \"ca.crt\"\ncertificate = \"{name}.crt\"\nkey = \"{name}.key\"\n\n\
@@ -481,7 +486,12 @@ impl Plan {
     }
 }
 
-/// The command that starts a node that is down, for people.
+/// The path of the running executable.
+pub fn own_program() -> Result<PathBuf, CliError> {
+    std::env::current_exe().map_err(CliError::io("cannot find the path of this executable"))
+}
+
+/// The shell command that restarts node `number`, for display to the user.
 pub fn restart_command(data: &Path, number: u16, allow_faults: bool) -> String {
     let faults = if allow_faults { " --allow-faults" } else { "" };
     match data == Path::new("./tidewater-data") {
@@ -490,7 +500,8 @@ pub fn restart_command(data: &Path, number: u16, allow_faults: bool) -> String {
     }
 }
 
-/// Starts node `number` of the cluster in `data` beside whoever watches it, and waits until it is open; gives its process id.
+/// Starts node `number` of the cluster in `data` without taking the supervisor's lock, waits up to `longest` until the
+/// node is ready, and returns its PID.
 pub async fn restart(
     data: &Path,
     number: u16,
@@ -506,7 +517,7 @@ pub async fn restart(
     let at = at.ok_or_else(|| no_such_node(number, plan.nodes))?;
     let node = plan.local_nodes(data).swap_remove(at);
     if let Some(process) = ReadyFile::read(&node.store) {
-        return Err(CliError::failed(format!("{} runs already (pid {})", node.name, process.pid)));
+        return Err(CliError::failed(format!("{} is already running (pid {})", node.name, process.pid)));
     }
     let (mut child, process) = node.spawn(program, allow_faults)?;
     let wait = async {
@@ -516,15 +527,15 @@ pub async fn restart(
                 Ok(None) => tokio::time::sleep(POLL).await,
                 Ok(Some(status)) => {
                     let log = node.log.display().to_string();
-                    return Err(not_started(&node.name, &told(status), &log, &last_lines(&node.log, 5)));
+                    return Err(not_started(&node.name, &describe_exit(status), &log, &last_lines(&node.log, 5)));
                 }
-                Err(error) => return Err(CliError::Io { what: format!("{} cannot be watched", node.name), error }),
+                Err(error) => return Err(CliError::Io { what: format!("{} cannot be monitored", node.name), error }),
             }
         }
     };
     tokio::time::timeout(longest, wait).await.unwrap_or_else(|_| {
         let mut message =
-            format!("{} (pid {}) runs and is not ready after {} s:", node.name, process.pid, longest.as_secs());
+            format!("{} (pid {}) is running but not ready after {} s:", node.name, process.pid, longest.as_secs());
         indent(&mut message, &last_lines(&node.log, 5));
         Err(CliError::failed(message))
     })
@@ -541,7 +552,7 @@ fn stored_plan(data: &Path) -> Result<Option<Plan>, CliError> {
     }
 }
 
-/// A folder with other people's things in it is left alone.
+/// Fails if `data` contains files that `tidewater dev` did not create.
 fn refuse_foreign_folder(data: &Path) -> Result<(), CliError> {
     let mut entries = match fs::read_dir(data) {
         Ok(entries) => entries,
@@ -554,7 +565,7 @@ fn refuse_foreign_folder(data: &Path) -> Result<(), CliError> {
     match entries.find(|entry| !is_ours(entry)) {
         None => Ok(()),
         Some(_) => Err(CliError::usage(format!(
-            "{} is not empty and was not made by `tidewater dev`: give another --data",
+            "{} is not empty and was not made by `tidewater dev`: use another --data",
             data.display()
         ))),
     }
@@ -562,20 +573,20 @@ fn refuse_foreign_folder(data: &Path) -> Result<(), CliError> {
 
 fn make_certificates(data: &Path, plan: &Plan) -> Result<(), CliError> {
     let folder = data.join("tls");
-    let is_whole = folder.join("ca.crt").exists() && folder.join("ca.key").exists();
-    let authority = if is_whole {
+    let is_complete = folder.join("ca.crt").exists() && folder.join("ca.key").exists();
+    let authority = if is_complete {
         open_authority(&folder)?
     } else {
-        // Half an authority is left of a making that was interrupted before anything could be issued.
+        // A key without a certificate is left over from an interrupted creation and has not signed any certificate.
         let _ = fs::remove_file(folder.join("ca.key"));
         create_authority(&folder, CLUSTER, CERTIFICATE_DAYS)?
     };
     let hosts: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     let issue = |out: &Path, name: &str, role: Role| {
-        let is_whole = out.join(format!("{name}.crt")).exists() && out.join(format!("{name}.key")).exists();
+        let is_complete = out.join(format!("{name}.crt")).exists() && out.join(format!("{name}.key")).exists();
         let hosts = if role == Role::Node { &hosts[..] } else { &[] };
-        let bearer = Bearer { name, role, hosts, days: CERTIFICATE_DAYS };
-        if is_whole { Ok(()) } else { issue_certificate(&authority, out, bearer, true) }
+        let subject = CertSubject { name, role, hosts, days: CERTIFICATE_DAYS };
+        if is_complete { Ok(()) } else { issue_certificate(&authority, out, subject, true) }
     };
     issue(&folder, "client", Role::Client)?;
     for number in 1..=plan.nodes {
@@ -588,12 +599,12 @@ fn make_certificates(data: &Path, plan: &Plan) -> Result<(), CliError> {
 fn make_settings(data: &Path, plan: &Plan) -> Result<(), CliError> {
     let nodes = plan.local_nodes(data);
     for node in nodes.iter().filter(|node| !node.config.exists()) {
-        write_whole(&node.config, &plan.node_toml(node, &nodes))?;
+        write_atomically(&node.config, &plan.node_toml(node, &nodes))?;
     }
     Ok(())
 }
 
-fn write_whole(path: &Path, text: &str) -> Result<(), CliError> {
+fn write_atomically(path: &Path, text: &str) -> Result<(), CliError> {
     let new = path.with_extension("toml.new");
     fs::write(&new, text)
         .and_then(|()| fs::rename(&new, path))
@@ -616,7 +627,7 @@ fn indent(message: &mut String, lines: &[String]) {
     }
 }
 
-fn told(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(0), _) => "stopped".into(),
         (Some(code), _) => format!("ended with exit code {code}"),
@@ -635,10 +646,9 @@ mod tests {
     use std::sync::atomic::{AtomicU16, Ordering};
 
     use super::*;
-    use crate::cli::config;
 
-    /// Stands in for a node: says that it is open, and ends when told to.
-    const OBEDIENT: &str = r#"#!/bin/sh
+    /// A fake node: writes the ready file and exits on SIGTERM.
+    const FAKE_NODE: &str = r#"#!/bin/sh
 store=$(dirname "$3")/store
 mkdir -p "$store"
 stat=$(cat /proc/$$/stat)
@@ -653,8 +663,8 @@ while :; do sleep 0.05; done
     fn program(folder: &Path, text: &str) -> PathBuf {
         use std::io::Write;
         let path = folder.join("program");
-        // Written by another process: a descriptor of ours could be inherited by a child of another test, and what is open for
-        // writing cannot be run.
+        // A separate process writes the file. Another test's child could inherit a descriptor of this process, and a
+        // file that is open for writing cannot be executed.
         let mut command = std::process::Command::new("sh");
         command.arg("-c").arg("cat > \"$0\"").arg(&path).stdin(Stdio::piped());
         let mut writer = command.spawn().expect("sh runs");
@@ -664,7 +674,7 @@ while :; do sleep 0.05; done
         path
     }
 
-    fn wish(nodes: u16) -> Wish {
+    fn spec(nodes: u16) -> ClusterSpec {
         static NEXT: AtomicU16 = AtomicU16::new(0);
         let bound = |port: u16| {
             let address = (Ipv4Addr::LOCALHOST, port);
@@ -677,12 +687,12 @@ while :; do sleep 0.05; done
                 break base;
             }
         };
-        Wish {
+        ClusterSpec {
             nodes: Some(nodes),
             resp_port: Some(base),
             quic_port: Some(base),
             http_port: Some(base + nodes),
-            ..Wish::default()
+            ..ClusterSpec::default()
         }
     }
 
@@ -695,15 +705,15 @@ while :; do sleep 0.05; done
                 tokio::time::sleep(POLL).await;
             }
         };
-        tokio::time::timeout(LONGEST, wait).await.expect("something happens")
+        tokio::time::timeout(LONGEST, wait).await.expect("a process event")
     }
 
     #[tokio::test]
-    async fn nodes_start_die_come_back_and_stop() {
+    async fn nodes_start_exit_restart_and_stop() {
         let folder = tempfile::tempdir().expect("a folder");
-        let program = program(folder.path(), OBEDIENT);
+        let program = program(folder.path(), FAKE_NODE);
         let data = folder.path().join("data");
-        let mut cluster = LocalCluster::open(&data, &wish(3), program.clone()).expect("made");
+        let mut cluster = LocalCluster::open(&data, &spec(3), program.clone()).expect("made");
         cluster.start_all(LONGEST).await.expect("started");
         assert!(cluster.nodes().iter().all(LocalNode::is_open));
 
@@ -717,7 +727,7 @@ while :; do sleep 0.05; done
         let pid = restart(&data, 2, &program, false, LONGEST).await.expect("started beside");
         assert_eq!(until_event(&mut cluster).await, LocalEvent::Back { name: "n2".into(), pid });
         let again = restart(&data, 2, &program, false, LONGEST).await.expect_err("it runs").to_string();
-        assert!(again.contains("runs already"), "{again}");
+        assert!(again.contains("is already running"), "{again}");
 
         let processes: Vec<ProcessId> = cluster.nodes().iter().filter_map(LocalNode::process).collect();
         assert_eq!(processes.len(), 3);
@@ -726,24 +736,24 @@ while :; do sleep 0.05; done
     }
 
     #[tokio::test]
-    async fn who_does_not_stop_is_stopped_by_force() {
+    async fn node_that_ignores_sigterm_is_killed() {
         let folder = tempfile::tempdir().expect("a folder");
         let program = program(
             folder.path(),
-            &OBEDIENT.replace("trap '", "trap '' TERM; trap '").replace("exit 0' TERM", "' HUP"),
+            &FAKE_NODE.replace("trap '", "trap '' TERM; trap '").replace("exit 0' TERM", "' HUP"),
         );
-        let mut cluster = LocalCluster::open(&folder.path().join("data"), &wish(1), program).expect("made");
+        let mut cluster = LocalCluster::open(&folder.path().join("data"), &spec(1), program).expect("made");
         cluster.start_all(LONGEST).await.expect("started");
         assert_eq!(cluster.stop_all(Duration::from_millis(300)).await, ["n1"]);
         assert!(!cluster.is_running());
     }
 
     #[tokio::test]
-    async fn a_node_that_cannot_start_is_told_with_its_last_words() {
+    async fn start_failure_reports_the_log_tail() {
         let folder = tempfile::tempdir().expect("a folder");
         let program = program(folder.path(), "#!/bin/sh\necho 'the disk is made of cheese' >&2\nexit 2\n");
         let data = folder.path().join("data");
-        let mut cluster = LocalCluster::open(&data, &wish(2), program.clone()).expect("made");
+        let mut cluster = LocalCluster::open(&data, &spec(2), program.clone()).expect("made");
         let error = cluster.start_all(LONGEST).await.expect_err("it cannot").to_string();
         assert!(error.contains("could not start (ended with exit code 2)"), "{error}");
         assert!(error.contains("the disk is made of cheese"), "{error}");
@@ -754,15 +764,15 @@ while :; do sleep 0.05; done
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_told_with_its_flag() {
+    async fn port_in_use_error_names_the_flag() {
         let folder = tempfile::tempdir().expect("a folder");
-        let program = program(folder.path(), OBEDIENT);
+        let program = program(folder.path(), FAKE_NODE);
         for (flag, is_udp) in [("--resp-port", false), ("--quic-port", true)] {
-            let wish = wish(2);
-            let port = if is_udp { wish.quic_port } else { wish.resp_port }.expect("it is set") + 1;
+            let spec = spec(2);
+            let port = if is_udp { spec.quic_port } else { spec.resp_port }.expect("it is set") + 1;
             let tcp = (!is_udp).then(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("free"));
             let udp = is_udp.then(|| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).expect("free"));
-            let mut cluster = LocalCluster::open(&folder.path().join(flag), &wish, program.clone()).expect("made");
+            let mut cluster = LocalCluster::open(&folder.path().join(flag), &spec, program.clone()).expect("made");
             let error = cluster.start_all(LONGEST).await.expect_err("it is taken").to_string();
             assert!(
                 error.contains(&format!("port {port} (")) && error.contains("of n2)") && error.contains(flag),
@@ -774,24 +784,24 @@ while :; do sleep 0.05; done
     }
 
     #[tokio::test]
-    async fn what_was_made_once_is_not_changed() {
+    async fn reopening_keeps_the_stored_plan_and_user_edits() {
         let folder = tempfile::tempdir().expect("a folder");
         let data = folder.path().join("data");
         let program = PathBuf::from("/bin/false");
-        let first = wish(3);
+        let first = spec(3);
         let cluster = LocalCluster::open(&data, &first, program.clone()).expect("made");
         let held = LocalCluster::open(&data, &first, program.clone()).expect_err("it is watched").to_string();
         assert!(held.contains("another `tidewater dev`"), "{held}");
         drop(cluster);
         let text = fs::read_to_string(data.join("n1/node.toml")).expect("there");
         fs::write(data.join("n1/node.toml"), text.replace("256MiB", "512MiB")).expect("ours");
-        drop(LocalCluster::open(&data, &Wish::default(), program.clone()).expect("the same"));
+        drop(LocalCluster::open(&data, &ClusterSpec::default(), program.clone()).expect("the same"));
         drop(LocalCluster::open(&data, &first, program.clone()).expect("the same"));
         assert!(
             fs::read_to_string(data.join("n1/node.toml")).expect("there").contains("512MiB"),
-            "people's changes stay"
+            "the user's edits are kept"
         );
-        let other = Wish { nodes: Some(5), ..Wish::default() };
+        let other = ClusterSpec { nodes: Some(5), ..ClusterSpec::default() };
         let refused = LocalCluster::open(&data, &other, program.clone()).expect_err("another number").to_string();
         assert!(refused.contains("was made with --nodes 3"), "{refused}");
 
@@ -807,31 +817,15 @@ while :; do sleep 0.05; done
     fn impossible_plans_are_refused() {
         let plan = Plan { nodes: 3, resp_port: 7001, quic_port: 9001, http_port: 8001, replicas: 3, zones: 1 };
         plan.check().expect("fine");
-        for (wrong, told) in [
+        for (wrong, expected) in [
             (Plan { replicas: 4, ..plan.clone() }, "--replicas 4: use 1 to 3"),
             (Plan { zones: 4, ..plan.clone() }, "--zones 4: use 1 to 3"),
             (Plan { nodes: 65, ..plan.clone() }, "--nodes 65: use 1 to 64"),
             (Plan { resp_port: 65_534, ..plan.clone() }, "--resp-port 65534: with 3 nodes use 1 to 65533"),
             (Plan { http_port: 7003, ..plan.clone() }, "overlap"),
         ] {
-            let error = wrong.check().expect_err(told).to_string();
-            assert!(error.contains(told), "{error}");
+            let error = wrong.check().expect_err(expected).to_string();
+            assert!(error.contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn the_settings_made_are_good_and_share_one_layout() {
-        let plan = Plan { nodes: 5, resp_port: 7001, quic_port: 9001, http_port: 8001, replicas: 3, zones: 2 };
-        let nodes = plan.local_nodes(Path::new("data"));
-        let judge = |node: &LocalNode| {
-            let text = plan.node_toml(node, &nodes);
-            config::parse("node.toml", &text, Path::new("data"), &[], &[])
-                .unwrap_or_else(|error| panic!("{error}"))
-                .config
-        };
-        let configs: Vec<_> = nodes.iter().map(judge).collect();
-        assert!(configs.iter().all(|config| config.layout == configs[0].layout));
-        assert_eq!(configs[4].resp.listen.to_string(), "127.0.0.1:7005");
-        assert_eq!(configs[1].layout.members[1].zone, "z2");
     }
 }

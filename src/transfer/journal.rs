@@ -1,24 +1,30 @@
-//! What an import has been told was acknowledged, so that the next one goes on from there.
+//! The import journal: records acknowledged items so that a repeated import resumes without applying any twice.
+//!
+//! An item is one record or one file, written by one or more requests called steps. Counter increments and sibling
+//! writes are not idempotent, so their operation IDs are synced to the journal before they are sent, and a resumed
+//! import retries with the same IDs.
 //!
 //! ```text
 //!  tidewater-import 2
-//!  name <item> <number> <step> <operation id>   before a step is sent that would count twice under two names; on disk before it is sent
-//!  from <item> <number> <step>                  the steps before this one were acknowledged, and this one was not done: its name is void
-//!  done <item> [<number>]                       every step of the item was acknowledged; with a number: brought in again it would count
-//!  first <item>                                 nothing was under its key when it was begun; on disk before any step of it is sent
-//!  void <item>                                  no step of that one was done after all: what comes under its key is not its own
-//!  gone <item>                                  one that was done, without a number, was not there any more when all was read
+//!  name <item> <number> <step> <op id>  the operation ID of a non-idempotent step; synced before the step is sent
+//!  from <item> <number> <step>          earlier steps were acknowledged; this one was rejected and needs a new ID
+//!  done <item> [<number>]               all steps were acknowledged; a number marks the item as non-idempotent
+//!  first <item>                         the key did not exist when the item began; synced before any step is sent
+//!  void <item>                          cancels `first`: no step of the item was applied
+//!  gone <item>                          a completed idempotent item is no longer in the input
 //! ```
 //!
-//! A text file that grows until all is brought in. If an item in it has a name then, it stays as it is: brought in again that item would count
-//! twice, and a string before it would reset what it has counted. Without any the file goes. Lines wait together for one write and, where a
-//! name is among them, one fsync. A last line that is torn is cut off. What a crash loses of it costs a repetition, never a double count: a
-//! name that is lost was never sent.
+//! The file is append-only. After a complete import it is deleted, unless it contains a non-idempotent item. In that
+//! case the whole file is kept, because repeating that item would count it twice, and repeating a string before it
+//! would reset the counter. Queued lines share one write and at most one fsync. A torn last line is truncated on open.
+//! Lines lost in a crash cause repeated requests but never a double count, because an operation ID that was not synced
+//! was never sent.
 //!
-//! An item is known by its source and by what it says, not by where it stands: a line may be taken out or put in before it. Of equal
-//! items as many are passed by as were done; the number tells them apart once they have names. One that is gone was taken out or changed: should
-//! it come back, it is meant, and only what would count twice is remembered for good. What earlier imports have left is held in memory, some
-//! 40 bytes an item; what this one does is not.
+//! Items are identified by source and content, not by position, so lines may be added to or removed from the input
+//! between runs. If N identical items were completed, the first N are skipped; `<number>` distinguishes identical items
+//! that have operation IDs. An idempotent item marked `gone` is imported again if it reappears, whereas non-idempotent
+//! items are remembered permanently. Entries from earlier runs are held in memory, at about 40 bytes per item; entries
+//! from the current run are not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -32,26 +38,27 @@ use std::time::UNIX_EPOCH;
 
 use tokio::sync::oneshot;
 
-use super::CliError;
-use super::process::FolderLock;
+use crate::admin::CliError;
+use crate::admin::lock::FolderLock;
 use crate::data::id::{OpId, hash64, mix64};
 
 const HEADER: &str = "tidewater-import 2";
-/// Of the version before, which knew an item by where it stands.
-const HEADER_BEFORE: &str = "tidewater-import 1";
-/// How a journal of any version begins.
+/// The header of journal version 1, which identified items by position and cannot be resumed.
+const HEADER_V1: &str = "tidewater-import 1";
+/// The prefix of the header in every journal version.
 const MAGIC: &[u8] = b"tidewater-import ";
-/// More than any line of a journal has.
+/// An upper bound on the length of a valid journal line.
 const LINE_BYTES_MAX: u64 = 256;
-/// Lines that may wait for the writer.
+/// Capacity of the queue of lines for the writer thread.
 const WAITING_MAX: usize = 4_096;
 
-/// An item of an import: where it comes from and what it says, as a fingerprint.
+/// A 128-bit hash of an import item's source and content, which identifies the item in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ItemId(u128);
 
 impl ItemId {
-    /// `source`: the file, or the key of one; `content`: what it says. Something that changed is another item.
+    /// Hashes an item. `source` is the input path for a record, or the key for a file stored as a value. Changing
+    /// `content` yields a different ID.
     pub fn new(source: &[u8], content: &[u8]) -> Self {
         let word = |bytes: &[u8]| {
             let mut word = [0; 8];
@@ -59,49 +66,51 @@ impl ItemId {
             u64::from_le_bytes(word)
         };
         let seed = hash64(source) ^ content.len() as u64;
-        // Two hashes of different kinds: by one alone two of a billion lines might pass for the same.
+        // Two different 64-bit hashes are combined, because a single one could collide among a billion lines.
         let low = content.chunks(8).fold(seed, |hash, bytes| mix64(hash ^ word(bytes)));
         let high = mix64(seed) ^ hash64(content);
         Self(u128::from(high) << 64 | u128::from(low))
     }
 }
 
-/// An item that is to be brought in, and how far it has come.
+/// The progress of an item that has not been completely imported yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Errand {
+pub struct PendingItem {
     item: ItemId,
-    /// What it has in the journal from its first name on.
+    /// Distinguishes identical items in the journal. Assigned when the item's first operation ID is recorded.
     number: Option<u64>,
     next_step: u32,
-    /// Of that step, when an earlier import may have sent it.
+    /// The operation ID of step `next_step`, if an earlier run may have sent that step.
     name: Option<OpId>,
     is_first: bool,
 }
 
-impl Errand {
-    /// The steps before this one were acknowledged.
+impl PendingItem {
+    /// The index of the first step (request) of this item that has not been acknowledged.
     pub fn next_step(&self) -> u32 {
         self.next_step
     }
 
-    /// Nothing was under its key when it was begun, be it by an earlier import: what is there now may be its own.
+    /// Returns true if the key did not exist when this item began, in this run or an earlier one. The key's current
+    /// value may then be a partial write of this item.
     pub fn is_first(&self) -> bool {
         self.is_first
     }
 }
 
-/// What earlier imports have brought in.
+/// A summary of the work that earlier runs recorded in a journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Before {
+pub struct EarlierRuns {
+    /// The number of items that earlier runs completed.
     pub items: u64,
-    /// When the last of them wrote here: milliseconds since 1970.
+    /// The journal's last modification time, in milliseconds since the Unix epoch.
     pub written_ms: u64,
 }
 
-/// A journal that is open for one import, and for no other.
+/// An open import journal, locked against other imports.
 pub struct Journal {
     path: PathBuf,
-    before: Option<Before>,
+    before: Option<EarlierRuns>,
     earlier: Mutex<Earlier>,
     next_number: AtomicU64,
     notes: SyncSender<Note>,
@@ -111,41 +120,41 @@ pub struct Journal {
 
 struct Note {
     line: String,
-    /// Told when the line is on disk.
+    /// Notified once the line has been synced to disk.
     on_disk: Option<oneshot::Sender<()>>,
 }
 
 impl Journal {
-    /// Opens or begins the journal at `path`. `afresh`: what it holds is forgotten.
+    /// Opens or creates the journal at `path`. If `afresh` is true, its existing entries are discarded.
     pub fn open(path: &Path, afresh: bool) -> Result<Self, CliError> {
-        let told = |what: &str| CliError::io(format!("{what} the journal {}", path.display()));
-        let lock = FolderLock::take(path).map_err(told("opening"))?.ok_or_else(|| {
+        let io_error = |what: &str| CliError::io(format!("{what} the journal {}", path.display()));
+        let lock = FolderLock::take(path).map_err(io_error("opening"))?.ok_or_else(|| {
             CliError::failed(format!(
-                "another import is at work with the journal {}: wait until it has ended, or give another --journal",
+                "another import is using the journal {}: wait for it to finish, or use another --journal",
                 path.display()
             ))
         })?;
-        let mut file = OpenOptions::new().read(true).write(true).open(path).map_err(told("opening"))?;
-        let written = file.metadata().and_then(|found| found.modified()).map_err(told("opening"))?;
+        let mut file = OpenOptions::new().read(true).write(true).open(path).map_err(io_error("opening"))?;
+        let written = file.metadata().and_then(|found| found.modified()).map_err(io_error("opening"))?;
         let written_ms = written.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let (earlier, whole_bytes) = load(&file, afresh).map_err(|error| match error.kind() {
+        let (earlier, complete_bytes) = load(&file, afresh).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => CliError::failed(format!(
-                "{} is no journal of an import ({error}): give another --journal, or move it away",
+                "{} is not an import journal ({error}): use another --journal, or move the file",
                 path.display()
             )),
             io::ErrorKind::Unsupported => outdated(path),
-            _ => told("reading")(error),
+            _ => io_error("reading")(error),
         })?;
-        file.set_len(whole_bytes).and_then(|()| file.seek(SeekFrom::End(0))).map_err(told("mending"))?;
-        if whole_bytes == 0 {
-            writeln!(file, "{HEADER}").map_err(told("beginning"))?;
+        file.set_len(complete_bytes).and_then(|()| file.seek(SeekFrom::End(0))).map_err(io_error("truncating"))?;
+        if complete_bytes == 0 {
+            writeln!(file, "{HEADER}").map_err(io_error("creating"))?;
         }
         let (notes, waiting) = sync_channel(WAITING_MAX);
         let writer = std::thread::Builder::new().name("journal".into()).spawn(move || write(file, &waiting));
-        let writer = writer.map_err(told("writing"))?;
+        let writer = writer.map_err(io_error("writing"))?;
         Ok(Self {
             path: path.to_owned(),
-            before: earlier.is_something().then(|| Before { items: earlier.items_done(), written_ms }),
+            before: earlier.is_something().then(|| EarlierRuns { items: earlier.items_done(), written_ms }),
             next_number: AtomicU64::new(earlier.next_number),
             earlier: Mutex::new(earlier),
             notes,
@@ -158,19 +167,20 @@ impl Journal {
         &self.path
     }
 
-    /// `None`: this is the first import that writes here.
-    pub fn before(&self) -> Option<Before> {
+    /// Summarises earlier runs; `None` if the journal held no progress when it was opened.
+    pub fn before(&self) -> Option<EarlierRuns> {
         self.before
     }
 
-    /// May there be more to come that an earlier import has brought in?
+    /// Returns true if some items completed by earlier runs have not yet been seen in this run's input.
     pub fn knows_more(&self) -> bool {
         let earlier = self.earlier();
         !earlier.done.is_empty() || !earlier.counted.is_empty()
     }
 
-    /// What is left to be done for the next item that is so; `None`: an earlier import has brought it in.
-    pub fn take_up(&self, item: ItemId) -> Option<Errand> {
+    /// Claims the next occurrence of `item` in the input. Returns its progress, or `None` if an earlier run completed
+    /// it and it must be skipped.
+    pub fn take_up(&self, item: ItemId) -> Option<PendingItem> {
         self.earlier().take_up(item)
     }
 
@@ -178,45 +188,48 @@ impl Journal {
         self.earlier.lock().expect("nothing that can panic happens under the lock")
     }
 
-    /// The name of a step: `new`, unless an earlier import has given it one; and whether it is new. Then it is on disk when this returns.
-    pub async fn name(&self, errand: &mut Errand, step: u32, new: OpId) -> Result<(OpId, bool), CliError> {
-        if let Some(op_id) = errand.name.take().filter(|_| errand.next_step == step) {
+    /// Returns the operation ID for a non-idempotent step, and whether that ID is new. An ID recorded by an earlier run
+    /// is reused; otherwise `new` is synced to the journal before this method returns.
+    pub async fn name(&self, pending: &mut PendingItem, step: u32, new: OpId) -> Result<(OpId, bool), CliError> {
+        if let Some(op_id) = pending.name.take().filter(|_| pending.next_step == step) {
             return Ok((op_id, false));
         }
-        let number = *errand.number.get_or_insert_with(|| self.next_number.fetch_add(1, Ordering::Relaxed));
-        self.note_on_disk(format!("name {:032x} {number} {step} {new}\n", errand.item.0)).await?;
+        let number = *pending.number.get_or_insert_with(|| self.next_number.fetch_add(1, Ordering::Relaxed));
+        self.note_on_disk(format!("name {:032x} {number} {step} {new}\n", pending.item.0)).await?;
         Ok((new, true))
     }
 
-    /// Nothing is under the item's key, and no step of it was sent yet. It is on disk when this returns.
-    pub async fn note_first(&self, errand: &mut Errand) -> Result<(), CliError> {
-        errand.is_first = true;
-        self.note_on_disk(format!("first {:032x}\n", errand.item.0)).await
+    /// Durably records that the item's key did not exist before the item's first step was sent.
+    pub async fn note_first(&self, pending: &mut PendingItem) -> Result<(), CliError> {
+        pending.is_first = true;
+        self.note_on_disk(format!("first {:032x}\n", pending.item.0)).await
     }
 
-    /// Nothing was under the item's key, and no step of it was done after that: what is there when it is tried again is somebody else's.
-    pub async fn void_first(&self, errand: &Errand) -> Result<(), CliError> {
-        self.note(Note { line: format!("void {:032x}\n", errand.item.0), on_disk: None }).await
+    /// Cancels [`note_first`](Self::note_first) because no step of the item was applied. A value that a later run finds
+    /// under the key was therefore written by another client.
+    pub async fn void_first(&self, pending: &PendingItem) -> Result<(), CliError> {
+        self.note(Note { line: format!("void {:032x}\n", pending.item.0), on_disk: None }).await
     }
 
-    /// This step was certainly not done, and is to have a new name when it is tried again; those before it were acknowledged.
-    pub async fn note_refused(&self, errand: &Errand, step: u32) -> Result<(), CliError> {
-        // Without names all steps may be done again.
-        let Some(number) = errand.number else { return Ok(()) };
-        self.note(Note { line: format!("from {:032x} {number} {step}\n", errand.item.0), on_disk: None }).await
+    /// Records that `step` was definitely not applied and needs a new operation ID, and that all earlier steps were
+    /// acknowledged.
+    pub async fn note_refused(&self, pending: &PendingItem, step: u32) -> Result<(), CliError> {
+        // An item without operation IDs is idempotent so far, so all its steps can be repeated.
+        let Some(number) = pending.number else { return Ok(()) };
+        self.note(Note { line: format!("from {:032x} {number} {step}\n", pending.item.0), on_disk: None }).await
     }
 
-    /// Every step of the item was acknowledged.
-    pub async fn note_done(&self, errand: &Errand) -> Result<(), CliError> {
-        let number = errand.number.map(|number| format!(" {number}")).unwrap_or_default();
-        self.note(Note { line: format!("done {:032x}{number}\n", errand.item.0), on_disk: None }).await
+    /// Records that every step of the item was acknowledged.
+    pub async fn note_done(&self, pending: &PendingItem) -> Result<(), CliError> {
+        let number = pending.number.map(|number| format!(" {number}")).unwrap_or_default();
+        self.note(Note { line: format!("done {:032x}{number}\n", pending.item.0), on_disk: None }).await
     }
 
-    /// All sources were read to their ends: what was done before and was not taken up now has been taken out or changed. Should it come back
-    /// it is to be brought in again, unless it would count twice.
+    /// Forgets completed idempotent items that were absent from this run's input, so that they are imported again if
+    /// they reappear. Call this only after all input has been read.
     pub async fn forget_unmet(&self) -> Result<(), CliError> {
-        let unmet = std::mem::take(&mut self.earlier().done);
-        for (item, count) in unmet {
+        let absent = std::mem::take(&mut self.earlier().done);
+        for (item, count) in absent {
             for _ in 0..count {
                 self.note(Note { line: format!("gone {:032x}\n", item.0), on_disk: None }).await?;
             }
@@ -245,16 +258,19 @@ impl Journal {
         CliError::failed(format!("the journal {} cannot be written any more; is the disk full?", self.path.display()))
     }
 
-    /// Writes what waits; gives how many items would count twice, if they are remembered for that though all is done.
+    /// Flushes queued lines, then keeps or deletes the file according to `ending`. For [`Ending::Settled`], returns the
+    /// number of completed non-idempotent items; otherwise returns 0.
     pub fn close(self, ending: Ending) -> Result<u64, CliError> {
-        // What is not named here ends with this call, the lock among it.
+        // The remaining fields, including the lock, are dropped when this function returns.
         let Self { path, notes, writer, .. } = self;
         drop(notes);
         let written = writer.join().unwrap_or_else(|_| Err(io::Error::other("the writer panicked")));
         written.map_err(CliError::io(format!("writing the journal {}", path.display())))?;
         match ending {
             Ending::Open => Ok(0),
-            Ending::Settled => settle(&path).map_err(CliError::io(format!("settling the journal {}", path.display()))),
+            Ending::Settled => {
+                settle(&path).map_err(CliError::io(format!("finalising the journal {}", path.display())))
+            }
             Ending::Forgotten => {
                 std::fs::remove_file(&path)
                     .map_err(CliError::io(format!("removing the journal {}", path.display())))?;
@@ -264,18 +280,18 @@ impl Journal {
     }
 }
 
-/// What becomes of a journal when its import ends.
+/// Whether the journal file is kept when an import ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// There is more to do, or somebody wants it as it is.
+    /// Keep the file: the import is incomplete, or the user chose the path with `--journal`.
     Open,
-    /// All is done: it is remembered if some of it would count twice.
+    /// The import is complete. Keep the file only if it contains non-idempotent items.
     Settled,
-    /// All is done, and it cannot come again.
+    /// Delete the file: the import is complete, and its input was a pipe that cannot be replayed.
     Forgotten,
 }
 
-/// Removes the journal unless something in it would count twice; gives how many items that are.
+/// Deletes the journal unless it contains non-idempotent items. Returns the number of such items that are complete.
 fn settle(path: &Path) -> io::Result<u64> {
     let (mut is_needed, mut items) = (false, 0);
     for line in BufReader::new(File::open(path)?).lines() {
@@ -295,16 +311,16 @@ fn settle(path: &Path) -> io::Result<u64> {
     Ok(items)
 }
 
-/// What earlier imports have left, but for what was taken up again.
+/// Journal entries from earlier runs that this run has not matched to an input item yet.
 #[derive(Default)]
 struct Earlier {
-    /// What would not count twice, and of equal items how many.
+    /// Completed idempotent items, with the number of occurrences of each.
     done: BTreeMap<ItemId, u64>,
-    /// What would, likewise.
+    /// Completed non-idempotent items, with the number of occurrences of each.
     counted: BTreeMap<ItemId, u64>,
-    /// Those that had names and were not done, by their numbers.
-    begun: BTreeMap<(ItemId, u64), Errand>,
-    /// Those that found nothing under their keys and were not done.
+    /// Incomplete items that have operation IDs, keyed by item and journal number.
+    begun: BTreeMap<(ItemId, u64), PendingItem>,
+    /// Incomplete items whose key did not exist when they began.
     first: BTreeSet<ItemId>,
     next_number: u64,
 }
@@ -322,8 +338,8 @@ impl Earlier {
         match entry {
             Entry::Step { item, number, step, name } => {
                 self.next_number = self.next_number.max(number + 1);
-                let errand = Errand { item, number: Some(number), next_step: step, name, is_first: false };
-                self.begun.insert((item, number), errand);
+                let pending = PendingItem { item, number: Some(number), next_step: step, name, is_first: false };
+                self.begun.insert((item, number), pending);
             }
             Entry::Done { item, number } => {
                 self.first.remove(&item);
@@ -349,18 +365,18 @@ impl Earlier {
         }
     }
 
-    fn take_up(&mut self, item: ItemId) -> Option<Errand> {
+    fn take_up(&mut self, item: ItemId) -> Option<PendingItem> {
         if take_one(&mut self.done, item) || take_one(&mut self.counted, item) {
             return None;
         }
         let begun = self.begun.range((item, 0)..=(item, u64::MAX)).next().map(|(at, _)| *at);
         let begun = begun.and_then(|at| self.begun.remove(&at));
-        let errand = begun.unwrap_or(Errand { item, number: None, next_step: 0, name: None, is_first: false });
-        Some(Errand { is_first: self.first.remove(&item), ..errand })
+        let pending = begun.unwrap_or(PendingItem { item, number: None, next_step: 0, name: None, is_first: false });
+        Some(PendingItem { is_first: self.first.remove(&item), ..pending })
     }
 }
 
-/// Takes one of so many equal items; false: there is none.
+/// Decrements the occurrence count of `item`. Returns false if no occurrence was left.
 fn take_one(items: &mut BTreeMap<ItemId, u64>, item: ItemId) -> bool {
     let Some(count) = items.get_mut(&item) else { return false };
     *count -= 1;
@@ -370,7 +386,8 @@ fn take_one(items: &mut BTreeMap<ItemId, u64>, item: ItemId) -> bool {
     true
 }
 
-/// Makes sure that no journal of the version before is at `path`, where that would have kept it. `afresh`: what it holds is forgotten.
+/// Fails if a version 1 journal exists at `path`, because it cannot be resumed. If `afresh` is true, deletes that
+/// journal instead.
 pub fn retire(path: &Path, afresh: bool) -> Result<(), CliError> {
     match (path.exists(), afresh) {
         (false, _) => Ok(()),
@@ -383,17 +400,18 @@ pub fn retire(path: &Path, afresh: bool) -> Result<(), CliError> {
 
 fn outdated(path: &Path) -> CliError {
     CliError::failed(format!(
-        "{} is the journal of an earlier version of tidewater, which this one cannot go on from: counters and siblings that were brought in \
-         would count again. Go on with that version, or repeat the command with --afresh if everything is to count once more",
+        "{} was written by an earlier version of tidewater and cannot be resumed: counters and siblings that were \
+         already imported would count again. Resume with that version, or use --afresh to import everything again",
         path.display()
     ))
 }
 
-/// Reads a journal; gives with it how many bytes of it are whole lines. `InvalidData`: it is none; `Unsupported`: of the version before.
+/// Reads a journal and returns its entries and the length in bytes of its complete lines. Fails with `InvalidData` if
+/// the file is not a journal, or `Unsupported` if it is a version 1 journal.
 fn load(file: &File, afresh: bool) -> io::Result<(Earlier, u64)> {
     let foreign = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut reader = BufReader::new(file);
-    let (mut earlier, mut whole_bytes) = (Earlier::default(), 0);
+    let (mut earlier, mut complete_bytes) = (Earlier::default(), 0);
     let mut line = Vec::new();
     for number in 1_u64.. {
         line.clear();
@@ -404,7 +422,7 @@ fn load(file: &File, afresh: bool) -> io::Result<(Earlier, u64)> {
             if is_begun || (afresh && line.starts_with(MAGIC)) {
                 break;
             }
-            if text == Some(HEADER_BEFORE.as_bytes()) {
+            if text == Some(HEADER_V1.as_bytes()) {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             if text != Some(HEADER.as_bytes()) {
@@ -416,16 +434,16 @@ fn load(file: &File, afresh: bool) -> io::Result<(Earlier, u64)> {
                 break;
             }
             let entry = text.and_then(|text| read(std::str::from_utf8(text).ok()?));
-            earlier.add(entry.ok_or_else(|| foreign(format!("line {number} is not of one")))?);
+            earlier.add(entry.ok_or_else(|| foreign(format!("line {number} is not a journal entry")))?);
         }
-        whole_bytes += line.len() as u64;
+        complete_bytes += line.len() as u64;
     }
-    Ok((earlier, whole_bytes))
+    Ok((earlier, complete_bytes))
 }
 
-/// A line of a journal.
+/// A parsed journal line.
 enum Entry {
-    /// The step is the next to be done, under this name if it has one.
+    /// `step` is the item's next step; `name` is its operation ID if one was recorded.
     Step {
         item: ItemId,
         number: u64,
@@ -436,15 +454,15 @@ enum Entry {
         item: ItemId,
         number: Option<u64>,
     },
-    /// Nothing was under its key when it was begun.
+    /// The key did not exist when the item began.
     First {
         item: ItemId,
     },
-    /// That is so no more.
+    /// Cancels an earlier `First`.
     Void {
         item: ItemId,
     },
-    /// One that was done, without a number, is to be brought in when it comes back.
+    /// A completed idempotent item was removed from the input.
     Gone {
         item: ItemId,
     },
@@ -470,21 +488,22 @@ fn read(line: &str) -> Option<Entry> {
     }
 }
 
-/// Takes all that waits, writes it at once, syncs it when somebody waits for that. Ends when nobody can send any more.
+/// The writer thread: appends queued lines in batches and syncs a batch if a sender is waiting for durability. Returns
+/// when the channel closes.
 fn write(mut file: File, waiting: &Receiver<Note>) -> io::Result<()> {
     while let Ok(first) = waiting.recv() {
         let mut text = String::new();
-        let mut told = Vec::new();
+        let mut waiters = Vec::new();
         for note in std::iter::once(first).chain(waiting.try_iter()) {
             text.push_str(&note.line);
-            told.extend(note.on_disk);
+            waiters.extend(note.on_disk);
         }
         file.write_all(text.as_bytes())?;
-        if !told.is_empty() {
+        if !waiters.is_empty() {
             file.sync_data()?;
         }
-        for on_disk in told {
-            // Whoever asked may have been interrupted.
+        for on_disk in waiters {
+            // The waiting task may have been cancelled.
             let _ = on_disk.send(());
         }
     }
@@ -507,8 +526,8 @@ mod tests {
     fn open_as(path: &Path, afresh: bool) -> Journal {
         for _ in 0..1_000 {
             match Journal::open(path, afresh) {
-                // A process that another test starts holds what is open here, locks too, for a moment.
-                Err(error) if error.to_string().contains("at work") => {
+                // A child process forked by another test briefly inherits this process's descriptors and their locks.
+                Err(error) if error.to_string().contains("another import") => {
                     std::thread::sleep(std::time::Duration::from_millis(10));
                 }
                 opened => return opened.unwrap_or_else(|error| panic!("{error}")),
@@ -517,53 +536,53 @@ mod tests {
         panic!("the journal stays locked")
     }
 
-    async fn name(journal: &Journal, errand: &mut Errand, step: u32) -> (OpId, bool) {
-        journal.name(errand, step, Client::new_op_id()).await.expect("named")
+    async fn name(journal: &Journal, pending: &mut PendingItem, step: u32) -> (OpId, bool) {
+        journal.name(pending, step, Client::new_op_id()).await.expect("named")
     }
 
-    async fn bring_in(journal: &Journal, content: &str, names: u32) {
-        let mut errand = journal.take_up(item(content)).expect("it is not done");
+    async fn import(journal: &Journal, content: &str, names: u32) {
+        let mut pending = journal.take_up(item(content)).expect("it is not done");
         for step in 0..names {
-            name(journal, &mut errand, step).await;
+            name(journal, &mut pending, step).await;
         }
-        journal.note_done(&errand).await.expect("noted");
+        journal.note_done(&pending).await.expect("noted");
     }
 
     #[tokio::test]
-    async fn what_was_noted_is_known_the_next_time() {
+    async fn progress_survives_reopening() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
         assert_eq!(journal.before(), None);
-        let mut errand = journal.take_up(item("a")).expect("it is not done");
-        let (named, new) = name(&journal, &mut errand, 0).await;
+        let mut pending = journal.take_up(item("a")).expect("it is not done");
+        let (named, new) = name(&journal, &mut pending, 0).await;
         assert!(new);
-        bring_in(&journal, "b", 0).await;
+        import(&journal, "b", 0).await;
         journal.close(Ending::Open).expect("closed");
 
         let journal = open(&path);
         assert_eq!(journal.before().map(|before| before.items), Some(1));
         assert!(journal.take_up(item("b")).is_none());
-        let mut errand = journal.take_up(item("a")).expect("it is not done");
-        assert_eq!(name(&journal, &mut errand, 0).await, (named, false));
-        assert!(name(&journal, &mut errand, 1).await.1);
+        let mut pending = journal.take_up(item("a")).expect("it is not done");
+        assert_eq!(name(&journal, &mut pending, 0).await, (named, false));
+        assert!(name(&journal, &mut pending, 1).await.1);
         journal.close(Ending::Forgotten).expect("closed");
         assert!(!path.exists());
     }
 
     #[tokio::test]
-    async fn of_equal_items_as_many_are_passed_by_as_were_done_wherever_they_stand() {
+    async fn identical_items_are_skipped_by_count() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
         for _ in 0..2 {
-            bring_in(&journal, "twice", 1).await;
+            import(&journal, "twice", 1).await;
         }
         let mut open_one = journal.take_up(item("twice")).expect("a third one");
         let (named, _) = name(&journal, &mut open_one, 0).await;
         journal.close(Ending::Open).expect("closed");
 
-        // Other lines may stand between them now.
+        // The items are matched by content, so their positions may have changed.
         let journal = open(&path);
         for _ in 0..2 {
             assert!(journal.take_up(item("twice")).is_none());
@@ -577,61 +596,61 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_step_that_was_refused_gets_a_new_name_and_those_before_it_are_not_repeated() {
+    async fn rejected_step_resumes_with_a_new_op_id() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
-        let mut errand = journal.take_up(item("a")).expect("it is not done");
-        name(&journal, &mut errand, 0).await;
-        let (refused, _) = name(&journal, &mut errand, 1).await;
-        journal.note_refused(&errand, 1).await.expect("noted");
+        let mut pending = journal.take_up(item("a")).expect("it is not done");
+        name(&journal, &mut pending, 0).await;
+        let (refused, _) = name(&journal, &mut pending, 1).await;
+        journal.note_refused(&pending, 1).await.expect("noted");
         journal.close(Ending::Open).expect("closed");
 
         let journal = open(&path);
-        let mut errand = journal.take_up(item("a")).expect("it is not done");
-        assert_eq!(errand.next_step(), 1);
-        let (again, new) = name(&journal, &mut errand, 1).await;
+        let mut pending = journal.take_up(item("a")).expect("it is not done");
+        assert_eq!(pending.next_step(), 1);
+        let (again, new) = name(&journal, &mut pending, 1).await;
         assert!(new && again != refused);
         journal.close(Ending::Open).expect("closed");
     }
 
     #[tokio::test]
-    async fn when_all_is_done_it_is_remembered_if_some_of_it_would_count_twice() {
+    async fn completed_journal_is_kept_only_for_non_idempotent_items() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
-        bring_in(&journal, "string", 0).await;
-        bring_in(&journal, "counter", 1).await;
+        import(&journal, "string", 0).await;
+        import(&journal, "counter", 1).await;
         assert_eq!(journal.close(Ending::Settled).expect("closed"), 1);
 
         let journal = open(&path);
         assert!(journal.take_up(item("counter")).is_none());
         assert!(journal.knows_more());
-        assert!(journal.take_up(item("string")).is_none(), "written again it would reset what was counted after it");
+        assert!(journal.take_up(item("string")).is_none(), "rewriting it would reset the counter");
         assert!(!journal.knows_more());
         assert_eq!(journal.close(Ending::Settled).expect("closed"), 1);
         std::fs::remove_file(&path).expect("there");
 
         let journal = open(&path);
-        bring_in(&journal, "string", 0).await;
+        import(&journal, "string", 0).await;
         assert_eq!(journal.close(Ending::Settled).expect("closed"), 0);
         assert_eq!(std::fs::read_dir(folder.path()).expect("there").count(), 0);
     }
 
     #[tokio::test]
-    async fn what_was_changed_is_new_when_it_is_changed_back_unless_it_would_count_twice() {
+    async fn removed_idempotent_item_is_imported_again() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
         for (content, names) in [("string", 0), ("string", 0), ("counter", 1)] {
-            bring_in(&journal, content, names).await;
+            import(&journal, content, names).await;
         }
-        journal.forget_unmet().await.expect("what this import has done is no matter");
+        journal.forget_unmet().await.expect("items of this run are not forgotten");
         journal.close(Ending::Open).expect("closed");
 
         let journal = open(&path);
         assert!(journal.take_up(item("string")).is_none());
-        bring_in(&journal, "changed", 0).await;
+        import(&journal, "changed", 0).await;
         journal.forget_unmet().await.expect("noted");
         journal.close(Ending::Open).expect("closed");
 
@@ -645,17 +664,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_found_nothing_under_its_key_knows_it_until_it_is_done() {
+    async fn absent_key_is_remembered_until_the_item_completes() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
         for content in ["half", "whole"] {
-            let mut errand = journal.take_up(item(content)).expect("it is not done");
-            assert!(!errand.is_first());
-            journal.note_first(&mut errand).await.expect("noted");
-            assert!(errand.is_first());
+            let mut pending = journal.take_up(item(content)).expect("it is not done");
+            assert!(!pending.is_first());
+            journal.note_first(&mut pending).await.expect("noted");
+            assert!(pending.is_first());
             if content == "whole" {
-                journal.note_done(&errand).await.expect("noted");
+                journal.note_done(&pending).await.expect("noted");
             }
         }
         journal.close(Ending::Open).expect("closed");
@@ -669,13 +688,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_found_nothing_under_its_key_and_wrote_nothing_looks_again() {
+    async fn absent_key_is_forgotten_if_nothing_was_written() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
-        let mut errand = journal.take_up(item("refused")).expect("it is not done");
-        journal.note_first(&mut errand).await.expect("noted");
-        journal.void_first(&errand).await.expect("noted");
+        let mut pending = journal.take_up(item("refused")).expect("it is not done");
+        journal.note_first(&mut pending).await.expect("noted");
+        journal.void_first(&pending).await.expect("noted");
         journal.close(Ending::Open).expect("closed");
 
         let journal = open(&path);
@@ -686,11 +705,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn afresh_nothing_is_known_any_more() {
+    async fn afresh_discards_all_entries() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
-        bring_in(&journal, "a", 1).await;
+        import(&journal, "a", 1).await;
         journal.close(Ending::Open).expect("closed");
         let journal = open_as(&path, true);
         assert_eq!(journal.before(), None);
@@ -700,14 +719,14 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_of_the_version_before_is_refused_unless_all_is_to_count_again() {
+    fn version_1_journal_requires_afresh() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
-        let text = format!("{HEADER_BEFORE}\ndone 00ab\n");
+        let text = format!("{HEADER_V1}\ndone 00ab\n");
         std::fs::write(&path, &text).expect("written");
         for refused in [Journal::open(&path, false).err(), retire(&path, false).err()] {
-            let told = refused.expect("it cannot be gone on from").to_string();
-            assert!(told.contains("would count again") && told.contains("--afresh"), "{told}");
+            let message = refused.expect("it cannot be resumed").to_string();
+            assert!(message.contains("would count again") && message.contains("--afresh"), "{message}");
         }
         assert_eq!(std::fs::read_to_string(&path).expect("there"), text);
         open_as(&path, true).close(Ending::Open).expect("closed");
@@ -722,7 +741,7 @@ mod tests {
         let path = folder.path().join("journal");
         let journal = open(&path);
         let refused = Journal::open(&path, true).err().expect("it is in use").to_string();
-        assert!(refused.contains("another import is at work"), "{refused}");
+        assert!(refused.contains("another import is using"), "{refused}");
         journal.close(Ending::Open).expect("closed");
         open(&path).close(Ending::Open).expect("closed");
     }
@@ -732,14 +751,14 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("journal");
         let journal = open(&path);
-        bring_in(&journal, "a", 0).await;
+        import(&journal, "a", 0).await;
         journal.close(Ending::Open).expect("closed");
         let mut file = OpenOptions::new().append(true).open(&path).expect("there");
         write!(file, "done 00ab").expect("written");
         drop(file);
 
         let journal = open(&path);
-        bring_in(&journal, "b", 0).await;
+        import(&journal, "b", 0).await;
         journal.close(Ending::Open).expect("closed");
         let journal = open(&path);
         assert!(journal.take_up(item("a")).is_none() && journal.take_up(item("b")).is_none());
@@ -770,7 +789,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_where_it_comes_from_and_what_it_says() {
+    fn item_id_depends_on_source_and_content() {
         assert_eq!(item("content"), item("content"));
         assert_ne!(item("content"), item("changed"));
         assert_ne!(item("content"), item("content\0"));

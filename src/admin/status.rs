@@ -1,0 +1,131 @@
+//! Polls all members of a cluster and decides whether the cluster is healthy and has converged.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use crate::client::{Client, ClientError};
+use crate::data::id::NodeId;
+use crate::net::entropy;
+use crate::ring::layout::Member;
+use crate::wire::status::{LAYOUT_HASH, NodeStatus, WALL_CLOCK};
+
+/// The result of polling every cluster member for its status.
+pub struct ClusterStatus {
+    /// The version of the layout that listed the members.
+    pub layout: u64,
+    /// Each member in layout order, with its status or the reason it did not reply.
+    pub nodes: Vec<(Member, Result<NodeStatus, String>)>,
+    /// The clock reading of each member that replied.
+    pub(crate) clocks: BTreeMap<NodeId, ClockReading>,
+}
+
+/// A node's wall-clock offset from the local clock, with an error bound of half the round-trip time.
+#[derive(Clone, Copy)]
+pub(crate) struct ClockReading {
+    pub(crate) ahead_ms: i64,
+    pub(crate) error_ms: u64,
+}
+
+impl ClusterStatus {
+    /// Polls all members concurrently. Returns within `timeout`.
+    pub async fn poll(client: &Client, timeout: Duration) -> Self {
+        let (layout, _) = client.layout();
+        let client = client.within(timeout);
+        let mut asked = JoinSet::new();
+        for (at, member) in layout.members.iter().enumerate() {
+            let (client, id) = (client.clone(), member.id);
+            asked.spawn(async move {
+                let since = entropy::instant();
+                let status = client.status(id).await.map_err(reason);
+                let error_ms = since.elapsed().as_millis() as u64 / 2 + 1;
+                let here_ms = entropy::wall_ms().saturating_sub(error_ms);
+                let wall_ms = status.as_ref().ok().and_then(|status| status.counters.get(WALL_CLOCK));
+                let clock = wall_ms
+                    .map(|wall_ms| ClockReading { ahead_ms: wall_ms.wrapping_sub(here_ms).cast_signed(), error_ms });
+                (at, id, status, clock)
+            });
+        }
+        let mut nodes: Vec<_> = layout
+            .members
+            .into_iter()
+            .map(|member| (member, Err("the status request did not complete".to_owned())))
+            .collect();
+        let mut clocks = BTreeMap::new();
+        while let Some(reported) = asked.join_next().await {
+            if let Ok((at, id, status, clock)) = reported {
+                nodes[at].1 = status;
+                clocks.extend(clock.map(|clock| (id, clock)));
+            }
+        }
+        Self { layout: layout.version, nodes, clocks }
+    }
+
+    /// Returns true if every member replied, no member's store has failed, and all members have the same layout.
+    pub fn is_healthy(&self) -> bool {
+        let is_healthy = |status: &NodeStatus| status.fenced.is_none();
+        self.nodes.iter().all(|(_, status)| status.as_ref().is_ok_and(is_healthy))
+            && self.layout_mismatches().is_empty()
+    }
+
+    /// Returns the name of each member whose layout differs from the most common one, paired with the name of a member
+    /// that has the common layout.
+    pub(crate) fn layout_mismatches(&self) -> Vec<(&str, &str)> {
+        let reported = self.nodes.iter().filter_map(|(member, status)| {
+            let layout = status.as_ref().ok()?.counters.get(LAYOUT_HASH)?;
+            Some((member.name.as_str(), *layout))
+        });
+        let reported: Vec<(&str, u64)> = reported.collect();
+        let shared_by = |layout: u64| reported.iter().filter(|(_, other)| *other == layout).count();
+        // `max_by_key` returns the last maximum, so iterating in reverse resolves a tie in favour of the first member.
+        let usual = reported.iter().rev().copied().max_by_key(|(_, layout)| shared_by(*layout));
+        let Some((one, usual)) = usual else { return Vec::new() };
+        reported.iter().filter(|(_, layout)| *layout != usual).map(|(name, _)| (*name, one)).collect()
+    }
+
+    /// Returns true if the cluster is healthy and has converged: no member stores hints, is missing mutations, or knows
+    /// of a peer that is missing mutations.
+    pub fn is_in_sync(&self) -> bool {
+        self.is_healthy() && self.nodes.iter().all(|(_, status)| status.as_ref().is_ok_and(has_no_backlog))
+    }
+
+    /// The total of stored hints and missing mutations over all members. Returns `None` if a member did not reply or
+    /// has not yet received its peers' anti-entropy reports.
+    pub fn behind(&self) -> Option<u64> {
+        let known = |status: &&NodeStatus| status.unheard == 0;
+        self.nodes.iter().map(|(_, status)| status.as_ref().ok().filter(known).map(backlog)).sum()
+    }
+
+    #[doc(hidden)]
+    pub async fn take(client: &Client, timeout: Duration) -> Self {
+        Self::poll(client, timeout).await
+    }
+
+    #[doc(hidden)]
+    pub fn is_well(&self) -> bool {
+        self.is_healthy()
+    }
+
+    #[doc(hidden)]
+    pub fn is_level(&self) -> bool {
+        self.is_in_sync()
+    }
+}
+
+/// The reason a status request failed, without the attempt count and elapsed time, which are the same for every node.
+fn reason(error: ClientError) -> String {
+    match error {
+        ClientError::NoAnswer { last, .. } => last,
+        other => other.to_string(),
+    }
+}
+
+fn has_no_backlog(status: &NodeStatus) -> bool {
+    status.unheard == 0 && backlog(status) == 0
+}
+
+fn backlog(status: &NodeStatus) -> u64 {
+    let lag = status.peer_lag.values().fold(0_u64, |sum, lag| sum.saturating_add(*lag));
+    status.hints.saturating_add(status.behind).saturating_add(lag)
+}

@@ -1,0 +1,101 @@
+//! `tidewater status`: shows each node's status in one table.
+//!
+//! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, so
+//! scripts need not parse the table.
+
+mod json;
+mod text;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+pub use self::text::held_by;
+use super::args::{ConnectArgs, Output, StatusArgs, StatusWait};
+use super::{CliError, EXIT_FAILED, connect, print, render};
+use crate::admin::ClusterStatus;
+#[doc(hidden)]
+pub use crate::admin::ClusterStatus as Census;
+use crate::client::{Client, ClientError};
+use crate::data::consistency::Consistency;
+use crate::net::entropy;
+
+/// The polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The timeout of one status request while `--wait` is polling.
+const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
+pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
+    let (client, cluster) = match args.wait {
+        None => {
+            let client = connect::connect(&args.connect, Consistency::default()).await?;
+            let cluster = ClusterStatus::poll(&client, args.connect.timeout).await;
+            (client, cluster)
+        }
+        Some(state) => {
+            let until = entropy::instant() + args.connect.timeout;
+            let client = connect_until(until, &args.connect).await?;
+            let cluster = wait(&client, state, until, args.connect.timeout).await?;
+            (client, cluster)
+        }
+    };
+    match args.connect.output {
+        Output::Text => print(&cluster.text())?,
+        Output::Json => print(&format!("{}\n", cluster.json()))?,
+    }
+    client.close();
+    Ok(if cluster.is_healthy() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.
+async fn connect_until(until: Instant, args: &ConnectArgs) -> Result<Client, CliError> {
+    loop {
+        let left = until.saturating_duration_since(entropy::instant());
+        let args = ConnectArgs { timeout: left, ..args.clone() };
+        match connect::connect(&args, Consistency::default()).await {
+            Err(CliError::Client { error: ClientError::NoSeed { .. } })
+                if entropy::instant() + POLL_INTERVAL < until =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            connected => return connected,
+        }
+    }
+}
+
+/// Polls until the cluster reaches `state` or the deadline `until` passes. `timeout` is used only in the error message.
+async fn wait(
+    client: &Client,
+    state: StatusWait,
+    until: Instant,
+    timeout: Duration,
+) -> Result<ClusterStatus, CliError> {
+    loop {
+        let left = until.saturating_duration_since(entropy::instant());
+        let cluster = ClusterStatus::poll(client, POLL_TIMEOUT.min(left.max(POLL_INTERVAL))).await;
+        let is_reached = match state {
+            StatusWait::Up => cluster.is_healthy(),
+            StatusWait::Level => cluster.is_in_sync(),
+        };
+        if is_reached {
+            return Ok(cluster);
+        }
+        if left < POLL_INTERVAL {
+            let wanted = match state {
+                StatusWait::Up => "up",
+                StatusWait::Level => "in sync",
+            };
+            return Err(CliError::failed(format!(
+                "the cluster is not {wanted} after {}:\n{}",
+                render::duration(timeout),
+                cluster.text().trim_end()
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

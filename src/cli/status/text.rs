@@ -1,0 +1,242 @@
+//! The text output of `tidewater status`: a table of nodes followed by warnings.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::time::Duration;
+
+use crate::admin::status::{ClockReading, ClusterStatus};
+use crate::cli::faults::format;
+use crate::cli::render::{self, columns};
+use crate::ring::layout::Member;
+use crate::wire::status::{
+    AbsenceStatus, CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, DISK_FREE, DISK_LOW, DISK_NEEDED, HeldStatus, LANES_SILENT,
+    NodeStatus, SyncStatus, TIME, WALL_CLOCK,
+};
+
+/// A node's disk gets a warning when its free space is below this multiple of the required minimum.
+const DISK_WARNING_FACTOR: u64 = 4;
+
+/// Blocked tombstone garbage collection is reported only after this long, because a healthy cluster also needs some
+/// time to collect.
+const GC_WARNING_MS: u64 = 60_000;
+
+/// A node that replies is reported as unreachable from its peers only after this long, because a node that has just
+/// started has not reached every peer yet.
+const ABSENCE_WARNING_MS: u64 = 2_000;
+
+/// Clock skew is reported if it exceeds this value by more than the measurement error.
+const SKEW_WARNING_MS: u64 = 250;
+
+impl ClusterStatus {
+    /// The absence of `member` as reported by its peers. A report that it is fenced takes priority, then the longest
+    /// absence.
+    fn absence_of(&self, member: &Member) -> Option<AbsenceStatus> {
+        let reported =
+            self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).flat_map(|status| &status.peers);
+        reported
+            .filter(|peer| peer.node == member.id)
+            .filter_map(|peer| peer.absence)
+            .max_by_key(|absence| (absence.fenced, absence.for_ms))
+    }
+
+    /// Returns one warning for each node whose clock is skewed relative to the median clock. The warning also says
+    /// whether the node has switched to its peers' time.
+    pub(super) fn clock_notes(&self) -> Vec<String> {
+        let read = self.nodes.iter().filter_map(|(member, status)| {
+            let read = |name| status.as_ref().ok().and_then(|status| status.counters.get(name).copied());
+            let is_corrected =
+                read(WALL_CLOCK).zip(read(TIME)).is_some_and(|(clock, time)| clock.abs_diff(time) > SKEW_WARNING_MS);
+            Some((member, *self.clocks.get(&member.id)?, is_corrected))
+        });
+        let mut read: Vec<(&Member, ClockReading, bool)> = read.collect();
+        read.sort_by_key(|(_, clock, _)| clock.ahead_ms);
+        let Some((middle, right, _)) = read.get(read.len().saturating_sub(1) / 2).copied() else { return Vec::new() };
+        let note = |(member, clock, is_corrected): &(&Member, ClockReading, bool)| {
+            let apart_ms = clock.ahead_ms.abs_diff(right.ahead_ms);
+            let where_to = if clock.ahead_ms > right.ahead_ms { "ahead of" } else { "behind" };
+            (apart_ms > SKEW_WARNING_MS + clock.error_ms + right.error_ms).then(|| {
+                let apart = render::duration(Duration::from_millis((apart_ms + 50) / 100 * 100));
+                let suffix = if *is_corrected { "; it is using its peers' time" } else { "" };
+                format!("{}'s clock is {apart} {where_to} {}'s{suffix}", member.name, middle.name)
+            })
+        };
+        read.iter().filter_map(note).collect()
+    }
+
+    /// Formats the status as a table with one row per node, followed by warnings.
+    pub fn text(&self) -> String {
+        let heads = [
+            "NODE",
+            "ZONE",
+            "UP",
+            "PARTITIONS",
+            "HINTS",
+            "LOG",
+            "LAG",
+            "BEHIND",
+            "TO DROP",
+            "STORE",
+            "UPTIME",
+            "VERSION",
+        ];
+        let mut rows = vec![heads.map(str::to_owned).to_vec()];
+        let mut notes = String::new();
+        for (member, status) in &self.nodes {
+            let (name, zone) = (member.name.clone(), member.zone.clone());
+            match status {
+                Ok(status) => {
+                    let lag: u64 = status.peer_lag.values().sum();
+                    rows.push(vec![
+                        name.clone(),
+                        zone,
+                        if status.fenced.is_some() { "failed" } else { "up" }.to_owned(),
+                        format!("{}/{}", status.partitions_owned, status.partitions),
+                        render::count(status.hints),
+                        render::count(status.log_entries),
+                        render::count(lag),
+                        render::count(status.behind),
+                        render::count(status.garbage),
+                        render::bytes(status.store_bytes),
+                        render::duration(Duration::from_millis(status.uptime_ms)),
+                        status.version.clone(),
+                    ]);
+                    for (peer, hints) in status.hints_for.iter().filter(|(_, hints)| **hints > 0) {
+                        let _ = writeln!(notes, "{name} keeps {} for {peer}", render::counted(*hints, "hint"));
+                    }
+                    if status.unheard > 0 {
+                        let unheard = render::counted(status.unheard, "partition");
+                        let _ = writeln!(notes, "{name} is waiting for anti-entropy reports on {unheard}");
+                    }
+                    if let Some(held) = status.held.as_ref().filter(|held| held.for_ms > GC_WARNING_MS) {
+                        let _ = writeln!(notes, "{name} {}", held_by(held));
+                    }
+                    if let Some(note) = sync_note(&status.sync) {
+                        let _ = writeln!(notes, "{name} {note}");
+                    }
+                    if status.scrub.running {
+                        let (done, all) = (status.scrub.partitions_done, status.scrub.partitions);
+                        let _ = writeln!(notes, "{name} is scrubbing: {done} of {all} partitions");
+                    }
+                    if status.scrub.findings > 0 {
+                        let found = render::counted(status.scrub.findings, "partition");
+                        let _ = writeln!(
+                            notes,
+                            "{name} found {found} differing between owners in its last scrub: see its log"
+                        );
+                    }
+                    if let Some(cause) = &status.fenced {
+                        let _ = writeln!(notes, "{name} has a failed store: {cause}");
+                    }
+                    if let Some(lanes) = status.counters.get(LANES_SILENT).filter(|lanes| **lanes > 0) {
+                        let lanes = render::counted(*lanes, "lane");
+                        let _ = writeln!(
+                            notes,
+                            "{name} has {lanes} (shard tasks) not responding: its figures may be stale"
+                        );
+                    }
+                    if let Some(note) = disk_note(&status.counters) {
+                        let _ = writeln!(notes, "{name}'s disk {note}");
+                    }
+                    let days = status.counters.get(CERTIFICATE_DAYS).filter(|days| **days < CERTIFICATE_DAYS_TOLD);
+                    if let Some(days) = days {
+                        let days = render::counted(*days, "day");
+                        let _ = writeln!(
+                            notes,
+                            "{name}'s certificate expires in {days}: issue a new one and send the node SIGHUP"
+                        );
+                    }
+                    for line in status.faults.iter().flat_map(format::lines) {
+                        let _ = writeln!(notes, "{name} {line}: injected fault");
+                    }
+                }
+                Err(why) => {
+                    let mut row = vec![name.clone(), zone, "down".to_owned()];
+                    row.resize(heads.len(), "-".to_owned());
+                    rows.push(row);
+                    let _ = writeln!(notes, "{name} does not answer: {why}");
+                }
+            }
+            let is_notable =
+                |absence: &AbsenceStatus| status.is_err() || absence.fenced || absence.for_ms > ABSENCE_WARNING_MS;
+            if let Some(absence) = self.absence_of(member).filter(is_notable) {
+                let _ = writeln!(notes, "{} {}", member.name, absence_note(&absence));
+            }
+        }
+        for (name, other) in self.layout_mismatches() {
+            let _ = writeln!(
+                notes,
+                "{name} has a different layout from {other}, so they do not replicate: give all nodes the same [layout] and restart them"
+            );
+        }
+        for note in self.clock_notes() {
+            let _ = writeln!(notes, "{note}");
+        }
+        let injectable = |(member, status): &(Member, Result<NodeStatus, String>)| {
+            status.as_ref().is_ok_and(|status| status.faults.is_some()).then(|| member.name.clone())
+        };
+        let injectable: Vec<String> = self.nodes.iter().filter_map(injectable).collect();
+        if !injectable.is_empty() {
+            let _ = writeln!(notes, "fault injection is enabled on {} (--allow-faults)", injectable.join(", "));
+        }
+        let gap = if notes.is_empty() { "" } else { "\n" };
+        format!("{}{gap}{notes}", columns(&rows))
+    }
+}
+
+/// Describes which members are blocking tombstone garbage collection. The text follows a node's name in the output.
+pub fn held_by(held: &HeldStatus) -> String {
+    let since = render::duration(Duration::from_millis(held.for_ms));
+    let waited = format!("has waited {since} to garbage-collect tombstones in partition {}", held.partition.0);
+    let names = held.by.join(", ");
+    match (held.by.is_empty(), held.told) {
+        (true, _) => format!("{waited}; all nodes have replied, so collection will finish soon"),
+        (false, true) => format!("{waited}: blocked by pending hints or missing writes on {names}"),
+        (false, false) => format!("{waited}: no answer yet from {names}"),
+    }
+}
+
+/// Describes the progress of a node's full syncs; `None` if none is running.
+fn sync_note(sync: &SyncStatus) -> Option<String> {
+    if sync.under_way == 0 {
+        return None;
+    }
+    let under_way = render::counted(sync.under_way, "partition");
+    let share = if sync.permille > 0 { format!(" ({} % copied)", sync.permille / 10) } else { String::new() };
+    Some(format!(
+        "is running a full sync of {under_way}{share}; {} more queued, {} done",
+        render::count(sync.waiting),
+        render::count(sync.done),
+    ))
+}
+
+/// Returns a warning if the node's counters show that its disk is full or filling up.
+fn disk_note(counters: &BTreeMap<String, u64>) -> Option<String> {
+    let read = |name| counters.get(name).copied().unwrap_or(0);
+    let (free_bytes, needed_bytes) = (read(DISK_FREE), read(DISK_NEEDED));
+    let (free, needed) = (render::bytes(free_bytes), render::bytes(needed_bytes));
+    if read(DISK_LOW) > 0 {
+        Some(format!("is nearly full ({free} free): writes that need space are refused until {needed} are free"))
+    } else if free_bytes < needed_bytes.saturating_mul(DISK_WARNING_FACTOR) {
+        Some(format!("is filling up ({free} free): below {needed} writes that need space are refused"))
+    } else {
+        None
+    }
+}
+
+/// Describes how long a member has been unreachable and whether it is, or will be, fenced (excluded from the cluster).
+fn absence_note(absence: &AbsenceStatus) -> String {
+    let time = |ms| render::duration(Duration::from_millis(ms));
+    let since = time(absence.for_ms);
+    match (absence.fenced, absence.left_ms) {
+        (true, _) => {
+            "exceeded the maximum downtime (`horizon`) and is fenced: the cluster no longer accepts its data; \
+             restart it with an empty data directory"
+                .to_owned()
+        }
+        (false, Some(left)) => format!(
+            "has been unreachable for {since}; in {} it will be fenced and must rejoin with an empty data directory",
+            time(left)
+        ),
+        (false, None) => format!("has been unreachable for {since}; tombstones are kept until it returns"),
+    }
+}

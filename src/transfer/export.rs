@@ -1,0 +1,420 @@
+//! Exports keys as NDJSON records that import can read (see `ndjson`).
+//!
+//! The export scans all partitions and reads several keys concurrently at the requested consistency level. It is not a
+//! snapshot: concurrent writes may or may not be included. Sets and hashes are streamed one page at a time, so records
+//! of different keys may interleave. A key that cannot be read is reported and omitted, except for pages already
+//! written.
+//!
+//! A key may hold several types after writes on both sides of a network partition (`TYPE` reports only the first). Each
+//! type is exported, and import combines them again. Their records share one expiry, the latest of the types' expiries.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::ndjson::{Item, Part};
+use crate::admin::lock::FolderLock;
+use crate::admin::progress::Progress;
+use crate::admin::{CliError, format};
+use crate::client::{Client, ClientError};
+use crate::data::op::{Kind, RequestError};
+use crate::wire::message::PAGE_PLACES;
+
+/// The number of keys requested per scan page.
+const PAGE_KEYS: u32 = 512;
+/// How often a key is re-read when its type changes during the export.
+const CHANGES_MAX: usize = 3;
+/// The number of keys reported individually for each kind of warning; further keys are only counted.
+const REPORTED_MAX: u64 = 20;
+
+/// The settings of an export.
+pub(crate) struct ExportOptions {
+    /// The output file; `None` for standard output.
+    pub out: Option<PathBuf>,
+    /// Only keys with this prefix are exported.
+    pub prefix: Option<Bytes>,
+    /// The number of keys read concurrently.
+    pub concurrency: u16,
+    /// Hides the progress display.
+    pub quiet: bool,
+}
+
+/// The totals of a finished export.
+pub(crate) struct ExportReport {
+    pub keys: u64,
+    pub bytes: u64,
+    pub elapsed: Duration,
+    /// The number of keys that hold several types.
+    pub mixed: u64,
+    /// The number of keys that could not be read. The export is complete only if this is zero.
+    pub unread: u64,
+    /// The file that holds the output of an incomplete export.
+    pub partial: Option<PathBuf>,
+}
+
+/// Exports the cluster's keys at the client's consistency level.
+pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<ExportReport, CliError> {
+    let (sender, lines) = mpsc::channel(usize::from(options.concurrency));
+    let mut export = Export {
+        progress: Progress::new("export", "keys", None, options.quiet),
+        out: Destination::open(options.out)?,
+        reading: JoinSet::new(),
+        lines,
+        unread: 0,
+        mixed: 0,
+    };
+    let mut scan = client.scan(PAGE_KEYS);
+    while let Some(page) = scan.next_page().await? {
+        for (key, kind) in page {
+            if options.prefix.as_ref().is_some_and(|prefix| !key.bytes.starts_with(prefix)) {
+                continue;
+            }
+            // Drain finished reads before starting another, so that memory use is bounded by the concurrency.
+            while export.reading.len() >= usize::from(options.concurrency) {
+                export.write_next().await?;
+            }
+            let (client, sender) = (client.clone(), sender.clone());
+            export.reading.spawn(async move {
+                let read = read(&client, &key.bytes, kind, &sender).await;
+                (key.bytes, read)
+            });
+        }
+    }
+    // Drop the last sender outside the tasks, so that the channel closes when they finish.
+    drop(sender);
+    while export.write_next().await? {}
+    let Export { out, progress, unread, mixed, .. } = export;
+    let partial = out.close(unread == 0)?;
+    Ok(ExportReport {
+        keys: progress.items(),
+        bytes: progress.bytes(),
+        elapsed: progress.elapsed(),
+        mixed,
+        unread,
+        partial,
+    })
+}
+
+/// The state of a running export.
+struct Export {
+    /// One task per key being read. A task finishes after sending all of its key's lines.
+    reading: JoinSet<(Bytes, Result<Sent, ClientError>)>,
+    lines: mpsc::Receiver<String>,
+    out: Destination,
+    progress: Progress,
+    /// The number of keys that could not be read.
+    unread: u64,
+    /// The number of keys that hold several types.
+    mixed: u64,
+}
+
+impl Export {
+    /// Writes the next available line or accounts for one finished key. Returns false when no work remains.
+    async fn write_next(&mut self) -> Result<bool, CliError> {
+        let read = tokio::select! {
+            // Prefer lines: finishing a key starts another read, so unwritten lines would otherwise pile up.
+            biased;
+            Some(line) = self.lines.recv() => return self.out.write(&line).map(|()| true),
+            Some(read) = self.reading.join_next() => read,
+            else => return Ok(false),
+        };
+        let (key, read) = read.map_err(|error| CliError::failed(format!("the task reading a key failed: {error}")))?;
+        match read {
+            Ok(Sent { bytes: 0, .. }) => {}
+            Ok(Sent { bytes, kinds }) => {
+                if kinds > 1 {
+                    self.warn(self.mixed, &key, &format!("holds values of {kinds} types"), "hold several types");
+                    self.mixed += 1;
+                }
+                self.progress.advance(bytes);
+            }
+            Err(error) => {
+                self.warn(self.unread, &key, &error.to_string(), "cannot be read");
+                self.unread += 1;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Prints `warning` for `key`, unless `earlier` keys have already reached the limit for this kind of warning.
+    /// `category` describes that kind in the final "only counted" message.
+    fn warn(&self, earlier: u64, key: &[u8], warning: &str, category: &str) {
+        if earlier < REPORTED_MAX {
+            self.progress.say(&format!("export: {}: {warning}", format::text(key)));
+        } else if earlier == REPORTED_MAX {
+            self.progress.say(&format!("export: further keys that {category} are only counted"));
+        }
+    }
+}
+
+/// The size and number of types exported for one key.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sent {
+    /// Zero if the key was deleted or expired after the scan listed it.
+    bytes: u64,
+    kinds: usize,
+}
+
+/// Reads the current value of `key` and sends it to `lines` as records. `kind` is the type that the scan reported.
+async fn read(client: &Client, key: &Bytes, mut kind: Kind, lines: &mpsc::Sender<String>) -> Result<Sent, ClientError> {
+    let mut changes = 0;
+    let (first, kinds) = loop {
+        let (first, held) = tokio::join!(page(client, key, kind, 0), client.kinds(key));
+        let held = held?.value;
+        match first {
+            Err(error) if is_wrong_type(&error) && changes < CHANGES_MAX => {}
+            first => break (first?, kinds_to_export(kind, held)),
+        }
+        changes += 1;
+        match held.first() {
+            Some(now) => kind = *now,
+            None => return Ok(Sent::default()),
+        }
+    };
+    let (mut first, mut sent, mixes) = (Some(first), Sent::default(), kinds.len() > 1);
+    for one in kinds {
+        let begin = match first.take_if(|_| one == kind) {
+            Some(first) => first,
+            None => match page(client, key, one, 0).await {
+                // The value of this type was removed after the key's types were read.
+                Err(error) if is_wrong_type(&error) => continue,
+                begin => begin?,
+            },
+        };
+        let bytes = send(client, key, one, mixes, begin, lines).await?;
+        sent.bytes += bytes;
+        sent.kinds += usize::from(bytes > 0);
+    }
+    Ok(sent)
+}
+
+/// Returns the types to export, in order, for a key whose value was read as type `read` and whose type list was `held`.
+/// If `held` lacks `read`, the key changed between the two replies. Those types never coexisted, so only `read` is
+/// exported.
+fn kinds_to_export(read: Kind, held: Vec<Kind>) -> Vec<Kind> {
+    if held.contains(&read) { held } else { vec![read] }
+}
+
+/// Sends the key's value of type `kind` as records, starting with the page `first`, and returns the bytes sent. `mixes`
+/// is true if the key also holds other types.
+async fn send(
+    client: &Client,
+    key: &Bytes,
+    kind: Kind,
+    mixes: bool,
+    first: (Option<Part>, Option<u64>),
+    lines: &mpsc::Sender<String>,
+) -> Result<u64, ClientError> {
+    // All pages share the key's expiry, so it is read once.
+    let deadline = client.deadline(key).await?.value;
+    let (mut bytes, mut read) = (0, first);
+    loop {
+        let (part, next) = read;
+        let Some(item) = part.and_then(|part| item(key, part, mixes, deadline)) else { break };
+        // An empty page yields no lines.
+        for line in item.pieces().into_iter().map(|piece| piece.line()) {
+            bytes += line.len() as u64 + 1;
+            // A closed channel means that the export has failed and this task is about to be aborted.
+            let _ = lines.send(line).await;
+        }
+        let Some(from) = next else { break };
+        read = page(client, key, kind, from).await?;
+    }
+    Ok(bytes)
+}
+
+/// Reads the key's value of type `kind`. For a set or hash, reads the page at cursor `from` and also returns the next
+/// cursor. Only a first page can fail with a type mismatch.
+async fn page(client: &Client, key: &Bytes, kind: Kind, from: u64) -> Result<(Option<Part>, Option<u64>), ClientError> {
+    Ok(match kind {
+        Kind::String => (client.get(key).await?.value.map(Part::String), None),
+        Kind::Set => {
+            let mut page = client.set_page(key, from, PAGE_PLACES).await?.value;
+            page.items.sort_unstable();
+            (Some(Part::Set(page.items)), page.next)
+        }
+        Kind::Hash => {
+            let mut page = client.hash_page(key, from, PAGE_PLACES).await?.value;
+            page.items.sort_unstable();
+            (Some(Part::Hash(page.items)), page.next)
+        }
+        Kind::Siblings => (Some(Part::Siblings(client.siblings(key).await?.value.values)), None),
+        Kind::Flag => (client.flag(key).await?.value.then_some(Part::Flag(true)), None),
+    })
+}
+
+/// Returns true if the read failed because the key now holds only other types.
+fn is_wrong_type(error: &ClientError) -> bool {
+    matches!(error.refusal(), Some(RequestError::WrongType))
+}
+
+/// Builds a record from a value and the expiry read after it. An outer `None` in `deadline` means that the key
+/// disappeared between the two reads. The value is then dropped, because it would otherwise be imported without an
+/// expiry.
+fn item(key: &Bytes, part: Part, mixes: bool, deadline: Option<Option<u64>>) -> Option<Item> {
+    deadline.map(|expire_at_ms| Item { key: key.clone(), parts: vec![part], mixes, expire_at_ms })
+}
+
+/// The output of an export.
+enum Destination {
+    /// Standard output, a device or a pipe, written directly.
+    Stream { what: String, writer: BufWriter<Box<dyn Write>> },
+    /// A regular file. Lines go to `part`, which is renamed to `whole` only if the export is complete.
+    File { part: PathBuf, whole: PathBuf, writer: BufWriter<File>, _lock: FolderLock },
+}
+
+impl Destination {
+    fn open(out: Option<PathBuf>) -> Result<Self, CliError> {
+        let stream = |what, writer: Box<dyn Write>| Self::Stream { what, writer: BufWriter::new(writer) };
+        let Some(out) = out else { return Ok(stream("the standard output".into(), Box::new(io::stdout()))) };
+        if std::fs::metadata(&out).is_ok_and(|found| !found.is_file()) {
+            let what = format!("writing {}", out.display());
+            let file = OpenOptions::new().write(true).open(&out).map_err(CliError::io(what.clone()))?;
+            return Ok(stream(what, Box::new(file)));
+        }
+        // Resolve symbolic links, so that the rename replaces the link's target and not the link.
+        let whole = std::fs::canonicalize(&out).unwrap_or(out);
+        let mut name = whole.clone().into_os_string();
+        name.push(".part");
+        let part = PathBuf::from(name);
+        let io_error = || CliError::io(format!("writing {}", part.display()));
+        // Lock before truncating, because another export may be writing the same file.
+        let lock = FolderLock::take(&part).map_err(io_error())?.ok_or_else(|| {
+            CliError::failed(format!(
+                "another export is writing {}: wait for it to finish, or use another --out",
+                part.display()
+            ))
+        })?;
+        let file = File::create(&part).map_err(io_error())?;
+        Ok(Self::File { part, whole, writer: BufWriter::with_capacity(1 << 16, file), _lock: lock })
+    }
+
+    fn write(&mut self, line: &str) -> Result<(), CliError> {
+        match self {
+            Self::Stream { what, writer } => {
+                writeln!(writer, "{line}").map_err(|error| CliError::Io { what: what.clone(), error })
+            }
+            Self::File { part, writer, .. } => writeln!(writer, "{line}")
+                .map_err(|error| CliError::Io { what: format!("writing {}", part.display()), error }),
+        }
+    }
+
+    /// Flushes the output. A complete export (`is_complete`) replaces the target file. For an incomplete one, returns the
+    /// path of the partial file and leaves the target unchanged.
+    fn close(self, is_complete: bool) -> Result<Option<PathBuf>, CliError> {
+        match self {
+            Self::Stream { what, mut writer } => writer.flush().map(|()| None).map_err(CliError::io(what)),
+            // The lock stays in `self`, so it is held until this function returns.
+            Self::File { part, whole, writer, .. } => {
+                let io_error = || CliError::io(format!("writing {}", part.display()));
+                let file = writer.into_inner().map_err(|error| io_error()(error.into_error()))?;
+                file.sync_all().map_err(io_error())?;
+                if !is_complete {
+                    return Ok(Some(part));
+                }
+                // Keep the permissions of the file being replaced.
+                if let Ok(replaced) = std::fs::metadata(&whole) {
+                    std::fs::set_permissions(&part, replaced.permissions()).map_err(io_error())?;
+                }
+                std::fs::rename(&part, &whole).map_err(CliError::io(format!("renaming to {}", whole.display())))?;
+                Ok(None)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_coexisting_types_are_exported_together() {
+        for (read, held, written) in [
+            (Kind::String, vec![Kind::String], vec![Kind::String]),
+            (Kind::Set, vec![Kind::String, Kind::Set], vec![Kind::String, Kind::Set]),
+            (Kind::String, vec![Kind::Set, Kind::Flag], vec![Kind::String]),
+            (Kind::Hash, vec![], vec![Kind::Hash]),
+        ] {
+            assert_eq!(kinds_to_export(read, held.clone()), written, "{read:?} of {held:?}");
+        }
+    }
+
+    #[test]
+    fn mixed_types_are_marked() {
+        let is_marked = |part, mixes| item(&Bytes::from("k"), part, mixes, Some(None)).expect("it is there").mixes;
+        for part in [Part::Flag(true), Part::String(Bytes::from("x"))] {
+            assert!(is_marked(part.clone(), true) && !is_marked(part, false));
+        }
+    }
+
+    #[test]
+    fn only_a_complete_export_replaces_the_file() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let whole = folder.path().join("all.ndjson");
+        let mut out = Destination::open(Some(whole.clone())).expect("open");
+        out.write("{}").expect("written");
+        assert!(!whole.exists());
+        assert_eq!(out.close(true).expect("closed"), None);
+        assert_eq!(std::fs::read_to_string(&whole).expect("there"), "{}\n");
+
+        let mut out = Destination::open(Some(whole.clone())).expect("open");
+        out.write("half").expect("written");
+        let part = out.close(false).expect("closed").expect("the partial file is kept");
+        assert_eq!(std::fs::read_to_string(part).expect("there"), "half\n");
+        assert_eq!(std::fs::read_to_string(&whole).expect("there"), "{}\n");
+    }
+
+    #[test]
+    fn export_is_private_or_keeps_existing_permissions() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().expect("a folder");
+        let whole = folder.path().join("all.ndjson");
+        let mode = |path: &PathBuf| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
+        let export = || {
+            let out = Destination::open(Some(whole.clone())).expect("open");
+            assert_eq!(mode(&folder.path().join("all.ndjson.part")), 0o600);
+            out.close(true).expect("closed");
+            mode(&whole)
+        };
+        assert_eq!(export(), 0o600);
+        std::fs::set_permissions(&whole, PermissionsExt::from_mode(0o640)).expect("ours");
+        assert_eq!(export(), 0o640);
+    }
+
+    #[test]
+    fn two_exports_do_not_write_one_file() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let whole = folder.path().join("all.ndjson");
+        let mut out = Destination::open(Some(whole.clone())).expect("open");
+        out.write("{}").expect("written");
+        let refused = Destination::open(Some(whole.clone())).err().expect("it is in use").to_string();
+        assert!(refused.contains("another export") && refused.contains("--out"), "{refused}");
+        out.close(true).expect("closed");
+        assert_eq!(std::fs::read_to_string(&whole).expect("there"), "{}\n");
+    }
+
+    #[test]
+    fn a_device_is_written_to_and_not_replaced() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let device = folder.path().join("out");
+        std::os::unix::fs::symlink("/dev/null", &device).expect("linked");
+        let mut out = Destination::open(Some(device.clone())).expect("open");
+        out.write("{}").expect("written");
+        out.close(true).expect("closed");
+        assert_eq!(std::fs::read_link(&device).expect("still a link"), PathBuf::from("/dev/null"));
+        assert_eq!(std::fs::read_dir(folder.path()).expect("there").count(), 1, "no partial file is created");
+    }
+
+    #[test]
+    fn value_that_expired_during_the_read_is_dropped() {
+        let read = |deadline| item(&Bytes::from("k"), Part::Flag(true), false, deadline).map(|item| item.expire_at_ms);
+        assert_eq!(read(None), None);
+        assert_eq!(read(Some(None)), Some(None));
+        assert_eq!(read(Some(Some(5))), Some(Some(5)));
+    }
+}

@@ -1,0 +1,430 @@
+//! Imports files as string values and records as typed keys.
+//!
+//! ```text
+//!  sources -> items, read in order -> concurrent writes, limited by count and bytes -> acknowledgement -> journal
+//! ```
+//!
+//! An item is one file or one record. An item that cannot be written (too large, invalid or rejected) is reported and
+//! counted, and the import continues. Items with the same key are written in input order (`key_order`). The journal
+//! lets a repeated import resume without applying any item twice.
+
+mod key_order;
+pub mod sources;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncBufRead, BufReader};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use self::key_order::KeyOrder;
+use self::sources::{LINE_BYTES_MAX, Line, files, is_ndjson, key_of, read_line};
+use self::writer::{Failure, Fault, MESSAGE_ROOM_BYTES, Writer};
+use super::journal::{Ending, ItemId, Journal};
+use super::ndjson::{Item, Part};
+use crate::admin::progress::Progress;
+use crate::admin::{CliError, format};
+use crate::client::Client;
+use crate::data::id::hash64;
+use crate::wire::codec::MESSAGE_BYTES_MAX;
+
+/// The memory budget for items in flight, in KiB. A larger item takes the whole budget and is written alone.
+const MEMORY_KIB: u32 = 64 << 10;
+/// The largest value that any node configuration accepts.
+const VALUE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - MESSAGE_ROOM_BYTES;
+/// The number of items reported individually for each kind of failure; further items are only counted.
+const REPORTED_MAX: u64 = 20;
+/// The message for an item that was not attempted because an earlier item with the same key failed.
+const BLOCKED: &str = "not written, because an earlier item with the same key failed; repeat the command to retry both";
+/// The message for an item that an earlier run imported, when this run writes a preceding item with the same key and
+/// their order matters.
+const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was written only \
+                         now, so the key may hold the wrong value. Check and correct the key; repeating the command \
+                         will not fix it";
+
+/// The outcome counters and stop flags of a running import.
+#[derive(Default)]
+struct Counts {
+    acknowledged: AtomicU64,
+    /// Items skipped because the journal shows that an earlier run imported them.
+    skipped: AtomicU64,
+    /// Items whose expiry had already passed.
+    expired: AtomicU64,
+    oversize: AtomicU64,
+    failed: AtomicU64,
+    /// Items not attempted because an earlier item with the same key was not acknowledged.
+    blocked: AtomicU64,
+    /// Non-idempotent items that failed but may have been applied.
+    unknown: AtomicU64,
+    /// Items skipped although a preceding item with the same key was written; see [`OVERTAKEN`].
+    overtaken: AtomicU64,
+    /// Set by Ctrl-C: no further item may start.
+    stopped: AtomicBool,
+    /// True if the stop left items unstarted or abandoned.
+    interrupted: AtomicBool,
+    /// True if some file or directory could not be read.
+    unread: AtomicBool,
+}
+
+/// The state shared by all in-flight items of an import.
+struct Import {
+    writer: Writer,
+    counts: Counts,
+    /// Limits the size of the items held in memory; one permit is 1 KiB.
+    memory: Arc<Semaphore>,
+    /// Limits the number of items in flight.
+    slots: Arc<Semaphore>,
+}
+
+/// The input and settings of an import.
+pub(crate) struct ImportOptions {
+    pub paths: Vec<PathBuf>,
+    /// Prepended to the keys of files that are stored as values.
+    pub prefix: String,
+    /// The journal path that the user chose, which is skipped if it lies inside an imported directory.
+    pub named_journal: Option<PathBuf>,
+    /// Whether the journal is kept if the import completes. An incomplete import always keeps it.
+    pub on_completion: Ending,
+    /// The expected number of items, for the progress display.
+    pub total: Option<u64>,
+    /// The maximum number of items in flight.
+    pub concurrency: u16,
+    /// How often a request is retried after a retryable error.
+    pub retries: u32,
+    /// Hides the progress display.
+    pub quiet: bool,
+}
+
+/// The totals of a finished import. [`Counts`] describes the item counts.
+pub(crate) struct ImportReport {
+    pub acknowledged: u64,
+    pub skipped: u64,
+    pub expired: u64,
+    pub oversize: u64,
+    pub failed: u64,
+    pub blocked: u64,
+    pub unknown: u64,
+    pub overtaken: u64,
+    /// True if repeating the import would write more items.
+    pub is_resumable: bool,
+    /// The number of non-idempotent items for which the journal was kept although the import is complete.
+    pub non_idempotent: u64,
+    pub bytes: u64,
+    pub elapsed: Duration,
+    /// The average throughput, formatted for display.
+    pub rate: String,
+}
+
+impl ImportReport {
+    /// Returns true if every unexpired item has been acknowledged, in input order.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_resumable && self.overtaken == 0
+    }
+}
+
+/// Imports all items and closes the clients and the journal. `client_large` must have its own connections; it carries
+/// the items that may exceed a node's frame limit. Both clients must have called [`Client::learn_time`].
+///
+/// Ctrl-C stops the import after the items in flight; a second Ctrl-C stops it immediately.
+pub(crate) async fn run(
+    client: Client,
+    client_large: Client,
+    journal: Journal,
+    options: &ImportOptions,
+) -> Result<ImportReport, CliError> {
+    let progress = Progress::new("import", "items", options.total, options.quiet);
+    let import = Arc::new(Import {
+        writer: Writer { client, client_large, journal, progress, retries: options.retries },
+        counts: Counts::default(),
+        memory: Arc::new(Semaphore::new(MEMORY_KIB as usize)),
+        slots: Arc::new(Semaphore::new(usize::from(options.concurrency))),
+    });
+    let mut in_flight = InFlight::default();
+    let read = tokio::select! {
+        read = read_all(&import, options, &mut in_flight) => read,
+        _ = tokio::signal::ctrl_c() => {
+            import.stop();
+            import.counts.interrupted.store(true, Ordering::Relaxed);
+            Ok(())
+        }
+    };
+    let is_read =
+        read.is_ok() && !import.counts.stopped.load(Ordering::Relaxed) && !import.counts.unread.load(Ordering::Relaxed);
+    in_flight.end(&import).await;
+    let Import { writer, counts, .. } = Arc::into_inner(import).expect("all tasks have ended and dropped their share");
+    writer.progress.finish();
+    writer.client.close();
+    writer.client_large.close();
+    let number = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let missing = [&counts.failed, &counts.blocked, &counts.oversize, &counts.unknown];
+    let mut report = ImportReport {
+        acknowledged: number(&counts.acknowledged),
+        skipped: number(&counts.skipped),
+        expired: number(&counts.expired),
+        oversize: number(&counts.oversize),
+        failed: number(&counts.failed),
+        blocked: number(&counts.blocked),
+        unknown: number(&counts.unknown),
+        overtaken: number(&counts.overtaken),
+        is_resumable: read.is_err()
+            || missing.into_iter().any(|count| number(count) > 0)
+            || counts.interrupted.load(Ordering::Relaxed),
+        non_idempotent: 0,
+        bytes: writer.progress.bytes(),
+        elapsed: writer.progress.elapsed(),
+        rate: writer.progress.rate(),
+    };
+    if is_read {
+        writer.journal.forget_unmet().await?;
+    }
+    let ending = if report.is_complete() { options.on_completion } else { Ending::Open };
+    report.non_idempotent = writer.journal.close(ending)?;
+    read.map(|()| report)
+}
+
+/// Reads all sources in order and starts writing each item. An unreadable record source ends the import; other failures
+/// are reported and counted.
+async fn read_all(import: &Arc<Import>, options: &ImportOptions, in_flight: &mut InFlight) -> Result<(), CliError> {
+    for path in &options.paths {
+        if path.as_os_str() == "-" {
+            let input = io::stdin().as_fd().try_clone_to_owned().map_err(CliError::io("the standard input"))?;
+            let file = tokio::fs::File::from_std(std::fs::File::from(input));
+            read_lines(import, "-", BufReader::new(file), in_flight).await?;
+        } else if path.is_file() && is_ndjson(path) {
+            let io_error = CliError::io(format!("opening {}", path.display()));
+            let file = tokio::fs::File::open(path).await.map_err(io_error)?;
+            read_lines(import, &path.to_string_lossy(), BufReader::with_capacity(1 << 16, file), in_flight).await?;
+        } else {
+            for found in files(path, options.named_journal.as_deref()) {
+                match found {
+                    Ok(file) => read_file(import, &options.prefix, &file, in_flight).await,
+                    Err((path, error)) => import.fail_to_read(&path.display().to_string(), &error, 0),
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read_file(import: &Arc<Import>, prefix: &str, path: &Path, in_flight: &mut InFlight) {
+    let label = path.display().to_string();
+    let size = match tokio::fs::metadata(path).await {
+        Ok(metadata) => metadata.len(),
+        Err(error) => return import.fail_to_read(&label, &error, 0),
+    };
+    if size > VALUE_BYTES_MAX {
+        let why = format!("the file has {}, which is too large for one value", format::bytes(size));
+        return import.fail(&label, &Failure::of(Fault::TooLarge, &why), size);
+    }
+    let reservation = import.reserve(size).await;
+    match tokio::fs::read(path).await {
+        Ok(value) => {
+            let key = key_of(prefix, path);
+            let id = ItemId::new(&key, &value);
+            let parts = vec![Part::String(Bytes::from(value))];
+            let item = Item { key, parts, mixes: false, expire_at_ms: None };
+            import.start(label, id, item, size, reservation, in_flight).await;
+        }
+        Err(error) => import.fail_to_read(&label, &error, size),
+    }
+}
+
+async fn read_lines(
+    import: &Arc<Import>,
+    source: &str,
+    mut reader: impl AsyncBufRead + Unpin,
+    in_flight: &mut InFlight,
+) -> Result<(), CliError> {
+    let mut number = 0;
+    loop {
+        number += 1;
+        let label = format!("{source}:{number}");
+        let read = read_line(&mut reader, LINE_BYTES_MAX).await;
+        let line = match read.map_err(CliError::io(format!("reading {source}")))? {
+            Line::End => return Ok(()),
+            Line::TooLong(bytes) => {
+                let why = format!("the line has {}, which is too long for one record", format::bytes(bytes));
+                import.fail(&label, &Failure::of(Fault::TooLarge, &why), bytes);
+                continue;
+            }
+            Line::Text(line) => line,
+        };
+        let size = line.len() as u64;
+        let read = String::from_utf8(line).map_err(|_| "the line is not valid UTF-8".to_owned());
+        match read.and_then(|line| {
+            if line.trim().is_empty() { Ok(None) } else { Item::parse(&line).map(|item| Some((line, item))) }
+        }) {
+            Ok(None) => {}
+            Ok(Some((line, item))) => {
+                let reservation = import.reserve(size).await;
+                let id = ItemId::new(source.as_bytes(), line.as_bytes());
+                import.start(label, id, item, size, reservation, in_flight).await;
+            }
+            Err(why) => import.fail(&label, &Failure::new(&why), size),
+        }
+    }
+}
+
+/// The write tasks in flight and their ordering constraints.
+#[derive(Default)]
+struct InFlight {
+    tasks: JoinSet<()>,
+    order: KeyOrder,
+    /// For the hash of each key written in this run, whether any of those writes is order-sensitive. Maintained only
+    /// while the journal has completed items left to skip.
+    written: BTreeMap<u64, bool>,
+}
+
+impl InFlight {
+    fn note_written(&mut self, item: &Item) {
+        *self.written.entry(hash64(&item.key)).or_default() |= item.order_matters();
+    }
+
+    /// Returns true if this run has written an item that precedes the skipped `item` in the input, has the same key,
+    /// and does not commute with it. Additions commute.
+    fn is_overtaken(&self, item: &Item) -> bool {
+        self.written.get(&hash64(&item.key)).is_some_and(|matters| *matters || item.order_matters())
+    }
+
+    /// Waits for all tasks in flight. The second Ctrl-C of the import aborts them.
+    async fn end(&mut self, import: &Import) {
+        loop {
+            tokio::select! {
+                () = async { while self.tasks.join_next().await.is_some() {} } => return,
+                _ = tokio::signal::ctrl_c() => {
+                    if !import.stop() {
+                        import.counts.interrupted.store(true, Ordering::Relaxed);
+                        return self.tasks.shutdown().await;
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Import {
+    /// Prevents further items from starting. Returns false if the import was already stopped.
+    fn stop(&self) -> bool {
+        let is_new = !self.counts.stopped.swap(true, Ordering::Relaxed);
+        if is_new {
+            self.writer.progress.say("import: stopping after the requests in flight (press Ctrl-C again to exit now)");
+        }
+        is_new
+    }
+
+    /// Waits until the memory budget has capacity for an item of `bytes` bytes, and reserves it.
+    async fn reserve(&self, bytes: u64) -> OwnedSemaphorePermit {
+        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(1, MEMORY_KIB);
+        self.memory.clone().acquire_many_owned(kib).await.expect("the semaphore is never closed")
+    }
+
+    /// Starts a task that writes the item, unless the journal shows that it was already imported. `label` identifies
+    /// the item in messages.
+    async fn start(
+        self: &Arc<Self>,
+        label: String,
+        id: ItemId,
+        item: Item,
+        size: u64,
+        reservation: OwnedSemaphorePermit,
+        in_flight: &mut InFlight,
+    ) {
+        let Some(pending) = self.writer.journal.take_up(id) else {
+            if in_flight.is_overtaken(&item) && !self.writer.has_ended(&item) {
+                return self.fail(&label, &Failure::of(Fault::Overtaken, &OVERTAKEN), size);
+            }
+            self.counts.skipped.fetch_add(1, Ordering::Relaxed);
+            return self.writer.progress.advance(size);
+        };
+        if self.writer.journal.knows_more() && !self.writer.has_ended(&item) {
+            in_flight.note_written(&item);
+        }
+        let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
+        // Reap finished tasks so that the set stays small.
+        while in_flight.tasks.try_join_next().is_some() {}
+        let mut ticket = in_flight.order.enqueue(&item.key);
+        let import = self.clone();
+        in_flight.tasks.spawn(async move {
+            let (_slot, _reservation) = (slot, reservation);
+            if !ticket.wait(&import.counts.stopped).await {
+                import.counts.interrupted.store(true, Ordering::Relaxed);
+                return;
+            }
+            let written = if ticket.follows_a_failure() {
+                Err(Failure::of(Fault::Blocked, &BLOCKED))
+            } else {
+                import.writer.write(pending, &item, size).await
+            };
+            match written {
+                Ok(written) => {
+                    let counter = if written { &import.counts.acknowledged } else { &import.counts.expired };
+                    counter.fetch_add(1, Ordering::Relaxed);
+                    import.writer.progress.advance(size);
+                }
+                Err(failure) => {
+                    ticket.fail();
+                    import.fail(&label, &failure, size);
+                }
+            }
+        });
+    }
+
+    /// Reports an unreadable file. The journal must then keep its unmatched items, because they may belong to that
+    /// file.
+    fn fail_to_read(&self, label: &str, error: &io::Error, size: u64) {
+        self.counts.unread.store(true, Ordering::Relaxed);
+        self.fail(label, &Failure::new(error), size);
+    }
+
+    fn fail(&self, label: &str, failure: &Failure, size: u64) {
+        let Failure { why, fault, .. } = failure;
+        let (counter, what) = match fault {
+            Fault::TooLarge => (&self.counts.oversize, "oversized items"),
+            Fault::Failed => (&self.counts.failed, "failures"),
+            Fault::Blocked => (&self.counts.blocked, "blocked items"),
+            Fault::Unknown => (&self.counts.unknown, "items of unknown outcome"),
+            Fault::Overtaken => (&self.counts.overtaken, "out-of-order items"),
+        };
+        let earlier = counter.fetch_add(1, Ordering::Relaxed);
+        if *fault == Fault::Unknown {
+            // Report every such item, because the user may need to check its key.
+            self.writer.progress.say(&format!("import: {label}: {why}; it may have been applied"));
+        } else if earlier < REPORTED_MAX {
+            self.writer.progress.say(&format!("import: {label}: {why}"));
+        } else if earlier == REPORTED_MAX {
+            self.writer.progress.say(&format!("import: further {what} are only counted"));
+        }
+        self.writer.progress.advance(size);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_item_is_overtaken_only_by_a_non_commuting_write() {
+        let item = |line: &str| Item::parse(line).expect(line);
+        let [string, counter, other] =
+            [r#"{"key":"n","string":"10"}"#, r#"{"key":"n","counter":5}"#, r#"{"key":"other","counter":5}"#].map(item);
+        for (written, skipped, wanted) in [
+            (&string, &counter, true),
+            (&counter, &string, true),
+            (&string, &string, true),
+            (&counter, &counter, false),
+            (&string, &other, false),
+        ] {
+            let mut in_flight = InFlight::default();
+            in_flight.note_written(written);
+            assert_eq!(in_flight.is_overtaken(skipped), wanted, "{written:?} {skipped:?}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Writes one import item: sends its requests with retries, handles its expiry and records its progress in the journal.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::admin::format;
+use crate::admin::progress::Progress;
+use crate::client::routing::backoff;
+use crate::client::{Client, ClientError};
+use crate::data::decimal::Decimal;
+use crate::data::id::OpId;
+use crate::data::op::{DeadlineCondition, Kind, Op, Outcome, Reply, RequestError};
+use crate::net::entropy;
+use crate::transfer::journal::{Journal, PendingItem};
+use crate::transfer::ndjson::{Item, Step};
+use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
+
+/// The space reserved in a message for everything except the value.
+pub(super) const MESSAGE_ROOM_BYTES: u64 = 64 << 10;
+
+/// The largest item that fits the nodes' default frame limit.
+const ORDINARY_BYTES_MAX: u64 = FRAME_BYTES_MAX_DEFAULT as u64 - MESSAGE_ROOM_BYTES;
+
+/// The advice appended to the node's error when the key holds a different type.
+const WRONG_TYPE_ADVICE: &str = "use another key in this record, or add \"mixes\":true to keep both types";
+
+const PAUSE_BASE: Duration = Duration::from_millis(200);
+
+const PAUSE_CAP: Duration = Duration::from_secs(5);
+
+/// The clients, journal and progress display that all in-flight items share.
+pub(super) struct Writer {
+    pub client: Client,
+    /// Separate connections for items above [`ORDINARY_BYTES_MAX`]. A node closes a connection that carries an
+    /// oversized frame, which would force all other requests on that connection to be resent.
+    pub client_large: Client,
+    pub journal: Journal,
+    pub progress: Progress,
+    /// How often a request is retried after a retryable error.
+    pub retries: u32,
+}
+
+impl Writer {
+    /// Returns true if the item has expired according to the cluster's clock, which the nodes use for expiry.
+    pub(super) fn has_ended(&self, item: &Item) -> bool {
+        item.has_ended(self.client.time_ms())
+    }
+
+    /// Sends the item's remaining steps and journals the result. Returns false, without writing, if the item has
+    /// expired.
+    pub(super) async fn write(&self, mut pending: PendingItem, item: &Item, size: u64) -> Result<bool, Failure> {
+        if self.has_ended(item) {
+            if pending.is_first() {
+                self.progress.say(&format!(
+                    "import: {}: the record has expired, but an interrupted import may have written part of it without \
+                     an expiry: check the key, and delete it if it holds no other data",
+                    format::text(&item.key)
+                ));
+            }
+            return Ok(false);
+        }
+        let was_first = pending.is_first();
+        let end_ms = self.prepare_expiry(&mut pending, item).await?;
+        let large = size > ORDINARY_BYTES_MAX;
+        for (at, step) in (0..).zip(item.steps(end_ms)).skip(pending.next_step() as usize) {
+            let new = self.client.next_op_id();
+            let name = if step.once {
+                self.journal.name(&mut pending, at, new).await.map_err(|error| Failure::new(&error))?
+            } else {
+                (new, true)
+            };
+            if let Err(failure) = self.send(&item.key, &step, name, large).await {
+                let is_none_done = at == pending.next_step() && failure.outcome == Outcome::NotApplied;
+                // Keep a `first` entry from an earlier run, because that run's writes may have been applied.
+                if is_none_done && pending.is_first() && !was_first {
+                    self.journal.void_first(&pending).await.map_err(|error| Failure::new(&error))?;
+                }
+                if failure.fault != Fault::Unknown {
+                    self.journal.note_refused(&pending, at).await.map_err(|error| Failure::new(&error))?;
+                }
+                return Err(failure);
+            }
+        }
+        self.journal.note_done(&pending).await.map_err(|error| Failure::new(&error))?;
+        Ok(true)
+    }
+
+    /// Prepares the key's expiry before the item is added to it, extending the expiry if it is earlier than the item's.
+    /// Returns the expiry to set after the write if the key then has none, in milliseconds since the Unix epoch.
+    ///
+    /// If the key does not exist, this fact is journalled. After a partial write, a resumed import could not otherwise
+    /// distinguish its own data from an existing value that must never expire.
+    ///
+    /// An item with `mixes` always uses the key's current state, even when resumed. A value without an expiry may be a
+    /// string that another client wrote since, and it must not expire with the item. The item then gets no expiry
+    /// either, and a warning is printed.
+    async fn prepare_expiry(&self, pending: &mut PendingItem, item: &Item) -> Result<Option<u64>, Failure> {
+        let Some(at_ms) = item.shared_deadline() else { return Ok(None) };
+        if pending.is_first() && !item.mixes {
+            return Ok(Some(at_ms));
+        }
+        match self.ask(&item.key, Op::Deadline).await? {
+            Reply::Deadline(None) => {
+                self.journal.note_first(pending).await.map_err(|error| Failure::new(&error))?;
+                Ok(Some(at_ms))
+            }
+            Reply::Deadline(Some(Some(current_ms))) => {
+                if current_ms < at_ms && self.would_accept(item).await? {
+                    let prolong = Op::SetDeadline { at_ms: Some(at_ms), condition: DeadlineCondition::Greater };
+                    self.ask(&item.key, prolong).await?;
+                }
+                // A value added alongside a string has no expiry until the last step. Journal this, so that a run
+                // resumed after an interruption prints the warning.
+                if item.mixes && current_ms <= at_ms {
+                    self.journal.note_first(pending).await.map_err(|error| Failure::new(&error))?;
+                }
+                // The existing value may expire before the item is written, leaving the item without an expiry.
+                Ok(Some(at_ms.max(current_ms)))
+            }
+            _ => {
+                if pending.is_first() {
+                    self.progress.say(&format!(
+                        "import: {}: no expiry was set, because an interrupted import began this record and another client \
+                         may have written to the key since: check the key and set its expiry if needed",
+                        format::text(&item.key)
+                    ));
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// Returns true if the key's current value can accept the item. An item that will be rejected must not extend the
+    /// key's expiry.
+    async fn would_accept(&self, item: &Item) -> Result<bool, Failure> {
+        let held = self.ask(&item.key, Op::Kind).await?;
+        let fits = matches!(held, Reply::Kind(Some(kind)) if item.fits(kind));
+        // A counter added alongside another type starts from zero, so only a string needs to be numeric.
+        if !fits || !item.counts() || held != Reply::Kind(Some(Kind::String)) {
+            return Ok(fits);
+        }
+        let number = self.ask(&item.key, Op::Get).await?;
+        Ok(matches!(number, Reply::Value(Some(value)) if Decimal::parse(&value).is_some()))
+    }
+
+    /// Sends an idempotent request under a new operation ID.
+    async fn ask(&self, key: &Bytes, op: Op) -> Result<Reply, Failure> {
+        self.send(key, &Step { op, once: false, mixes: false }, (self.client.next_op_id(), true), false).await
+    }
+
+    /// Sends one step, retrying with the same operation ID. `new` is true if no earlier run can have sent that ID;
+    /// `large` selects the connections for large items.
+    async fn send(&self, key: &Bytes, step: &Step, (op_id, new): (OpId, bool), large: bool) -> Result<Reply, Failure> {
+        let client = if large { &self.client_large } else { &self.client };
+        let client = client.mixing_kinds(step.mixes);
+        let mut outcome = if new { Outcome::NotApplied } else { Outcome::Unknown };
+        let mut attempt = 0;
+        loop {
+            let named = match outcome {
+                Outcome::NotApplied => client.freshly_named(op_id),
+                Outcome::Unknown => client.named(op_id),
+            };
+            let error = match named.request(key, step.op.clone()).await {
+                Ok(answer) => return Ok(answer.value),
+                Err(error) => error,
+            };
+            if error.outcome() == Outcome::Unknown {
+                outcome = Outcome::Unknown;
+            }
+            attempt += 1;
+            if !error.retryable() || attempt > self.retries {
+                return Err(Failure { outcome, ..Failure::of(fault(&error, step.once, outcome), &why(&error)) });
+            }
+            tokio::time::sleep(backoff(attempt, PAUSE_BASE, PAUSE_CAP, entropy::random_u64())).await;
+        }
+    }
+}
+
+/// The reason an item was not acknowledged.
+pub(super) struct Failure {
+    pub why: String,
+    pub fault: Fault,
+    /// Whether the failed request may have been applied; `NotApplied` if no request was sent.
+    pub outcome: Outcome,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fault {
+    TooLarge,
+    /// The item was not applied, or it is idempotent and safe to repeat.
+    Failed,
+    /// The item was not attempted because an earlier item with the same key failed.
+    Blocked,
+    /// The item may have been applied and would count twice under a new operation ID.
+    Unknown,
+    /// An earlier run imported the item, but this run wrote a preceding item with the same key after it.
+    Overtaken,
+}
+
+impl Failure {
+    pub(super) fn new(why: &impl ToString) -> Self {
+        Self::of(Fault::Failed, why)
+    }
+
+    pub(super) fn of(fault: Fault, why: &impl ToString) -> Self {
+        Self { why: why.to_string(), fault, outcome: Outcome::NotApplied }
+    }
+}
+
+/// Classifies a failed step from its last `error` and the combined `outcome` of all attempts. `once` is true for a
+/// non-idempotent step.
+fn fault(error: &ClientError, once: bool, outcome: Outcome) -> Fault {
+    if once && outcome == Outcome::Unknown {
+        return Fault::Unknown;
+    }
+    match error {
+        ClientError::Refused {
+            error: RequestError::ValueTooLarge { .. } | RequestError::KeyTooLarge { .. }, ..
+        } => Fault::TooLarge,
+        _ => Fault::Failed,
+    }
+}
+
+/// The message for a failed step.
+fn why(error: &ClientError) -> String {
+    match error.refusal() {
+        Some(RequestError::WrongType) => format!("{error}: {WRONG_TYPE_ADVICE}"),
+        _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::tests::Cluster;
+    use crate::transfer::journal::ItemId;
+    use crate::transfer::ndjson::Part;
+
+    #[tokio::test]
+    async fn resumed_mixed_item_does_not_expire_a_newer_value() {
+        let (cluster, folder) = (Cluster::new(), tempfile::tempdir().expect("a folder"));
+        let client = cluster.client().await;
+        let writer = Writer {
+            client_large: client.clone(),
+            client,
+            journal: Journal::open(&folder.path().join("journal"), false).expect("open"),
+            progress: Progress::new("import", "items", None, true),
+            retries: 0,
+        };
+        let (key, at_ms) = (Bytes::from("k"), Some(4_000_000_000_000));
+        for (mixes, current, wanted) in [
+            (true, Some(None), None),
+            (true, Some(at_ms), at_ms),
+            (true, None, at_ms),
+            // Without `mixes`, the key can hold only the item's own type, so the value is its partial write.
+            (false, Some(None), at_ms),
+        ] {
+            let item = Item { key: key.clone(), parts: vec![Part::Flag(true)], mixes, expire_at_ms: at_ms };
+            cluster
+                .world(|world| world.deadlines = current.map(|current| (key.clone(), current)).into_iter().collect());
+            let mut pending = writer.journal.take_up(ItemId::new(b"file", b"line")).expect("it is not done");
+            writer.journal.note_first(&mut pending).await.expect("noted");
+            assert!(matches!(writer.write(pending, &item, 1).await, Ok(true)));
+            let ends = cluster.world(|world| world.deadlines.get(&key).copied().flatten());
+            assert_eq!(ends, wanted, "{mixes} {current:?}");
+        }
+    }
+
+    #[test]
+    fn unknown_outcome_is_distinguished_from_rejection() {
+        let refused = |error: RequestError| ClientError::Refused {
+            outcome: error.outcome(),
+            error,
+            op_id: None,
+            receipt: Box::default(),
+            attempts: 1,
+        };
+        let expired = refused(RequestError::OpIdExpired { window_ms: 600_000 });
+        let large = refused(RequestError::ValueTooLarge { size: 2, limit: 1 });
+        let no_reply = ClientError::NoAnswer {
+            last: "silence".into(),
+            waited_ms: 1,
+            outcome: Outcome::Unknown,
+            op_id: None,
+            attempts: 1,
+        };
+        for (error, once, outcome, wanted) in [
+            (&expired, true, Outcome::NotApplied, Fault::Failed),
+            (&expired, true, Outcome::Unknown, Fault::Unknown),
+            (&expired, false, Outcome::Unknown, Fault::Failed),
+            (&large, true, Outcome::NotApplied, Fault::TooLarge),
+            (&no_reply, true, Outcome::Unknown, Fault::Unknown),
+            (&no_reply, false, Outcome::Unknown, Fault::Failed),
+        ] {
+            assert_eq!(fault(error, once, outcome), wanted, "{error}");
+        }
+        let wrong_type = why(&refused(RequestError::WrongType));
+        assert!(
+            wrong_type.starts_with("Operation against a key") && wrong_type.contains(r#""mixes":true"#),
+            "{wrong_type}"
+        );
+        assert_eq!(why(&large), large.to_string());
+    }
+}
