@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgMatches, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
 pub use crate::config::{duration, host_port};
@@ -251,10 +251,13 @@ pub enum StatusWait {
 Examples:
   tidewater import photos/ notes.txt --prefix backup/
   tidewater import data.ndjson --write one
+  tidewater import dump.jsonl.gz records.json
+  tidewater import log.jsonl --format value       store the file itself under the key log.jsonl
   tidewater import big/ --journal big.journal     repeat the command to resume after an interruption
 
 A file is stored as one string with its path as the key, and so is every file inside a folder.
-An .ndjson file holds records, one per line:
+A file named on the command line is instead read as records if its name ends in .ndjson or .jsonl (in any
+case, optionally with .gz) or if it starts with a valid record. Records are one per line or in a JSON array:
   {\"key\":\"a\",\"string\":\"x\"}            {\"key\":\"n\",\"counter\":5}
   {\"key\":\"s\",\"set\":[\"x\",\"y\"]}         {\"key\":\"h\",\"hash\":{\"f\":\"v\"}}
   {\"key\":\"c\",\"siblings\":[\"x\",\"y\"]}    {\"key\":\"f\",\"flag\":true}
@@ -299,6 +302,40 @@ pub struct ImportArgs {
     pub connect: ConnectArgs,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
+}
+
+/// The value of `import --format`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum ImportFormat {
+    /// Decide from each file's name and first record
+    Auto,
+    /// Read every file as records: NDJSON or a JSON array, optionally gzipped
+    #[value(alias = "ndjson", alias = "jsonl")]
+    Records,
+    /// Store every file as one string under its path
+    #[value(alias = "raw")]
+    Value,
+}
+
+impl ImportFormat {
+    /// Extracts the flag from a command line parsed by [`command`].
+    pub(super) fn of(matches: &ArgMatches) -> Self {
+        let import = matches.subcommand_matches("import");
+        import.and_then(|import| import.get_one("format").copied()).unwrap_or(Self::Auto)
+    }
+}
+
+/// The complete command-line definition: [`Cli`] plus `import --format`. That flag is not a field of [`ImportArgs`],
+/// because a new field would break programs that construct the struct.
+pub(super) fn command() -> Command {
+    let format = Arg::new("format")
+        .long("format")
+        .value_name("FORMAT")
+        .value_parser(clap::value_parser!(ImportFormat))
+        .default_value("auto")
+        .help("How to read the files named on the command line")
+        .help_heading(None::<&str>);
+    Cli::command().mut_subcommand("import", |import| import.arg(format))
 }
 
 /// `tidewater export`
@@ -363,8 +400,6 @@ fn op_id(text: &str) -> Result<OpId, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
     use crate::data::decimal::Decimal;
 
@@ -374,7 +409,7 @@ mod tests {
 
     #[test]
     fn clap_definitions_are_consistent() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::sources::{JOURNAL_NAME, files, has_lines};
-use super::args::{ImportArgs, Output};
+use self::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
+use super::args::{ImportArgs, ImportFormat, Output};
 use super::{CliError, EXIT_FAILED, connect, print, render};
 use crate::data::id::hash64;
 use crate::net::entropy;
@@ -19,7 +19,14 @@ use crate::transfer::journal::{self, EarlierRuns, Ending, Journal};
 
 /// Imports the given paths. The exit code is 0 only if every unexpired item was acknowledged.
 pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
-    let total = count(&args)?;
+    run_as(args, ImportFormat::Auto).await
+}
+
+/// Like [`run`], with the value of `--format`.
+pub(super) async fn run_as(args: ImportArgs, format: ImportFormat) -> Result<ExitCode, CliError> {
+    let sources = classify(&args, format)?;
+    sources.iter().try_for_each(Source::verify)?;
+    let total = count(&args, &sources);
     let consistency = args.consistency.consistency();
     let client = connect::connect(&args.connect, consistency).await?;
     let client_large = connect::connect(&args.connect, consistency).await?;
@@ -45,7 +52,8 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
         (true, true) => Ending::Forgotten,
     };
     let options = ImportOptions {
-        paths: args.paths.clone(),
+        sources,
+        values_forced: format == ImportFormat::Value,
         prefix: args.prefix.clone(),
         named_journal: args.journal.clone(),
         on_completion,
@@ -125,7 +133,7 @@ fn summary_json(report: &ImportReport, journal: &Path) -> Value {
 }
 
 fn has_stream(paths: &[PathBuf]) -> bool {
-    paths.iter().any(|path| path.as_os_str() == "-")
+    paths.iter().any(|path| is_stdin(path))
 }
 
 /// Opens the import's journal. The flag is true if it is the default journal for this command.
@@ -176,24 +184,44 @@ fn default_journal(args: &ImportArgs, authority: &[u8], seeds: &[String]) -> Pat
     PathBuf::from(format!("{JOURNAL_NAME}{:016x}", hash64(&identity)))
 }
 
-/// Validates the input paths and returns the number of items, or `None` if the input includes records.
-fn count(args: &ImportArgs) -> Result<Option<u64>, CliError> {
-    let mut total = Some(0);
+/// Decides how each path is read, and prints a note for each file that was recognised only by its content.
+fn classify(args: &ImportArgs, format: ImportFormat) -> Result<Vec<Source>, CliError> {
+    let forced = match format {
+        ImportFormat::Auto => None,
+        ImportFormat::Records => Some(Reading::Records),
+        ImportFormat::Value => Some(Reading::Values),
+    };
+    let mut sources = Vec::new();
     for path in &args.paths {
-        if has_lines(path)? {
-            if !args.prefix.is_empty() {
+        let mut source = Source::classify(path, forced)?;
+        let name = path.display();
+        match (source.reading, source.is_sniffed, args.prefix.is_empty()) {
+            (Reading::Values, ..) | (Reading::Records, false, true) => {}
+            (Reading::Records, true, true) => eprintln!(
+                "import: reading {name} as records because it starts with one; to store the file as one value, use \
+                 --format value"
+            ),
+            // --prefix asks for keys derived from paths, which outweighs a guess from the content.
+            (Reading::Records, true, false) => {
+                eprintln!("import: storing {name} as one value because of --prefix, although it starts with a record");
+                source.reading = Reading::Values;
+            }
+            (Reading::Records, false, false) => {
                 return Err(CliError::usage(format!(
-                    "--prefix applies only to keys derived from file paths, but {} holds records with their own keys",
-                    path.display()
+                    "--prefix applies only to keys derived from file paths, but {name} holds records with their own \
+                     keys: omit --prefix, or use --format value to store the file as one value"
                 )));
             }
-            total = None;
-        } else {
-            let files = files(path, args.journal.as_deref()).filter(Result::is_ok).count() as u64;
-            total = total.map(|total: u64| total + files);
         }
+        sources.push(source);
     }
-    Ok(total)
+    Ok(sources)
+}
+
+/// The number of items to import, or `None` if the input includes records.
+fn count(args: &ImportArgs, sources: &[Source]) -> Option<u64> {
+    let count = |source: &Source| files(&source.path, args.journal.as_deref()).filter(Result::is_ok).count() as u64;
+    sources.iter().map(|source| (source.reading == Reading::Values).then(|| count(source))).sum()
 }
 
 #[cfg(test)]
@@ -212,22 +240,34 @@ mod tests {
     #[test]
     fn unusable_arguments_are_rejected_before_connecting() {
         let folder = tempfile::tempdir().expect("a folder");
-        let lines = folder.path().join("a.ndjson");
-        std::fs::write(&lines, "").expect("written");
-        let lines = lines.display();
-        for (line, expected) in [
-            ("tidewater import /dev/null".to_owned(), "`tidewater import -`"),
-            ("tidewater import - --prefix a/".to_owned(), "--prefix"),
-            (format!("tidewater import {lines} --prefix a/"), "--prefix"),
+        let (named, sniffed) = (folder.path().join("a.ndjson"), folder.path().join("backup"));
+        std::fs::write(&named, "").expect("written");
+        std::fs::write(&sniffed, r#"{"key":"a","string":"x"}"#).expect("written");
+        let (folder, named, sniffed) = (folder.path().display(), named.display(), sniffed.display());
+        let total = |line: &str, format| {
+            let args = args(&format!("tidewater import {line}"));
+            classify(&args, format).map(|sources| count(&args, &sources))
+        };
+        for (line, format, expected) in [
+            ("/dev/null".to_owned(), ImportFormat::Auto, "`tidewater import -`"),
+            ("- --prefix a/".to_owned(), ImportFormat::Auto, "--prefix"),
+            (format!("{named} --prefix a/"), ImportFormat::Auto, "--prefix"),
+            (format!("{sniffed} --prefix a/"), ImportFormat::Records, "--prefix"),
+            ("-".to_owned(), ImportFormat::Value, "tidewater put"),
+            (folder.to_string(), ImportFormat::Records, "is a folder"),
         ] {
-            let error = count(&args(&line)).expect_err(&line);
+            let error = total(&line, format).expect_err(&line);
             assert!(error.exit_code() == EXIT_USAGE && error.to_string().contains(expected), "{line}: {error}");
         }
-        assert_eq!(count(&args(&format!("tidewater import {lines}"))).expect("fine"), None);
-        assert_eq!(
-            count(&args(&format!("tidewater import {} --prefix a/", folder.path().display()))).expect("fine"),
-            Some(1)
-        );
+        for (line, format, expected) in [
+            (named.to_string(), ImportFormat::Auto, None),
+            (sniffed.to_string(), ImportFormat::Auto, None),
+            (format!("{sniffed} --prefix a/"), ImportFormat::Auto, Some(1)),
+            (format!("{named} --prefix a/"), ImportFormat::Value, Some(1)),
+            (format!("{folder} --prefix a/"), ImportFormat::Auto, Some(2)),
+        ] {
+            assert_eq!(total(&line, format).expect(&line), expected, "{line}");
+        }
     }
 
     #[test]

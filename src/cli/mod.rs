@@ -33,13 +33,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
 #[doc(hidden)]
 pub use aliases::*;
-use args::{Cli, Verb};
+use args::{Cli, ImportFormat, Verb};
 
 /// How long to wait for blocking threads after a subcommand returns. The wait is bounded because a thread blocked on an
 /// idle standard input cannot be woken.
@@ -54,8 +54,9 @@ pub fn print(text: &str) -> Result<(), CliError> {
 
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
-    match run(cli.verb) {
+    let matches = args::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut args::command()).exit());
+    match run(cli.verb, ImportFormat::of(&matches)) {
         Ok(code) => code,
         // The reader closed the pipe: exit silently, but with a failure code because the output is incomplete.
         Err(CliError::Io { error, .. }) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(EXIT_FAILED),
@@ -88,7 +89,7 @@ fn wait(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCo
     result
 }
 
-fn run(verb: Verb) -> Result<ExitCode, CliError> {
+fn run(verb: Verb, import_format: ImportFormat) -> Result<ExitCode, CliError> {
     match verb {
         Verb::Completions(args) => completions::run(args),
         Verb::Dev(args) => wait(dev::run(args)),
@@ -98,7 +99,7 @@ fn run(verb: Verb) -> Result<ExitCode, CliError> {
         Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run(args)),
         Verb::Faults(args) => wait(faults::run(args)),
-        Verb::Import(args) => wait(import::run(args)),
+        Verb::Import(args) => wait(import::run_as(args, import_format)),
         Verb::Export(args) => wait(export::run(args)),
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),

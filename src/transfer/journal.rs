@@ -178,6 +178,15 @@ impl Journal {
         !earlier.done.is_empty() || !earlier.counted.is_empty()
     }
 
+    /// Returns true if an earlier run recorded an occurrence of `item` that this run has not claimed yet.
+    pub(crate) fn contains(&self, item: ItemId) -> bool {
+        let earlier = self.earlier();
+        earlier.done.contains_key(&item)
+            || earlier.counted.contains_key(&item)
+            || earlier.first.contains(&item)
+            || earlier.begun.range((item, 0)..=(item, u64::MAX)).next().is_some()
+    }
+
     /// Claims the next occurrence of `item` in the input. Returns its progress, or `None` if an earlier run completed
     /// it and it must be skipped.
     pub fn take_up(&self, item: ItemId) -> Option<PendingItem> {

@@ -77,7 +77,11 @@ impl Item {
     /// Parses one JSON record. The error message names the invalid field and the accepted forms.
     pub fn parse(line: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))?;
-        let Value::Object(fields) = value else { return Err("a line must be one object".into()) };
+        let fields = match value {
+            Value::Object(fields) => fields,
+            Value::Array(_) => return Err("a record must be one object, but this is a JSON array".into()),
+            _ => return Err("a record must be one object".into()),
+        };
         let mut item = Self { key: Bytes::new(), parts: Vec::new(), mixes: false, expire_at_ms: None };
         let key = fields.get("key").ok_or("the object has no \"key\"")?;
         item.key = named("key", bytes_of_json(key))?;
@@ -476,7 +480,8 @@ mod tests {
     fn parse_errors_name_the_accepted_forms() {
         for (line, expected) in [
             ("", "invalid JSON"),
-            ("[1]", "one object"),
+            ("[1]", "this is a JSON array"),
+            ("1", "one object"),
             (r#"{"string":"x"}"#, "no \"key\""),
             (r#"{"key":"a"}"#, "holds no value"),
             (r#"{"key":"a","strin":"x"}"#, "use key, string, counter"),

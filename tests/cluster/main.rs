@@ -16,5 +16,6 @@ mod commands;
 mod faults;
 mod harness;
 mod late_requests;
+mod import_formats;
 mod outage;
 mod transfer;

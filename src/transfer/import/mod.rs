@@ -8,11 +8,14 @@
 //! counted, and the import continues. Items with the same key are written in input order (`key_order`). The journal
 //! lets a repeated import resume without applying any item twice.
 
+mod decode;
 mod key_order;
 pub mod sources;
+mod stream;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -21,12 +24,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncBufRead, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
+use self::decode::{BYTE_ORDER_MARK, Framing};
 use self::key_order::KeyOrder;
-use self::sources::{LINE_BYTES_MAX, Line, files, is_ndjson, key_of, read_line};
+use self::sources::{LINE_BYTES_MAX, Line, Reading, Source, files, is_stdin, key_of, read_line};
 use self::writer::{Failure, Fault, MESSAGE_ROOM_BYTES, Writer};
 use super::journal::{Ending, ItemId, Journal};
 use super::ndjson::{Item, Part};
@@ -86,7 +89,9 @@ struct Import {
 
 /// The input and settings of an import.
 pub(crate) struct ImportOptions {
-    pub paths: Vec<PathBuf>,
+    pub sources: Vec<Source>,
+    /// True if the user forced all files to be stored as values.
+    pub values_forced: bool,
     /// Prepended to the keys of files that are stored as values.
     pub prefix: String,
     /// The journal path that the user chose, which is skipped if it lies inside an imported directory.
@@ -193,20 +198,18 @@ pub(crate) async fn run(
 /// Reads all sources in order and starts writing each item. An unreadable record source ends the import; other failures
 /// are reported and counted.
 async fn read_all(import: &Arc<Import>, options: &ImportOptions, in_flight: &mut InFlight) -> Result<(), CliError> {
-    for path in &options.paths {
-        if path.as_os_str() == "-" {
-            let input = io::stdin().as_fd().try_clone_to_owned().map_err(CliError::io("the standard input"))?;
-            let file = tokio::fs::File::from_std(std::fs::File::from(input));
-            read_lines(import, "-", BufReader::new(file), in_flight).await?;
-        } else if path.is_file() && is_ndjson(path) {
-            let io_error = CliError::io(format!("opening {}", path.display()));
-            let file = tokio::fs::File::open(path).await.map_err(io_error)?;
-            read_lines(import, &path.to_string_lossy(), BufReader::with_capacity(1 << 16, file), in_flight).await?;
-        } else {
-            for found in files(path, options.named_journal.as_deref()) {
-                match found {
-                    Ok(file) => read_file(import, &options.prefix, &file, in_flight).await,
-                    Err((path, error)) => import.fail_to_read(&path.display().to_string(), &error, 0),
+    for Source { path, reading, .. } in &options.sources {
+        match reading {
+            Reading::Records => {
+                let name = if is_stdin(path) { "standard input".into() } else { path.to_string_lossy() };
+                read_records(import, path, in_flight).await.map_err(CliError::io(format!("reading {name}")))?;
+            }
+            Reading::Values => {
+                for found in files(path, options.named_journal.as_deref()) {
+                    match found {
+                        Ok(file) => read_file(import, options, &file, in_flight).await,
+                        Err((path, error)) => import.fail_to_read(&path.display().to_string(), &error, 0),
+                    }
                 }
             }
         }
@@ -214,7 +217,7 @@ async fn read_all(import: &Arc<Import>, options: &ImportOptions, in_flight: &mut
     Ok(())
 }
 
-async fn read_file(import: &Arc<Import>, prefix: &str, path: &Path, in_flight: &mut InFlight) {
+async fn read_file(import: &Arc<Import>, options: &ImportOptions, path: &Path, in_flight: &mut InFlight) {
     let label = path.display().to_string();
     let size = match tokio::fs::metadata(path).await {
         Ok(metadata) => metadata.len(),
@@ -227,8 +230,11 @@ async fn read_file(import: &Arc<Import>, prefix: &str, path: &Path, in_flight: &
     let reservation = import.reserve(size).await;
     match tokio::fs::read(path).await {
         Ok(value) => {
-            let key = key_of(prefix, path);
-            let id = ItemId::new(&key, &value);
+            let key = key_of(&options.prefix, path);
+            // Without the suffix, a one-line file would have the same ID as its record and be skipped if an earlier run
+            // had imported it as a record.
+            let suffix = if options.values_forced { "\0value" } else { "" };
+            let id = ItemId::new(&[&key[..], suffix.as_bytes()].concat(), &value);
             let parts = vec![Part::String(Bytes::from(value))];
             let item = Item { key, parts, mixes: false, expire_at_ms: None };
             import.start(label, id, item, size, reservation, in_flight).await;
@@ -237,19 +243,18 @@ async fn read_file(import: &Arc<Import>, prefix: &str, path: &Path, in_flight: &
     }
 }
 
-async fn read_lines(
-    import: &Arc<Import>,
-    source: &str,
-    mut reader: impl AsyncBufRead + Unpin,
-    in_flight: &mut InFlight,
-) -> Result<(), CliError> {
-    let mut number = 0;
-    loop {
-        number += 1;
-        let label = format!("{source}:{number}");
-        let read = read_line(&mut reader, LINE_BYTES_MAX).await;
-        let line = match read.map_err(CliError::io(format!("reading {source}")))? {
-            Line::End => return Ok(()),
+async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFlight) -> io::Result<()> {
+    let file = if is_stdin(path) { File::from(io::stdin().as_fd().try_clone_to_owned()?) } else { File::open(path)? };
+    let (framing, mut lines) = stream::open(file).await?;
+    let source = path.to_string_lossy();
+    let (mut has_valid, mut has_invalid) = (false, false);
+    for number in 1_u64.. {
+        let label = match framing {
+            Framing::Lines => format!("{source}:{number}"),
+            Framing::Json => format!("{source}: record {number}"),
+        };
+        let line = match read_line(&mut lines, LINE_BYTES_MAX).await? {
+            Line::End => break,
             Line::TooLong(bytes) => {
                 let why = format!("the line has {}, which is too long for one record", format::bytes(bytes));
                 import.fail(&label, &Failure::of(Fault::TooLarge, &why), bytes);
@@ -258,19 +263,53 @@ async fn read_lines(
             Line::Text(line) => line,
         };
         let size = line.len() as u64;
-        let read = String::from_utf8(line).map_err(|_| "the line is not valid UTF-8".to_owned());
-        match read.and_then(|line| {
-            if line.trim().is_empty() { Ok(None) } else { Item::parse(&line).map(|item| Some((line, item))) }
-        }) {
+        match parse_line(&line) {
             Ok(None) => {}
-            Ok(Some((line, item))) => {
+            Ok(Some((text, item))) => {
+                has_valid = true;
                 let reservation = import.reserve(size).await;
-                let id = ItemId::new(source.as_bytes(), line.as_bytes());
+                let id = record_id(&import.writer.journal, &source, text);
                 import.start(label, id, item, size, reservation, in_flight).await;
             }
-            Err(why) => import.fail(&label, &Failure::new(&why), size),
+            Err(why) => {
+                has_invalid = true;
+                import.fail(&label, &Failure::new(&why), size);
+            }
         }
     }
+    if has_invalid && !has_valid && !is_stdin(path) {
+        let advice =
+            format!("import: {source} has no valid records; to store the file as one value, use --format value");
+        import.writer.progress.say(&advice);
+    }
+    Ok(())
+}
+
+/// Parses one line and returns its text and its record, or `None` if the line is blank.
+fn parse_line(line: &[u8]) -> Result<Option<(&str, Item)>, String> {
+    let text = std::str::from_utf8(line).map_err(|_| "the line is not valid UTF-8: save the file as UTF-8")?;
+    // Concatenating files leaves their byte order marks at the start of later lines.
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
+    match Item::parse(text) {
+        Ok(item) => Ok(Some((text, item))),
+        Err(why) if text.trim().contains('\r') => Err(format!("{why} (lines must end with LF or CRLF, not CR alone)")),
+        Err(why) => Err(why),
+    }
+}
+
+/// The journal ID of a record. The ID covers a trailing `\r`, so the other spelling is used if the journal knows only
+/// that one. Otherwise an editor that changes the line endings between runs would make counters count twice.
+fn record_id(journal: &Journal, source: &str, line: &str) -> ItemId {
+    let id = ItemId::new(source.as_bytes(), line.as_bytes());
+    if journal.before().is_none() || journal.contains(id) {
+        return id;
+    }
+    let other = line.strip_suffix('\r').map_or_else(|| format!("{line}\r"), str::to_owned);
+    let other = ItemId::new(source.as_bytes(), other.as_bytes());
+    if journal.contains(other) { other } else { id }
 }
 
 /// The write tasks in flight and their ordering constraints.

@@ -1,5 +1,6 @@
-//! Import input: directory traversal, keys for files, and a length-limited line reader.
+//! Import input: deciding how each path is read, directory traversal, keys for files, and a length-limited line reader.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
+use super::decode::{Decoder, GZIP_TRUNCATED};
 use crate::admin::CliError;
 
 /// The file name prefix of default journals.
@@ -15,25 +17,102 @@ pub const JOURNAL_NAME: &str = ".tidewater-import-";
 /// JSON escaping.
 pub const LINE_BYTES_MAX: u64 = 1 << 30;
 
-pub fn is_ndjson(path: &Path) -> bool {
-    path.as_os_str() == "-" || path.extension().is_some_and(|extension| extension == "ndjson")
+const RECORD_EXTENSIONS: [&str; 4] = ["ndjson", "jsonl", "ldjson", "jsonlines"];
+/// Only gzip can be read. The others are listed so that such a record file is rejected instead of stored as a value.
+const COMPRESSION_EXTENSIONS: [&str; 7] = ["gz", "gzip", "zst", "xz", "bz2", "lz4", "zip"];
+
+/// How a path is imported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reading {
+    /// The file, or standard input, holds records that name their own keys.
+    Records,
+    /// The file, or every file in the directory, is stored as one string under its path.
+    Values,
 }
 
-/// Returns true if `path` is read as records, or false if it is a file or directory stored as values. Returns a usage
-/// error for a missing path or a special file.
+/// A path from the command line and the way it is imported.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Source {
+    pub path: PathBuf,
+    pub reading: Reading,
+    /// True if the file was recognised as records by its content and not by its name.
+    pub is_sniffed: bool,
+}
+
+impl Source {
+    /// Decides how to import `path`. Unless `forced` says otherwise, a file is read as records if it has a record
+    /// extension or starts with a valid record. Returns a usage error if the path cannot be imported that way.
+    pub(crate) fn classify(path: &Path, forced: Option<Reading>) -> Result<Self, CliError> {
+        let source = |reading, is_sniffed| Ok(Self { path: path.to_owned(), reading, is_sniffed });
+        let usage = |problem: &str| Err(CliError::usage(format!("{} {problem}", path.display())));
+        if is_stdin(path) {
+            return match forced {
+                Some(Reading::Values) => Err(CliError::usage(
+                    "standard input has no path to use as a key: store it with `tidewater put KEY --file -`",
+                )),
+                _ => source(Reading::Records, false),
+            };
+        }
+        let metadata =
+            std::fs::metadata(path).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+        match forced {
+            Some(Reading::Records) if metadata.is_dir() => {
+                usage("is a folder, and files inside a folder are always stored as values: name the record files")
+            }
+            _ if metadata.is_dir() => source(Reading::Values, false),
+            _ if !metadata.is_file() => usage(
+                "is neither a file nor a folder: pipe its contents into `tidewater import -`, which reads records",
+            ),
+            Some(reading) => source(reading, false),
+            None if is_ndjson(path) => source(Reading::Records, false),
+            // A file that cannot be opened is reported when it is read as a value.
+            None if File::open(path).and_then(Decoder::new).is_ok_and(Decoder::starts_with_record) => {
+                source(Reading::Records, true)
+            }
+            None => source(Reading::Values, false),
+        }
+    }
+
+    /// Decodes a record file once without importing it, unless it is plain NDJSON. This finds truncation and syntax
+    /// errors before any write. It also verifies the gzip checksum, which comes last: without this pass, corrupt
+    /// records could be written before the corruption is noticed.
+    pub(crate) fn verify(&self) -> Result<(), CliError> {
+        if self.reading == Reading::Values || is_stdin(&self.path) {
+            return Ok(());
+        }
+        let decode = || {
+            let file = File::open(&self.path)?;
+            // Too short to contain the gzip magic number, as after a failed download.
+            if has_extension(&self.path, &["gz", "gzip"]) && file.metadata()?.len() < 2 {
+                return Err(io::Error::other(GZIP_TRUNCATED));
+            }
+            let decoder = Decoder::new(file)?;
+            if decoder.is_plain { Ok(()) } else { decoder.copy_lines(&mut io::sink(), LINE_BYTES_MAX) }
+        };
+        decode().map_err(|error| CliError::failed(format!("{}: {error}\nNothing was imported.", self.path.display())))
+    }
+}
+
+pub(crate) fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+    path.extension().is_some_and(|found| extensions.iter().any(|extension| found.eq_ignore_ascii_case(extension)))
+}
+
+/// Returns true if `path` is `-` or has a record extension such as `.ndjson` or `.jsonl`, in any letter case and
+/// optionally followed by a compression extension.
+pub fn is_ndjson(path: &Path) -> bool {
+    let is_compressed = has_extension(path, &COMPRESSION_EXTENSIONS);
+    let name = path.file_stem().filter(|_| is_compressed).map_or(path, Path::new);
+    is_stdin(path) || has_extension(name, &RECORD_EXTENSIONS)
+}
+
+/// Returns true if `path` is read as records by default, or false if it is a file or directory stored as values.
+/// Returns a usage error for a missing path or a special file.
 pub fn has_lines(path: &Path) -> Result<bool, CliError> {
-    if path.as_os_str() == "-" {
-        return Ok(true);
-    }
-    let wrong = |error: io::Error| CliError::usage(format!("{}: {error}", path.display()));
-    let metadata = std::fs::metadata(path).map_err(wrong)?;
-    if !metadata.is_file() && !metadata.is_dir() {
-        return Err(CliError::usage(format!(
-            "{} is neither a file nor a folder: pipe its contents into `tidewater import -`, which reads NDJSON",
-            path.display()
-        )));
-    }
-    Ok(metadata.is_file() && is_ndjson(path))
+    Source::classify(path, None).map(|source| source.reading == Reading::Records)
 }
 
 /// Iterates over every file at or below `path`, in name order. Symbolic links below `path` are skipped, so the
@@ -132,6 +211,34 @@ mod tests {
     use tokio::io::BufReader;
 
     use super::*;
+
+    #[test]
+    fn record_files_are_recognised_by_name_or_content_unless_forced() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let record = r#"{"key":"a","string":"x"}"#;
+        let array = format!("[{record}]");
+        for (name, content, forced, expected) in [
+            ("a.ndjson", "rubbish", None, Reading::Records),
+            ("a.jsonl", "rubbish", None, Reading::Records),
+            ("A.NDJSON", "rubbish", None, Reading::Records),
+            ("a.JsonL.GZ", "rubbish", None, Reading::Records),
+            ("a.ndjson.zst", "rubbish", None, Reading::Records),
+            ("array.json", array.as_str(), None, Reading::Records),
+            ("backup", record, None, Reading::Records),
+            ("config.json", r#"{"key":"a","colour":"red"}"#, None, Reading::Values),
+            ("notes.txt.gz", "rubbish", None, Reading::Values),
+            ("a.ndjson.md", "rubbish", None, Reading::Values),
+            ("b.ndjson", record, Some(Reading::Values), Reading::Values),
+            ("b.txt", "rubbish", Some(Reading::Records), Reading::Records),
+        ] {
+            let path = folder.path().join(name);
+            std::fs::write(&path, content).expect("written");
+            assert_eq!(Source::classify(&path, forced).expect(name).reading, expected, "{name}");
+        }
+        let inner = folder.path().join("folder.ndjson");
+        std::fs::create_dir(&inner).expect("made");
+        assert!(!has_lines(&inner).expect("a folder holds values"));
+    }
 
     #[test]
     fn walk_is_sorted_and_skips_symlinks() {
