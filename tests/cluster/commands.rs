@@ -47,7 +47,7 @@ pub fn interrupt(pid: u32) {
 // --- dev
 
 /// A running `tidewater dev`. Dropping it also kills any nodes that a failed test left running.
-struct Dev {
+pub struct Dev {
     child: Child,
     data: PathBuf,
     nodes: u16,
@@ -56,7 +56,7 @@ struct Dev {
 }
 
 impl Dev {
-    async fn start(data: &Path, nodes: u16, first: u16) -> Self {
+    pub async fn start(data: &Path, nodes: u16, first: u16) -> Self {
         let turn = light_turn().await;
         let mut child = Command::new(PROGRAM)
             .args(["dev", "--data"])
@@ -85,7 +85,7 @@ impl Dev {
         self.said.lock().expect("no panic under it").clone()
     }
 
-    async fn says(&self, part: &str) {
+    pub async fn says(&self, part: &str) {
         until(&format!("dev says {part:?}"), PATIENCE, async || self.said().contains(part)).await;
     }
 
@@ -94,7 +94,7 @@ impl Dev {
     }
 
     /// Sends SIGINT and returns the exit code.
-    async fn stop(&mut self) -> Option<i32> {
+    pub async fn stop(&mut self) -> Option<i32> {
         interrupt(self.child.id());
         let mut status = None;
         until("dev ends", PATIENCE, async || {

@@ -17,5 +17,6 @@ mod faults;
 mod harness;
 mod late_requests;
 mod import_formats;
+mod manual;
 mod outage;
 mod transfer;
