@@ -67,6 +67,11 @@ pub fn receipt<T>(answer: &Answer<T>, read: bool, asked: &Consistency, names: &N
         };
         lines.push(("missing", receipt.missing.iter().map(missing).collect::<Vec<_>>().join(", ")));
     }
+    if receipt.is_degraded() {
+        let owners = counted(receipt.owners() as u64, "in-sync owner");
+        let risk = if read { "the result may be stale" } else { "reads may miss this write until the owners catch up" };
+        lines.push(("degraded", format!("{owners} of {} needed: {risk}", receipt.needed)));
+    }
     for (label, nodes) in [("disagreed", &receipt.disagreed), ("repaired", &receipt.repaired)] {
         if !nodes.is_empty() {
             lines.push((label, names.list(nodes)));
@@ -120,6 +125,7 @@ fn acknowledgements(acks: &[Ack], names: &Names) -> String {
     let row = |ack: &Ack| {
         let part = match ack.stand_in_for {
             None => "owner".to_owned(),
+            Some(owner) if owner == ack.node => "owner, catching up".to_owned(),
             Some(owner) => format!("stand-in for {}", names.name(owner)),
         };
         let fsynced = if ack.fsynced { "fsynced" } else { "" };
@@ -143,6 +149,7 @@ pub fn receipt_json(receipt: &Receipt, names: &Names) -> Value {
         "coordinator": receipt.coordinator.map(|node| names.name(node)),
         "layout": receipt.layout,
         "needed": receipt.needed,
+        "degraded": receipt.is_degraded(),
         "acks": receipt.acks.iter().map(ack).collect::<Vec<_>>(),
         "missing": list(&receipt.missing),
         "disagreed": list(&receipt.disagreed),
@@ -226,6 +233,24 @@ mod tests {
         assert_eq!(output["coordinator"], "n2");
         assert_eq!(output["acks"][2]["stand_in_for"], "n3");
         assert_eq!(output["missing"], json!(["n3", "n1"]));
+    }
+
+    #[test]
+    fn quorum_completed_by_a_fallback_or_catching_up_owner_is_degraded() {
+        let layout = layout();
+        assert_eq!(receipt_json(&answer().receipt, &Names(&layout))["degraded"], false);
+        for (read, replaced, role, risk) in
+            [(true, "n1", "n1  owner, catching up", "may be stale"), (false, "n3", "n1  stand-in for n3", "may miss")]
+        {
+            let mut answer = answer();
+            answer.receipt.acks.truncate(2);
+            answer.receipt.acks[1].stand_in_for = Some(NodeId::from_name(replaced));
+            let output = receipt(&answer, read, &Consistency::default(), &Names(&layout));
+            for expected in ["degraded      1 in-sync owner of 2 needed", role, risk] {
+                assert!(output.contains(expected), "{expected}: {output}");
+            }
+            assert_eq!(receipt_json(&answer.receipt, &Names(&layout))["degraded"], true);
+        }
     }
 
     #[test]
