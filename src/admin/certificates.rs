@@ -17,8 +17,8 @@ pub fn identity(tls_dir: &Path) -> Result<Identity, CliError> {
     let file = |name: &str| tls_dir.join(name);
     Identity::load(&file(AUTHORITY), &file(CERTIFICATE), &file(KEY), entropy::wall_ms()).map_err(|error| {
         CliError::failed(format!(
-            "{error}\nThe folder of --tls-dir ({}) must hold {AUTHORITY}, {CERTIFICATE} and {KEY}. `tidewater dev` makes them; for \
-             another cluster use `tidewater tls issue --role client`.",
+            "{error}\nThe folder of --tls-dir ({}) must hold {AUTHORITY}, {CERTIFICATE} and {KEY}. `tidewater dev` \
+             makes them; for another cluster use `tidewater tls issue --role client`.",
             tls_dir.display()
         ))
     })

@@ -37,7 +37,8 @@ pub enum CliError {
     /// A write with an explicit `--op-id` could not be sent. Its outcome is still unknown, because an earlier
     /// invocation may have sent the same operation ID.
     #[error(
-        "{error}\nNothing was sent. If it was sent before, it may have been applied: repeat it with --op-id {op_id}, and it will count once."
+        "{error}\nNothing was sent. If it was sent before, it may have been applied: repeat it with --op-id {op_id}, \
+         and it will count once."
     )]
     NotSent { error: Box<CliError>, op_id: OpId },
     /// A local I/O operation failed; `what` names the operation or file.

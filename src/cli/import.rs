@@ -102,7 +102,8 @@ fn summary_text(args: &ImportArgs, report: &ImportReport, journal: &Path) -> Str
         let is_named = args.journal.is_some() || !has_stream(&args.paths);
         let with = if is_named { String::new() } else { format!(" with --journal {journal}") };
         text.push_str(&format!(
-            "\nimport: not all items were acknowledged; repeat the command{without}{with} to resume (journal: {journal})"
+            "\nimport: not all items were acknowledged; repeat the command{without}{with} to resume (journal: \
+             {journal})"
         ));
     }
     if report.unknown > 0 {

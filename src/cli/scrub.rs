@@ -38,7 +38,8 @@ pub async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
         if until.saturating_duration_since(entropy::instant()) < POLL_INTERVAL {
             drop(progress);
             return Err(CliError::failed(
-                "the scrub is still running in the background: see `tidewater status` for its progress, or use a longer --wait",
+                "the scrub is still running in the background: see `tidewater status` for its progress, or use a \
+                 longer --wait",
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

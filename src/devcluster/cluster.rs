@@ -130,7 +130,8 @@ impl LocalCluster {
         let lock = lock.ok_or_else(|| {
             let data = data.display();
             CliError::failed(format!(
-                "another `tidewater dev` is already running on {data}: stop it with Ctrl-C, or use another --data and other ports"
+                "another `tidewater dev` is already running on {data}: stop it with Ctrl-C, or use another --data and \
+                 other ports"
             ))
         })?;
         if stored.is_none() {
@@ -286,8 +287,8 @@ impl LocalCluster {
             ] {
                 if let Err(error) = result {
                     return Err(CliError::failed(format!(
-                        "port {port} ({listener} of {}) cannot be used: {error}\nFree it, or create a cluster on other ports: {flag} PORT \
-                         --data DIR",
+                        "port {port} ({listener} of {}) cannot be used: {error}\nFree it, or create a cluster on \
+                         other ports: {flag} PORT --data DIR",
                         node.name
                     )));
                 }
@@ -407,8 +408,8 @@ impl Plan {
         }
         let (data, made) = (data.display(), differences.join(" "));
         Err(CliError::usage(format!(
-            "the cluster in {data} was made with {made}, and its layout is fixed: omit the flag, use another --data, or delete {data} and \
-             all of its data"
+            "the cluster in {data} was made with {made}, and its layout is fixed: omit the flag, use another --data, \
+             or delete {data} and all of its data"
         )))
     }
 
@@ -478,8 +479,8 @@ impl Plan {
             let LocalNode { name, resp, quic, http, .. } = member;
             let _ = write!(
                 text,
-                "\n[[layout.members]]\nname = \"{name}\"\nzone = \"z{zone}\"\nquic = \"{quic}\"\nresp = \"{resp}\"\nhttp = \
-                 \"{http}\"\n"
+                "\n[[layout.members]]\nname = \"{name}\"\nzone = \"z{zone}\"\nquic = \"{quic}\"\nresp = \
+                 \"{resp}\"\nhttp = \"{http}\"\n"
             );
         }
         text

@@ -304,8 +304,8 @@ impl Destination {
         }
     }
 
-    /// Flushes the output. A complete export (`is_complete`) replaces the target file. For an incomplete one, returns the
-    /// path of the partial file and leaves the target unchanged.
+    /// Flushes the output. A complete export (`is_complete`) replaces the target file. For an incomplete one, returns
+    /// the path of the partial file and leaves the target unchanged.
     fn close(self, is_complete: bool) -> Result<Option<PathBuf>, CliError> {
         match self {
             Self::Stream { what, mut writer } => writer.flush().map(|()| None).map_err(CliError::io(what)),

@@ -105,7 +105,8 @@ impl Item {
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
                 other => {
                     return Err(format!(
-                        "\"{other}\" is not a known field: use key, string, counter, set, hash, siblings, flag, mixes, expire_at_ms"
+                        "\"{other}\" is not a known field: use key, string, counter, set, hash, siblings, flag, \
+                         mixes, expire_at_ms"
                     ));
                 }
             };

@@ -240,7 +240,8 @@ fn share_ppm(text: &str) -> Result<u32, String> {
 fn offset_ms(text: &str) -> Result<i64, String> {
     let wrong = || {
         format!(
-            "'{text}' is not a clock offset: use a sign and a time of whole milliseconds up to 24h, as +1h or -30s, or 0"
+            "'{text}' is not a clock offset: use a sign and a time of whole milliseconds up to 24h, as +1h or -30s, \
+             or 0"
         )
     };
     let (sign, time) = match text.strip_prefix('-') {

@@ -160,7 +160,8 @@ async fn clear(data: &Path, program: &Path) -> Result<(), CliError> {
     if !demo_marker::exists(data) {
         if data.join("dev.toml").exists() {
             return Err(CliError::usage(format!(
-                "{} is a cluster that the demo did not make, or that `tidewater dev` has taken over: use another --data",
+                "{} is a cluster that the demo did not make, or that `tidewater dev` has taken over: use another \
+                 --data",
                 data.display()
             )));
         }

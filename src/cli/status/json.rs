@@ -20,8 +20,8 @@ impl ClusterStatus {
                     "uptime_ms": status.uptime_ms, "layout": status.layout,
                     "partitions_owned": status.partitions_owned, "partitions": status.partitions,
                     "hints": status.hints, "hint_bytes": status.hint_bytes, "hints_for": status.hints_for,
-                    "log_entries": status.log_entries, "peer_lag": status.peer_lag, "behind": status.behind, "unheard": status.unheard,
-                    "garbage": status.garbage,
+                    "log_entries": status.log_entries, "peer_lag": status.peer_lag, "behind": status.behind,
+                    "unheard": status.unheard, "garbage": status.garbage,
                     "held": status.held.as_ref().map(|held| json!({
                         "partition": held.partition.0, "for_ms": held.for_ms, "by": held.by, "told": held.told,
                     })),

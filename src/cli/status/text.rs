@@ -165,7 +165,8 @@ impl ClusterStatus {
         for (name, other) in self.layout_mismatches() {
             let _ = writeln!(
                 notes,
-                "{name} has a different layout from {other}, so they do not replicate: give all nodes the same [layout] and restart them"
+                "{name} has a different layout from {other}, so they do not replicate: give all nodes the same \
+                 [layout] and restart them"
             );
         }
         for note in self.clock_notes() {

@@ -49,9 +49,9 @@ const REPORTED_MAX: u64 = 20;
 const BLOCKED: &str = "not written, because an earlier item with the same key failed; repeat the command to retry both";
 /// The message for an item that an earlier run imported, when this run writes a preceding item with the same key and
 /// their order matters.
-const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was written only \
-                         now, so the key may hold the wrong value. Check and correct the key; repeating the command \
-                         will not fix it";
+const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was \
+                         written only now, so the key may hold the wrong value. Check and correct the key; repeating \
+                         the command will not fix it";
 
 /// The outcome counters and stop flags of a running import.
 #[derive(Default)]

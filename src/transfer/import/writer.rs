@@ -121,8 +121,8 @@ impl Writer {
             _ => {
                 if pending.is_first() {
                     self.progress.say(&format!(
-                        "import: {}: no expiry was set, because an interrupted import began this record and another client \
-                         may have written to the key since: check the key and set its expiry if needed",
+                        "import: {}: no expiry was set, because an interrupted import began this record and another \
+                         client may have written to the key since: check the key and set its expiry if needed",
                         format::text(&item.key)
                     ));
                 }
