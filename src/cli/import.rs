@@ -185,7 +185,7 @@ fn default_journal(args: &ImportArgs, authority: &[u8], seeds: &[String]) -> Pat
     PathBuf::from(format!("{JOURNAL_NAME}{:016x}", hash64(&identity)))
 }
 
-/// Decides how each path is read, and prints a note for each file that was recognised only by its content.
+/// Decides how each path is read, and prints a note for each file whose content, but not its name, suggests records.
 fn classify(args: &ImportArgs, format: ImportFormat) -> Result<Vec<Source>, CliError> {
     let forced = match format {
         ImportFormat::Auto => None,
@@ -197,6 +197,10 @@ fn classify(args: &ImportArgs, format: ImportFormat) -> Result<Vec<Source>, CliE
         let mut source = Source::classify(path, forced)?;
         let name = path.display();
         match (source.reading, source.is_sniffed, args.prefix.is_empty()) {
+            (Reading::Values, ..) if forced.is_none() && source.resembles_records() => eprintln!(
+                "import: storing {name} as one value: it resembles records but does not start with a valid one. Use \
+                 --format records to see the errors, or --format value to hide this warning"
+            ),
             (Reading::Values, ..) | (Reading::Records, false, true) => {}
             (Reading::Records, true, true) => eprintln!(
                 "import: reading {name} as records because it starts with one; to store the file as one value, use \

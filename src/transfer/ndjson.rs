@@ -76,7 +76,9 @@ pub struct Step {
 impl Item {
     /// Parses one JSON record. The error message names the invalid field and the accepted forms.
     pub fn parse(line: &str) -> Result<Self, String> {
-        let value: Value = serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))?;
+        // The parser sees only this record, so its "line 1" would contradict the caller's line number.
+        let invalid = |error: serde_json::Error| format!("invalid JSON: {error}").replace(" line 1 column", " column");
+        let value: Value = serde_json::from_str(line).map_err(invalid)?;
         let fields = match value {
             Value::Object(fields) => fields,
             Value::Array(_) => return Err("a record must be one object, but this is a JSON array".into()),

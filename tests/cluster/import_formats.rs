@@ -84,6 +84,12 @@ async fn folders_and_other_json_stay_values_and_format_overrides_detection() {
         told(&run(&cluster, "import titled.txt --format records").await.expect(1).err, &["titled.txt:1: invalid JSON"]);
         assert_eq!(asked(&cluster, "get n").await.1, "2");
 
+        write(&cluster, "typo.json", format!(r#"[{{"key":"n","countr":1}},{COUNT}]"#));
+        for name in ["titled.txt", "typo.json"] {
+            told(&run(&cluster, &format!("import {name}")).await.expect(0).err, &["as one value", "--format records"]);
+        }
+        assert_eq!(run(&cluster, "import typo.json --format value --quiet").await.expect(0).err, "");
+
         write(&cluster, "log.jsonl", "{\"level\":\"info\"}\n");
         told(&run(&cluster, "import log.jsonl").await.expect(1).err, &["no valid records", "--format value"]);
         write(&cluster, "mac.jsonl", format!("{COUNT}\r{COUNT}\r"));

@@ -21,7 +21,7 @@ use crate::admin::format;
 use crate::transfer::ndjson::Item;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// How much leading whitespace is examined to choose the framing.
+/// How much of the text is examined to choose the framing or to look for field names.
 const PEEK_BYTES_MAX: usize = 64 << 10;
 /// The largest first record by which [`Decoder::starts_with_record`] recognises a record file.
 const SNIFF_BYTES_MAX: u64 = 32 << 20;
@@ -106,6 +106,16 @@ impl Decoder {
         }
         let mut json = serde_json::Deserializer::from_reader(b"{".as_slice().chain(text));
         Value::deserialize(&mut json).is_ok_and(|value| Item::parse(&value.to_string()).is_ok())
+    }
+
+    /// Returns true if the start of the text contains the quoted field names of a record, valid or not.
+    pub(super) fn mentions_record_fields(self) -> bool {
+        let mut head = Vec::new();
+        // After a read error, the text up to that point is still worth checking.
+        let _ = self.text.take(PEEK_BYTES_MAX as u64).read_to_end(&mut head);
+        let head = String::from_utf8_lossy(&head);
+        let mentions = |field: &str| head.contains(&format!("\"{field}\":"));
+        mentions("key") && ["string", "counter", "set", "hash", "siblings", "flag"].into_iter().any(mentions)
     }
 
     /// Writes the records to `out`, one per line. NDJSON is copied unchanged. With [`Framing::Json`], a record larger

@@ -73,6 +73,14 @@ impl Source {
         }
     }
 
+    /// Returns true for a file that will be stored as a value but may be a record file with a faulty start, such as a
+    /// comment or a misspelt field.
+    pub(crate) fn resembles_records(&self) -> bool {
+        self.reading == Reading::Values
+            && self.path.is_file()
+            && File::open(&self.path).and_then(Decoder::new).is_ok_and(Decoder::mentions_record_fields)
+    }
+
     /// Decodes a record file once without importing it, unless it is plain NDJSON. This finds truncation and syntax
     /// errors before any write. It also verifies the gzip checksum, which comes last: without this pass, corrupt
     /// records could be written before the corruption is noticed.
