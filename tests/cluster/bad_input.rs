@@ -528,7 +528,7 @@ async fn full_disk_affects_only_its_own_node() {
         cluster.local.poll();
         assert_eq!(cluster.node(3).pid(), Some(pid), "alive");
         let refused = cluster.resp(3).await.line("TW.WITH WRITE one -- SET a x").await;
-        told(&refused, &["-STOREFAILED ", "n3", "fenced"]);
+        told(&refused, &["-STOREFAILED ", "n3", "out of use"]);
         let said = cluster.run(["status"]).await.expect(1);
         told(&said.out, &["n3 has a failed store: ", "failed"]);
 

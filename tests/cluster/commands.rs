@@ -722,7 +722,7 @@ async fn certificates_are_created_shown_and_accepted() {
             said(command(["exists", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(at(folder))).await
         };
         get("app").await.expect(4);
-        told(&get("ca").await.expect(1).err, &["is no node of this cluster", "another cluster"]);
+        told(&get("ca").await.expect(1).err, &["is not a node of this cluster", "another cluster"]);
     })
     .await;
 }
