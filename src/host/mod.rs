@@ -75,7 +75,9 @@ use crate::node::timekeeping::Clocks;
 use crate::node::turn::ShardOptions;
 use crate::ring::view::View;
 use crate::storage::wipe::{self, Wiped};
-use crate::storage::{Batch, DataFolder, Fenced, FolderError, SharedStorage, Space, Start, Storage, StoreError};
+use crate::storage::{
+    Batch, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage, StoreError,
+};
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
 use blocking::StoreCalls;
@@ -158,7 +160,7 @@ impl Host {
             "starting"
         );
         let engine = open_store(&folder.store_path(), memory_shares(config).store_bytes)?;
-        let store = Arc::new(Fenced::new(engine));
+        let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let store_id = store_id(&*store)?;
         // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
         // rule out a restored snapshot. In both cases its latest writes may be missing.
@@ -208,6 +210,10 @@ impl Host {
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
             lanes.push(lane);
+        }
+        // This must follow the shards' startup reads. The node then runs without serving data, so it can report why.
+        if let Some(cause) = store.stop_if_marked_damaged() {
+            tracing::error!(%cause, "the store is marked as damaged; this node serves no data");
         }
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;

@@ -13,6 +13,7 @@
 
 mod bad_input;
 mod commands;
+mod damage;
 mod faults;
 mod harness;
 mod import_formats;
