@@ -7,6 +7,7 @@ mod bounded_probe;
 mod catch_up;
 mod clocks;
 mod cluster;
+mod counter_example;
 mod design_examples;
 mod fencing;
 mod gc;
