@@ -318,7 +318,9 @@ impl Lane {
         if self.failed.is_none() {
             result = result.and_then(|()| {
                 if self.shard.poll_timeout() <= now.mono_us {
+                    let start_us = clock::mono_us();
                     self.shard.handle_timeout(now, &mut turn, &mut out)?;
+                    self.shard.record_timer_work(start_us, clock::mono_us());
                 }
                 self.shard.finish(&mut turn, &mut out);
                 Ok(())

@@ -215,6 +215,17 @@ impl Shard {
         }
     }
 
+    /// Returns the monotonic time of the next garbage-collection step, or `u64::MAX` if the collector is idle.
+    pub(super) fn next_gc_step_us(&self) -> u64 {
+        self.collect_at_us.max(self.gc_pacer.rest_until_us())
+    }
+
+    /// Reports when the last call of [`Shard::handle_timeout`] started and ended, in monotonic microseconds. The shard
+    /// has no clock, and needs the duration to limit the time that garbage collection takes.
+    pub(crate) fn record_timer_work(&mut self, start_us: u64, end_us: u64) {
+        self.gc_pacer.record_timer_work(start_us, end_us);
+    }
+
     /// Runs one bounded step of the garbage collector and schedules the next.
     pub(super) fn collect(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         self.collect_at_us = u64::MAX;
@@ -224,6 +235,7 @@ impl Shard {
         }
         let counts = |owner: &NodeId| !self.fences.is_fenced(&self.view, *owner);
         let names = self.view.owners(partition).find(counts) == Some(self.options.me);
+        self.gc_pacer.record_step();
         let collected = self.replica.collect(turn, now, partition, &cut, &mut position, names)?;
         self.stats.add("delete_rows_dropped_total", collected.delete_rows);
         self.stats.add("expired_rows_dropped_total", collected.expired_rows);

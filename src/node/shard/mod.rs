@@ -19,6 +19,7 @@
 mod anti_entropy;
 mod dispatch;
 mod gc;
+mod gc_pacer;
 mod handoff;
 mod scans;
 mod scrub;
@@ -80,6 +81,7 @@ pub struct Shard {
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
     collect_at_us: u64,
+    gc_pacer: gc_pacer::GcPacer,
     read_repairs: RepairQueue,
     /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
     /// value is the last row key processed.
@@ -164,6 +166,7 @@ impl Shard {
             fenced_out: false,
             collecting: None,
             collect_at_us: u64::MAX,
+            gc_pacer: gc_pacer::GcPacer::default(),
             read_repairs: RepairQueue::default(),
             adopting: BTreeMap::new(),
             adopt_at_us: u64::MAX,
@@ -279,7 +282,7 @@ impl Shard {
             self.begin_scrub(now, SCRUB_BACKGROUND_PAUSE_US);
         }
         self.scrub(now, turn, out)?;
-        if now.mono_us >= self.collect_at_us {
+        if now.mono_us >= self.next_gc_step_us() {
             self.collect(now, turn)?;
         }
         self.trim_logs(now, turn)?;
@@ -303,7 +306,7 @@ impl Shard {
         let others = [
             self.coordinator.poll_timeout(),
             scans,
-            Some(self.collect_at_us),
+            Some(self.next_gc_step_us()),
             Some(scrub),
             pages,
             self.anti_entropy.pulls_due_us(),
