@@ -178,7 +178,7 @@ fn derived(id: OpId, number: u64) -> OpId {
 }
 
 /// Keeps the weaker of the two receipts and increments the request count.
-fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
+pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     *kept = Some(match kept.take() {
         Some((receipt, count)) => (receipt.weaker(new), count + 1),
         None => (new, 1),

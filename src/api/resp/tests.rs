@@ -66,6 +66,8 @@ struct State {
     /// Liveness of the members; this node is the first. Each member is the first owner of one partition.
     up: Vec<bool>,
     is_misconfigured: bool,
+    /// Number of the three acknowledgements in each receipt that come from fallback nodes.
+    fallback_acks: usize,
     wall_ms: u64,
 }
 
@@ -89,7 +91,7 @@ impl Node {
             last_away: None,
             up: vec![true],
             is_misconfigured: false,
-
+            fallback_acks: 0,
             wall_ms: 0,
         };
         Self(Arc::new(Mutex::new(state)))
@@ -105,7 +107,9 @@ impl Node {
         state.op_ids.extend(request.op_id);
         let result = state.apply(request.key.bytes, request.op);
         let unchanged = result == Ok(Reply::Bool(false));
-        let receipt = Receipt { acks: vec![ack; 3], needed: 2, unchanged, ..Receipt::default() };
+        let mut acks = vec![ack; 3];
+        acks[..state.fallback_acks].iter_mut().for_each(|ack| ack.stand_in_for = Some(NodeId(2)));
+        let receipt = Receipt { acks, needed: 2, unchanged, ..Receipt::default() };
         Response { result, receipt }
     }
 }
@@ -805,6 +809,31 @@ async fn wait_repeats_the_ack_count_of_the_last_write() {
     client
         .expect("WAIT 2 0\r\nSET a 1\r\nWAIT 2 0\r\nGET a\r\nWAIT 2 0\r\n", ":0\r\n+OK\r\n:2\r\n$1\r\n1\r\n:2\r\n")
         .await;
+}
+
+#[tokio::test]
+async fn the_last_entry_of_a_receipt_says_whether_it_is_degraded() {
+    for (fallback_acks, degraded) in [(0, 0), (1, 0), (2, 1)] {
+        let node = Node::new([]);
+        node.state().fallback_acks = fallback_acks;
+        let mut client = TestClient::with(&node);
+        client.expect("SET a 1\r\nTW.RECEIPT\r\nQUIT\r\n", "+OK\r\n*28\r\n").await;
+        let mut rest = String::new();
+        within(client.stream.read_to_string(&mut rest)).await.unwrap();
+        assert!(rest.ends_with(&format!("degraded\r\n:{degraded}\r\n+OK\r\n")), "{rest}");
+    }
+}
+
+#[test]
+fn a_multi_key_command_is_degraded_if_any_of_its_requests_is() {
+    let ack = |stand_in_for| Ack { node: NodeId(1), zone: 0, stand_in_for, fsynced: false };
+    let clean = Receipt { acks: vec![ack(None); 2], needed: 2, ..Receipt::default() };
+    let degraded = Receipt { acks: vec![ack(None), ack(Some(NodeId(2))), ack(Some(NodeId(3)))], ..clean.clone() };
+    for receipts in [[clean.clone(), degraded.clone()], [degraded.clone(), clean]] {
+        let mut kept = None;
+        receipts.into_iter().for_each(|receipt| execute::keep_weaker(&mut kept, receipt));
+        assert_eq!(kept, Some((degraded.clone(), 2)));
+    }
 }
 
 #[tokio::test]

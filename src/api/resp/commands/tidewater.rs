@@ -205,6 +205,7 @@ impl Names<'_> {
 
 fn receipt(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let Some((receipt, requests)) = &call.session.receipt else { return Ok(Plan::Now(Frame::Null)) };
+    let degraded = receipt.is_degraded();
     let Receipt {
         coordinator,
         layout,
@@ -245,6 +246,7 @@ fn receipt(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("took-us", Frame::Integer(i64::try_from(*took_us).unwrap_or(i64::MAX))),
         // For a multi-request command, the receipt shown is the weakest of this many.
         ("requests", Frame::Integer(*requests as i64)),
+        ("degraded", Frame::Boolean(degraded)),
     ])))
 }
 
