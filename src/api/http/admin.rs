@@ -18,7 +18,7 @@ pub async fn index<D: Door>(State(state): State<AppState<D>>) -> Response {
     let (layout, _) = state.node.layout();
     let name = layout.members.iter().find(|member| member.id == me).map_or("?", |member| &member.name);
     let name = name.replace('&', "&amp;").replace('<', "&lt;");
-    let links: Vec<_> = ["/health", "/ready", "/status", "/metrics", "/where?key=a"]
+    let links: Vec<_> = ["/live", "/health", "/ready", "/status", "/metrics", "/where?key=a"]
         .iter()
         .map(|path| format!("<a href=\"{path}\">{path}</a>"))
         .collect();

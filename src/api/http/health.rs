@@ -1,15 +1,35 @@
-//! Health probes. `/health` reports whether the store works, and `/ready` whether clients should use this node.
+//! Health probes. Each answers one question, with 200 for yes and 503 for no.
 //!
-//! A node that is cut off from its peers is still healthy and ready, because it can serve weak consistency levels. A
-//! node whose layout may be wrong is healthy but not ready: a restart does not help until the configuration is
-//! corrected.
+//! | Route | Question | Use |
+//! |---|---|---|
+//! | `/live` | Is the node as well as a restart could make it? | liveness probe |
+//! | `/health` | Does the store work? | alerting |
+//! | `/ready` | Does the node accept requests? | readiness probe |
+//! | `/ready?level=L` | Can it also meet consistency level L now? | load balancer |
+//!
+//! Plain `/ready` ignores the peers. A cut-off node still serves weak levels, and an orchestrator that publishes only
+//! ready nodes could otherwise never start a cluster.
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use serde::Serialize;
 
 use super::{AppState, response};
 use crate::api::door::Door;
+use crate::data::consistency::{Consistency, Level};
+use crate::node::availability::coverage;
+use crate::node::shard::FENCED_OUT;
+use crate::storage::survives_restart;
+
+/// Responds with 200 unless the store has fail-stopped for a reason that a restart can cure. Restarting a node with
+/// damaged or outdated data would only loop, and remove the process that can report the reason.
+pub async fn live<D: Door>(State(state): State<AppState<D>>) -> Response {
+    match state.node.fenced() {
+        Some(reason) if restart_helps(&reason) => fenced(&reason),
+        _ => response::page(StatusCode::OK, response::PLAIN, "live"),
+    }
+}
 
 /// Responds with 200 unless the store has fail-stopped.
 pub async fn health<D: Door>(State(state): State<AppState<D>>) -> Response {
@@ -19,32 +39,83 @@ pub async fn health<D: Door>(State(state): State<AppState<D>>) -> Response {
     }
 }
 
-/// Responds with 200 if the store is open, the layout is not in dispute, and this node is a member that sees itself as
-/// up.
-pub async fn ready<D: Door>(State(state): State<AppState<D>>) -> Response {
-    if let Some(reason) = state.node.fenced() {
+/// Responds with 200 if the store is open, the layout is not in dispute, this node is a member that sees itself as up,
+/// and enough nodes are up for the consistency level in the query, if there is one.
+pub async fn ready<D: Door>(State(state): State<AppState<D>>, RawQuery(query): RawQuery) -> Response {
+    let node = &state.node;
+    let (layout, up) = node.layout();
+    let required = match required_consistency(query.as_deref().unwrap_or_default(), layout.replicas) {
+        Ok(required) => required,
+        Err(reason) => return response::error(StatusCode::BAD_REQUEST, "bad request", &reason),
+    };
+    if let Some(reason) = node.fenced() {
         return fenced(&reason);
     }
-    if let Some(reason) = state.node.misfit() {
-        return response::error(StatusCode::SERVICE_UNAVAILABLE, "other layout", reason);
+    if let Some(reason) = node.misfit() {
+        return unavailable("other layout", reason);
     }
-    let me = state.node.me();
-    let (layout, up) = state.node.layout();
-    let version = layout.version;
-    match layout.members.iter().position(|member| member.id == me) {
-        None => {
-            let reason = format!("node {me} is not a member of layout {version}");
-            response::error(StatusCode::SERVICE_UNAVAILABLE, "not a member", &reason)
-        }
-        Some(index) if up.get(index) == Some(&true) => response::page(StatusCode::OK, response::PLAIN, "ready"),
-        Some(index) => {
-            let name = &layout.members[index].name;
-            let reason = format!("node {name} sees itself as down: it is joining or leaving");
-            response::error(StatusCode::SERVICE_UNAVAILABLE, "down", &reason)
+    let me = node.me();
+    let Some(index) = layout.members.iter().position(|member| member.id == me) else {
+        return unavailable("not a member", &format!("node {me} is not a member of layout {}", layout.version));
+    };
+    let name = &layout.members[index].name;
+    if up.get(index) != Some(&true) {
+        return unavailable("down", &format!("node {name} sees itself as down: it is joining or leaving"));
+    }
+    if let Some(required) = required {
+        let coverage = coverage(&layout, &up, me, |partition| node.owners(partition), &required);
+        if !coverage.is_sufficient() {
+            let reason = format!(
+                "node {name} sees {} of {} members up, and can meet level {} for {} of {} partitions",
+                coverage.members_up, coverage.members, required.write, coverage.served, coverage.partitions
+            );
+            return unavailable("no replicas", &reason);
         }
     }
+    response::page(StatusCode::OK, response::PLAIN, "ready")
+}
+
+/// Parses the parameters `level` and `owners`. Other parameters are ignored, because some probes add their own.
+fn required_consistency(query: &str, replicas: u8) -> Result<Option<Consistency>, String> {
+    let parameter = |wanted: &str| {
+        let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let mut values = pairs.filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+        match (values.next(), values.next()) {
+            (_, Some(_)) => Err(format!("'{wanted}' is given twice")),
+            (value, None) => Ok(value),
+        }
+    };
+    let (level, owners_only) = match (parameter("level")?, parameter("owners")?) {
+        (None, None) => return Ok(None),
+        (None, Some(_)) => return Err("'owners' needs a level: use /ready?level=quorum&owners=yes".to_owned()),
+        (Some(level), None | Some("no")) => (level, false),
+        (Some(level), Some("yes")) => (level, true),
+        (Some(_), Some(_)) => return Err("'owners' must be yes or no".to_owned()),
+    };
+    let write: Level = level.parse()?;
+    // `any` is a level for writes only; the weakest level for reads is `one`.
+    let read = if write == Level::Any { Level::Count(1) } else { write };
+    let consistency = Consistency { read, write, owners_only, ..Consistency::default() };
+    consistency.check(replicas)?;
+    Ok(Some(consistency))
+}
+
+/// Returns false for the fail-stop causes that need an operator: damaged data, or exclusion by the other nodes.
+fn restart_helps(cause: &str) -> bool {
+    !survives_restart(cause) && cause != FENCED_OUT
 }
 
 fn fenced(reason: &str) -> Response {
-    response::error(StatusCode::SERVICE_UNAVAILABLE, "fenced", reason)
+    #[derive(Serialize)]
+    struct Fenced<'a> {
+        status: &'a str,
+        reason: &'a str,
+        restart_helps: bool,
+    }
+    let body = Fenced { status: "fenced", reason, restart_helps: restart_helps(reason) };
+    response::json(StatusCode::SERVICE_UNAVAILABLE, &body)
+}
+
+fn unavailable(status: &'static str, reason: &str) -> Response {
+    response::error(StatusCode::SERVICE_UNAVAILABLE, status, reason)
 }

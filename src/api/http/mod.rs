@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /  /status  /where
-//!                                                       -> health  /health  /ready       -> the node
+//!                                                       -> health  /live  /health  /ready -> the node
 //!                                                       -> metrics /metrics
 //! ```
 //! This module drives hyper itself, because `axum::serve` can limit neither the wait for a request nor the number of
@@ -196,6 +196,7 @@ fn router<D: Door>(node: D, options: HttpOptions) -> Router {
     let state = AppState { node, key_size_max: options.key_size_max };
     Router::new()
         .route("/", get(admin::index::<D>))
+        .route("/live", get(health::live::<D>))
         .route("/health", get(health::health::<D>))
         .route("/ready", get(health::ready::<D>))
         .route("/status", get(admin::status::<D>))

@@ -18,7 +18,9 @@ use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanReques
 use crate::host::attention::Absence;
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{HungUp, Reply};
+use crate::node::shard::FENCED_OUT;
 use crate::ring::layout::{Layout, Member};
+use crate::storage::StoreError;
 use crate::wire::status::{AbsenceStatus, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, SyncStatus, TOOK_US};
 
 /// The fake node's current state.
@@ -145,7 +147,7 @@ impl Door for Fake {
     }
 
     fn owners(&self, _: Partition) -> Vec<usize> {
-        vec![0, 1]
+        vec![0, 1, 2]
     }
 
     async fn status(&self) -> NodeStatus {
@@ -284,7 +286,7 @@ async fn the_index_links_to_working_routes() {
     assert_eq!(page.body.lines().count(), 3);
     assert!(page.body.contains("&lt;b>&amp;"), "{}", page.body);
     let links: Vec<_> = page.body.split("href=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
-    assert_eq!(links, ["/health", "/ready", "/status", "/metrics", "/where?key=a"]);
+    assert_eq!(links, ["/live", "/health", "/ready", "/status", "/metrics", "/where?key=a"]);
     for link in links {
         let answer = server.get(link).await;
         assert_eq!((answer.code, answer.headers["cache-control"].as_str()), (200, "no-store"), "{link}");
@@ -302,6 +304,56 @@ async fn a_failed_store_is_neither_healthy_nor_ready_but_reports_its_status() {
     assert_eq!(server.get("/ready").await.refusal(), fenced);
     assert_eq!(server.get("/status").await.json()["fenced"], "corruption: block \"7\"");
     assert!(server.get("/metrics").await.body.contains("\ntidewater_fenced 1\n"));
+}
+
+#[tokio::test]
+async fn liveness_fails_only_if_a_restart_can_help() {
+    let server = Server::open(HttpOptions::default()).await;
+    assert_eq!(server.get("/live").await.body, "live");
+    let damaged = StoreError::Corrupt { doing: "reading", message: "block checksum mismatch".into() };
+    let disk_full = StoreError::Io { doing: "writing", message: "No space left on device".into() };
+    for (cause, restart_helps) in
+        [(damaged.to_string(), false), (FENCED_OUT.into(), false), (disk_full.to_string(), true)]
+    {
+        server.node.change(|node| node.status.fenced = Some(cause.clone()));
+        assert_eq!(server.get("/live").await.code, if restart_helps { 503 } else { 200 }, "{cause}");
+        for path in ["/health", "/ready", "/ready?level=one"] {
+            let answer = server.get(path).await;
+            assert_eq!(answer.refusal(), error_of(503, "fenced", &cause), "{path}");
+            assert_eq!(answer.json()["restart_helps"], restart_helps, "{path}: {cause}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn readiness_at_a_level_follows_the_peers_that_are_up() {
+    let server = Server::open(HttpOptions::default()).await;
+    let queries = ["", "?probe=7", "?level=any", "?level=one", "?level=quorum", "?level=2&owners=yes", "?level=ALL"];
+    for (up, ready) in [([true, true, true], 7), ([true, false, true], 6), ([true, false, false], 4)] {
+        server.node.change(|node| node.up = up.into());
+        for (at, query) in queries.iter().enumerate() {
+            let expected = if at < ready { 200 } else { 503 };
+            assert_eq!(server.get(&format!("/ready{query}")).await.code, expected, "{query} with {up:?}");
+        }
+    }
+    let reason = "node n1 sees 1 of 3 members up, and can meet level quorum for 0 of 1024 partitions";
+    assert_eq!(server.get("/ready?level=quorum").await.refusal(), error_of(503, "no replicas", reason));
+}
+
+#[tokio::test]
+async fn an_invalid_readiness_level_is_a_bad_request() {
+    let server = Server::open(HttpOptions::default()).await;
+    for (query, expected) in [
+        ("level=most", "'most' is not a"),
+        ("level", "'' is not a"),
+        ("level=4", "out of range"),
+        ("level=one&level=all", "twice"),
+        ("owners=yes", "needs a level"),
+        ("level=one&owners=true", "yes or no"),
+    ] {
+        let (code, _, reason) = server.get(&format!("/ready?{query}")).await.refusal();
+        assert!(code == 400 && reason.contains(expected), "{query}: {code} {reason}");
+    }
 }
 
 #[tokio::test]
