@@ -1,4 +1,8 @@
-//! `tidewater node`: runs one node in the foreground until it receives a stop signal.
+//! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates.
+
+mod probe;
+mod reload;
+mod systemd;
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
@@ -6,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::http::{self, HttpOptions};
@@ -18,7 +23,6 @@ use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_co
 
 use super::args::start::NodeArgs;
 use super::config::usage_error;
-use super::dev::StopSignals;
 use super::log::Log;
 use super::process::ReadyFile;
 use super::{CliError, print};
@@ -58,7 +62,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
         return foreign.map_or(Ok(ExitCode::SUCCESS), |fault| Err(CliError::failed(fault)));
     }
     if args.probe {
-        return probe(&loaded.config);
+        return super::runtime(1)?.block_on(probe::run(&loaded.config));
     }
     let log = Log::start(&loaded.config.log.filter)?;
     Ok(log.end(run_to_the_end(loaded)))
@@ -86,27 +90,27 @@ fn covers(hosts: &[String], address: &str) -> bool {
     })
 }
 
-fn probe(config: &NodeConfig) -> Result<ExitCode, CliError> {
-    let name = &config.name;
-    match ReadyFile::read(&config.data) {
-        Some(process) => print(&format!("{name} is open (pid {})\n", process.pid)).map(|()| ExitCode::SUCCESS),
-        None => Err(CliError::failed(format!("{name} is not open"))),
-    }
-}
-
 /// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
 async fn serve(config: NodeConfig) -> Result<ExitCode, CliError> {
-    // Installed before start-up, which can be slow. A stop signal received meanwhile takes effect after start-up.
-    let mut stop = StopSignals::listen()?;
-    let data = config.data.clone();
-    let host = start(config).await?;
+    // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up.
+    let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
+    let hangup = listen(SignalKind::hangup())?;
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let (data, tls_files) = (config.data.clone(), config.tls.clone());
+    let node = start(config).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
-    notify("READY=1");
-    stop.received().await;
-    notify("STOPPING=1");
+    systemd::notify("READY=1");
+    // The last two never finish. Dropping them here releases their handles, which would keep the store open.
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        () = reload::on_hangup(hangup, node.host.identity().clone(), tls_files) => {}
+        () = systemd::feed_watchdog(node.host.handle().clone()) => {}
+    }
+    systemd::notify("STOPPING=1");
     tracing::info!("stopping");
     drop(ready);
-    host.stop().await?;
+    node.stop().await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -173,8 +177,7 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
     let http = tokio::spawn(http::serve(http_listener, host.handle().clone(), http_options, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
-        let identity = identity(&config.tls).map_err(|error| failed(&error))?;
-        let acceptor = resp_server_config(&identity, false).map_err(|error| failed(&error))?;
+        let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;
         tokio::spawn(resp::serve(listener, Tls(acceptor), handle, options, closed))
     } else {
         tokio::spawn(resp::serve(listener, Plain, handle, options, closed))
@@ -225,24 +228,7 @@ impl resp::Accept for Tls {
     }
 }
 
-/// Sends `state` to systemd if it set `NOTIFY_SOCKET` (`Type=notify`). The protocol is best effort.
-fn notify(state: &str) {
-    use std::os::linux::net::SocketAddrExt;
-    use std::os::unix::net::{SocketAddr, UnixDatagram};
-    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let send = || -> std::io::Result<()> {
-        let address = match name.as_encoded_bytes() {
-            [b'@', abstract_name @ ..] => SocketAddr::from_abstract_name(abstract_name)?,
-            _ => SocketAddr::from_pathname(&name)?,
-        };
-        UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)?;
-        Ok(())
-    };
-    if let Err(error) = send() {
-        tracing::warn!("cannot send '{state}' to the service manager: {error}");
-    }
-}
-
+/// Formats the output of `--check`: each setting with its value and source, then the warnings.
 fn describe_settings(loaded: &Loaded) -> String {
     let width = loaded.meanings.iter().map(|meaning| meaning.field.len()).max().unwrap_or(0);
     let mut text = String::new();

@@ -19,5 +19,6 @@ mod harness;
 mod import_formats;
 mod late_requests;
 mod manual;
+mod operations;
 mod outage;
 mod transfer;

@@ -66,7 +66,9 @@ Examples:
   tidewater node --config node.toml --set memory=1GiB --set swim.probe_period=500ms
 
 Settings can also come from the environment: TIDEWATER_MEMORY=1GiB or, with two underscores for
-the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set overrides the environment, which overrides the file.")]
+the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set overrides the environment, which overrides the file.
+
+SIGTERM and Ctrl-C stop the node cleanly. SIGHUP reloads its certificate, key and authority files.")]
 pub struct NodeArgs {
     /// The configuration file; deploy/node.toml describes every setting
     #[arg(long, value_name = "FILE", env = "TIDEWATER_CONFIG")]
@@ -80,7 +82,7 @@ pub struct NodeArgs {
     /// Validate the settings and certificates, print the effective values, and exit
     #[arg(long, conflicts_with = "probe")]
     pub check: bool,
-    /// Check whether this node is running on this machine (exit code 0: yes; 1: no)
+    /// Check whether this node is running on this machine and ready (exit code 0: yes; 1: no)
     #[arg(long)]
     pub probe: bool,
 }
