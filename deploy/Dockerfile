@@ -1,15 +1,15 @@
 # syntax=docker/dockerfile:1
 # One Tidewater node as an image:   docker build -f deploy/Dockerfile -t tidewater .
-# Settings come as a file and as TIDEWATER_* variables; the data is a volume. compose.yaml runs three.
+# Configure it with a file and TIDEWATER_* variables. The data directory is a volume. compose.yaml runs three nodes.
 
 FROM rust:1-bookworm AS build
-# RocksDB is C++; its bindings are made with libclang.
+# RocksDB is C++; its bindings are generated with libclang.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends clang libclang-dev \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# ARM's kernels have pages of 4 to 64 KiB, and jemalloc runs where they are no larger than what it was built for.
+# ARM kernels use pages of 4 to 64 KiB, and jemalloc must be built for the largest page size it may meet.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
@@ -20,13 +20,14 @@ FROM debian:bookworm-slim
 RUN groupadd --system --gid 10001 tidewater \
  && useradd --system --uid 10001 --gid tidewater --home-dir /var/lib/tidewater --shell /usr/sbin/nologin tidewater \
  && install -d -m 750 -o tidewater -g tidewater /var/lib/tidewater /etc/tidewater /etc/tidewater/tls
-# The benchmark is a program of its own, which `tidewater bench` looks for beside it.
+# The benchmark is a separate binary, which `tidewater bench` looks for in its own directory.
 COPY --from=build /out/ /usr/local/bin/
 USER tidewater
 VOLUME /var/lib/tidewater
 # RESP, HTTP, QUIC.
 EXPOSE 7001/tcp 8001/tcp 9001/udp
 ENV TIDEWATER_CONFIG=/etc/tidewater/node.toml
-HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=3 CMD ["tidewater", "node", "--probe"]
+# --probe queries the node's /ready. The start period allows for opening a large store.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=300s --retries=3 CMD ["tidewater", "node", "--probe"]
 ENTRYPOINT ["tidewater"]
 CMD ["node"]

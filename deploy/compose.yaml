@@ -5,8 +5,8 @@
 #   docker compose -f deploy/compose.yaml run --rm client status
 #   docker compose -f deploy/compose.yaml kill -s KILL n2        then: start n2
 #
-# The addresses announced to cluster-aware clients are those of the compose network (n1:7001 ...): run such clients in it. Others
-# may use the published ports; any node answers any key.
+# Cluster-aware clients are given the addresses of the compose network (n1:7001 ...), so run them inside it. Other
+# clients can use the published ports; any node serves any key.
 
 name: tidewater
 
@@ -30,7 +30,7 @@ x-environment: &environment
   TIDEWATER_RESP__PASSWORDS: ${TIDEWATER_PASSWORD:?choose a password for Redis clients}
 
 services:
-  # Makes the authority and the certificates once; its key stays in a volume that no node sees.
+  # Creates the authority and the certificates once. The authority's key stays in a volume that no node mounts.
   tls:
     image: tidewater
     build:
@@ -104,7 +104,7 @@ services:
     volumes: ["tls-client:/etc/tidewater/tls:ro"]
 
 configs:
-  # The same for all nodes; name and certificate come by variables.
+  # Shared by all nodes. Environment variables set each node's name and certificate.
   node:
     content: |
       cluster = "compose"

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the programs for production: once to see where they spend their time under load, and again for what that showed (profile-guided
-# optimisation). That costs a quarter of an hour and saves a tenth to a seventh of the CPU that a request takes.
+# Builds production binaries with profile-guided optimisation: build with instrumentation, run a load, and build again
+# with the profile. This takes about a quarter of an hour; docs/performance.md has the gain.
 #
 #   deploy/release.sh [TARGET_DIR]      leaves tidewater, tidewater-bench and compare in TARGET_DIR/dist
 #
-# `make build` has to come before: RocksDB is taken from there. The cluster that is measured is on loopback, at ports 18101 to 18303.
+# Run `make build` first, because its RocksDB library is reused. The profiled cluster uses loopback ports 18101 to 18303.
 set -euo pipefail
 target=$(realpath "${1:-${CARGO_TARGET_DIR:-$(dirname "$0")/../target}}")
 cd "$(dirname "$0")/.."
@@ -13,7 +13,7 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 programs="$CARGO_TARGET_DIR/$host/release"
 work="$CARGO_TARGET_DIR/work"
 
-# The format of a profile changes with LLVM: rustc's own tool reads what its programs write.
+# The profile format changes between LLVM versions, so prefer the tool that ships with rustc.
 merge="$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata"
 [ -x "$merge" ] || rustup component add llvm-tools || true
 [ -x "$merge" ] || merge=$(command -v llvm-profdata) || { echo "llvm-profdata is missing: rustup component add llvm-tools"; exit 1; }
@@ -23,18 +23,18 @@ library=$(ls -t "$target"/debug/build/librocksdb-sys-*/out/librocksdb.a 2>/dev/n
 ROCKSDB_LIB_DIR=$(dirname "$library")
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 
-# ARM's kernels have pages of 4 to 64 KiB, and jemalloc runs where they are no larger than what it was built for.
+# ARM kernels use pages of 4 to 64 KiB, and jemalloc must be built for the largest page size it may meet.
 [[ $host != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16
 
-# With --target the flags are for the programs only, and not for what runs while they are built.
+# With --target, RUSTFLAGS does not apply to build scripts and procedural macros.
 build() { RUSTFLAGS="$1" cargo build --locked --release --target "$host" -p tidewater -p bench "${@:2}"; }
 
 rm -rf "$work"
 mkdir -p "$work"
-echo "1 of 3: building programs that count what they do"
+echo "1 of 3: building instrumented binaries"
 build "-Cprofile-generate=$work/counts" --bin tidewater --bin tidewater-bench
 
-echo "2 of 3: a cluster of three under load, for two minutes"
+echo "2 of 3: profiling a three-node cluster under load, for two minutes"
 "$programs/tidewater" dev --data "$work/data" --resp-port 18101 --quic-port 18201 --http-port 18301 >"$work/dev.log" 2>&1 &
 cluster=$!
 trap 'kill -INT $cluster 2>/dev/null; wait $cluster || true' EXIT
@@ -60,15 +60,15 @@ resp --duration 4s --workload set
 resp --duration 4s --workload map
 quic --duration 8s
 quic --duration 4s --workload siblings
-# Nodes write down what they counted when they end in order.
+# A node writes its profile only when it exits cleanly.
 trap - EXIT
 kill -INT $cluster
 wait $cluster
-grep -q "All are stopped" "$work/dev.log" || { cat "$work/dev.log"; echo "a node was ended by force, and its counts are lost: try again"; exit 1; }
+grep -q "All are stopped" "$work/dev.log" || { cat "$work/dev.log"; echo "a node was killed, so its profile is missing: try again"; exit 1; }
 "$merge" merge -o "$work/profile" "$work/counts"
 
-echo "3 of 3: building them for that"
+echo "3 of 3: building optimised binaries"
 build "-Cprofile-use=$work/profile" --bin tidewater --bin tidewater-bench --bin compare
 install -D -t "$target/dist" "$programs/tidewater" "$programs/tidewater-bench" "$programs/compare"
 rm -rf "$work"
-echo "They are in $target/dist."
+echo "The binaries are in $target/dist."
