@@ -306,3 +306,29 @@ fn malformed_documents_are_refused_without_panicking() {
         refused(text);
     }
 }
+
+#[test]
+fn the_manual_lists_every_setting_with_its_default() {
+    let page = include_str!("../../docs/configuration.md");
+    let example = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
+    let loaded = parsed(example).expect("the example is valid");
+    let row = |setting: &str| {
+        let row = page.lines().find_map(|line| line.strip_prefix(&format!("| `{setting}` | ")));
+        row.unwrap_or_else(|| panic!("docs/configuration.md has no row for {setting}"))
+    };
+    for setting in settings() {
+        row(&setting);
+    }
+    for meaning in loaded.meanings.iter().filter(|meaning| meaning.place == Place::Nowhere) {
+        let is_described_in_words = meaning.field.ends_with(".listen") || meaning.value == "(0 given)";
+        if !is_described_in_words && !meaning.field.contains('[') {
+            let row = row(&meaning.field);
+            assert!(
+                row.starts_with(&format!("`{}` |", meaning.value)),
+                "{} is {}: {row}",
+                meaning.field,
+                meaning.value
+            );
+        }
+    }
+}
