@@ -14,9 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::http::{self, HttpOptions};
-use crate::api::resp::{self, Plain, RespOptions};
+use crate::api::resp::{self, Plain, RespOptions, ServerSettings};
 use crate::config::reader::Place;
-use crate::config::{self, Loaded};
+use crate::config::{self, ExtraSettings, Loaded};
 use crate::host::options::NodeConfig;
 use crate::host::{Host, foreign_certificate, identity};
 use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_config};
@@ -42,7 +42,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let loaded = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
+    let (loaded, extra) = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
     if args.check {
         print(&describe_settings(&loaded))?;
         let unusable = |error: TlsError| {
@@ -65,15 +65,15 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
         return super::runtime(1)?.block_on(probe::run(&loaded.config));
     }
     let log = Log::start(&loaded.config.log.filter)?;
-    Ok(log.end(run_to_the_end(loaded)))
+    Ok(log.end(run_to_the_end(loaded, extra)))
 }
 
-fn run_to_the_end(loaded: Loaded) -> Result<ExitCode, CliError> {
+fn run_to_the_end(loaded: Loaded, extra: ExtraSettings) -> Result<ExitCode, CliError> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
     let runtime = super::runtime(loaded.config.thread_count())?;
-    let result = runtime.block_on(serve(loaded.config));
+    let result = runtime.block_on(serve(loaded.config, extra));
     // Any remaining work is a write stuck in the storage engine, and no task is waiting for it.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WAIT);
     result
@@ -91,13 +91,13 @@ fn covers(hosts: &[String], address: &str) -> bool {
 }
 
 /// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
-async fn serve(config: NodeConfig) -> Result<ExitCode, CliError> {
+async fn serve(config: NodeConfig, extra: ExtraSettings) -> Result<ExitCode, CliError> {
     // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
-    let node = start(config).await?;
+    let node = start(config, extra).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
     systemd::notify("READY=1");
     // The last two never finish. Dropping them here releases their handles, which would keep the store open.
@@ -134,7 +134,7 @@ impl Running {
     }
 }
 
-async fn start(config: NodeConfig) -> Result<Running, CliError> {
+async fn start(config: NodeConfig, extra: ExtraSettings) -> Result<Running, CliError> {
     let name = config.name.clone();
     let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{name}: {error}"));
     let no_resp = |error: std::io::Error| {
@@ -173,14 +173,15 @@ async fn start(config: NodeConfig) -> Result<Running, CliError> {
         consistency: config.consistency,
         ..RespOptions::default()
     };
+    let settings = ServerSettings { retry_prefixes: extra.resp_retry_prefixes, memory_bytes: config.memory_bytes };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let http = tokio::spawn(http::serve(http_listener, host.handle().clone(), http_options, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;
-        tokio::spawn(resp::serve(listener, Tls(acceptor), handle, options, closed))
+        tokio::spawn(resp::serve_with(listener, Tls(acceptor), handle, options, settings, closed))
     } else {
-        tokio::spawn(resp::serve(listener, Plain, handle, options, closed))
+        tokio::spawn(resp::serve_with(listener, Plain, handle, options, settings, closed))
     };
     tracing::info!(node = name, quic = %config.quic.listen, resp = %config.resp.listen, "ready");
     Ok(Running { host, resp, http, close })

@@ -39,6 +39,13 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
+/// Settings that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot gain fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ExtraSettings {
+    /// `resp.retry_prefixes`: errors that applied nothing start with a word on which Redis cluster clients retry.
+    pub resp_retry_prefixes: bool,
+}
+
 /// The reason a configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
@@ -52,7 +59,11 @@ pub(crate) enum LoadError {
 
 /// Reads and validates a node's configuration file. `environment` holds the process's variables, and `flags` the
 /// `name=value` overrides.
-pub(crate) fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> Result<Loaded, LoadError> {
+pub(crate) fn load(
+    file: &Path,
+    environment: &[(String, String)],
+    flags: &[String],
+) -> Result<(Loaded, ExtraSettings), LoadError> {
     let unreadable = |error| LoadError::Unreadable { file: file.to_owned(), error };
     let length = std::fs::metadata(file).map_err(unreadable)?.len();
     if length > FILE_BYTES_MAX {
@@ -60,7 +71,7 @@ pub(crate) fn load(file: &Path, environment: &[(String, String)], flags: &[Strin
     }
     let text = std::fs::read_to_string(file).map_err(unreadable)?;
     let base = file.parent().unwrap_or(Path::new(""));
-    Ok(parse(&file.display().to_string(), &text, base, environment, flags)?)
+    Ok(parse_all(&file.display().to_string(), &text, base, environment, flags)?)
 }
 
 /// Parses and validates configuration text. `origin` names it in errors, and relative paths in it start at `base`.
@@ -71,6 +82,16 @@ pub fn parse(
     environment: &[(String, String)],
     flags: &[String],
 ) -> Result<Loaded, ConfigError> {
+    parse_all(origin, text, base, environment, flags).map(|(loaded, _)| loaded)
+}
+
+fn parse_all(
+    origin: &str,
+    text: &str,
+    base: &Path,
+    environment: &[(String, String)],
+    flags: &[String],
+) -> Result<(Loaded, ExtraSettings), ConfigError> {
     let document = DeTable::parse(text).map_err(|error| {
         let place = error.span().map_or(Place::Nowhere, |span| place_in(text, span.start));
         let message = format!("invalid TOML: {}", error.message());
@@ -78,7 +99,8 @@ pub fn parse(
     })?;
     let mut reader = Reader::new(origin, text, environment, flags);
     let root = reader.root(Some(document.get_ref()));
-    let config = read(&mut reader, &root, base);
+    let mut extra = ExtraSettings::default();
+    let config = read(&mut reader, &root, base, &mut extra);
     if let Some(config) = &config
         && reader.is_fine()
     {
@@ -89,7 +111,7 @@ pub fn parse(
     let (meanings, mut warnings) = reader.finish(&root)?;
     let config = config.expect("`finish` fails if a required setting is missing");
     warnings.extend(risky_settings(&config));
-    Ok(Loaded { config, meanings, warnings })
+    Ok((Loaded { config, meanings, warnings }, extra))
 }
 
 /// Returns the names of all settings, without list indices: for example `layout.members.zone`.
@@ -97,14 +119,14 @@ pub fn settings() -> Vec<String> {
     let document = DeTable::parse("[[layout.members]]").expect("this is TOML");
     let mut reader = Reader::new("", "", &[], &[]);
     let root = reader.root(Some(document.get_ref()));
-    read(&mut reader, &root, Path::new(""));
+    read(&mut reader, &root, Path::new(""), &mut ExtraSettings::default());
     let known = reader.known();
     let is_section = |name: &String| known.iter().any(|other| other.starts_with(&format!("{name}.")));
     known.iter().filter(|name| !is_section(name)).cloned().collect()
 }
 
 /// Reads every setting. Returns `None` if a required one is missing or invalid; `reader` records the problem.
-fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<NodeConfig> {
+fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mut ExtraSettings) -> Option<NodeConfig> {
     let cluster = reader.required(root, "cluster", name());
     let own_name = reader.required(root, "name", name());
     let data = reader.required(root, "data", path(base));
@@ -130,7 +152,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> Option<
     config.horizon_ms = reader.or(root, "horizon", time_ms(0, 3_650 * DAY_MS), config.horizon_ms);
     config.sync_bytes_per_second = reader.or(root, "sync_rate", size(0, 1 << 40), config.sync_bytes_per_second);
     config.allow_faults = reader.or(root, "allow_faults", switch(), config.allow_faults);
-    read_listeners(reader, root, &mut config);
+    read_listeners(reader, root, &mut config, extra);
     read_limits(reader, root, &mut config);
     read_consistency(reader, root, &mut config);
     config.swim = read_swim(reader, root);
@@ -181,7 +203,7 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
     Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
 }
 
-fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig, extra: &mut ExtraSettings) {
     let quic = reader.section(root, "quic");
     config.quic.listen = reader.or(&quic, "listen", listen(), config.quic.listen);
     config.quic.frame_bytes_max =
@@ -196,6 +218,7 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
     config.resp.open = reader.or(&resp, "open", switch(), defaults.open);
     config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);
     config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);
+    extra.resp_retry_prefixes = reader.or(&resp, "retry_prefixes", switch(), extra.resp_retry_prefixes);
 
     let http = reader.section(root, "http");
     config.http.listen = reader.or(&http, "listen", listen(), config.http.listen);

@@ -179,6 +179,20 @@ async fn a_cut_off_node_is_ready_but_not_at_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_prefixes_setting_reaches_the_resp_listener() {
+    within(LONGEST, async {
+        for (setting, expected) in [("false", "-NOREPLICAS "), ("true", "-CLUSTERDOWN NOREPLICAS ")] {
+            // Only one of the three nodes runs.
+            let cluster = Cluster::make(3).await;
+            let _node = Supervised::start(&cluster, &[("TIDEWATER_RESP__RETRY_PREFIXES", setting)]).await;
+            let mut resp = cluster.resp(1).await;
+            until(expected, PATIENCE, async || resp.line("SET key value").await.starts_with(expected)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_probe_fails_for_a_process_that_exists_but_does_not_respond() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
