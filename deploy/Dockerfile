@@ -13,7 +13,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
- && cargo build --locked --release -p tidewater -p bench --bin tidewater --bin tidewater-bench \
+ && cargo build --locked --release --features bench --bin tidewater --bin tidewater-bench \
  && install -D -m 755 -t /out target/release/tidewater target/release/tidewater-bench
 
 FROM debian:bookworm-slim

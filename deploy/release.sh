@@ -2,7 +2,7 @@
 # Builds production binaries with profile-guided optimisation: build with instrumentation, run a load, and build again
 # with the profile. This takes about a quarter of an hour; docs/performance.md has the gain.
 #
-#   deploy/release.sh [TARGET_DIR]      leaves tidewater, tidewater-bench and compare in TARGET_DIR/dist
+#   deploy/release.sh [TARGET_DIR]      leaves tidewater and tidewater-bench in TARGET_DIR/dist
 #
 # Run `make build` first, because its RocksDB library is reused. The profiled cluster uses loopback ports 18101 to 18303.
 set -euo pipefail
@@ -27,7 +27,7 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 [[ $host != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16
 
 # With --target, RUSTFLAGS does not apply to build scripts and procedural macros.
-build() { RUSTFLAGS="$1" cargo build --locked --release --target "$host" -p tidewater -p bench "${@:2}"; }
+build() { RUSTFLAGS="$1" cargo build --locked --release --target "$host" --features bench "${@:2}"; }
 
 rm -rf "$work"
 mkdir -p "$work"
@@ -68,7 +68,7 @@ grep -q "All are stopped" "$work/dev.log" || { cat "$work/dev.log"; echo "a node
 "$merge" merge -o "$work/profile" "$work/counts"
 
 echo "3 of 3: building optimised binaries"
-build "-Cprofile-use=$work/profile" --bin tidewater --bin tidewater-bench --bin compare
-install -D -t "$target/dist" "$programs/tidewater" "$programs/tidewater-bench" "$programs/compare"
+build "-Cprofile-use=$work/profile" --bin tidewater --bin tidewater-bench
+install -D -t "$target/dist" "$programs/tidewater" "$programs/tidewater-bench"
 rm -rf "$work"
 echo "The binaries are in $target/dist."
