@@ -8,12 +8,12 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::{AppState, response};
-use crate::api::door::Door;
-use crate::data::op::{Key, Whereabouts};
+use crate::api::backend::Backend;
+use crate::data::op::{Key, KeyLocation};
 use crate::wire::status::NodeStatus;
 
 /// Serves an HTML page with the node's name and links to the other routes.
-pub async fn index<D: Door>(State(state): State<AppState<D>>) -> Response {
+pub async fn index<B: Backend>(State(state): State<AppState<B>>) -> Response {
     let me = state.node.me();
     let (layout, _) = state.node.layout();
     let name = layout.members.iter().find(|member| member.id == me).map_or("?", |member| &member.name);
@@ -32,7 +32,7 @@ pub async fn index<D: Door>(State(state): State<AppState<D>>) -> Response {
     response::page(StatusCode::OK, response::HTML, body)
 }
 
-pub async fn status<D: Door>(State(state): State<AppState<D>>) -> Response {
+pub async fn status<B: Backend>(State(state): State<AppState<B>>) -> Response {
     response::json(StatusCode::OK, &status_json(&state.node.status().await))
 }
 
@@ -50,7 +50,7 @@ fn status_json(status: &NodeStatus) -> Value {
     page
 }
 
-pub async fn key_location<D: Door>(State(state): State<AppState<D>>, RawQuery(query): RawQuery) -> Response {
+pub async fn key_location<B: Backend>(State(state): State<AppState<B>>, RawQuery(query): RawQuery) -> Response {
     match key_of(query.as_deref().unwrap_or_default(), state.key_size_max) {
         Ok(key) => response::json(StatusCode::OK, &WherePage::new(state.node.whereabouts(&Key::new(key)))),
         Err(error) => response::error(StatusCode::BAD_REQUEST, "bad request", &error.to_string()),
@@ -76,7 +76,7 @@ struct WhereNode {
 }
 
 impl WherePage {
-    fn new(found: Whereabouts) -> Self {
+    fn new(found: KeyLocation) -> Self {
         let nodes = found.nodes.into_iter().map(|(node, name, zone, owner, up)| WhereNode {
             node: node.to_string(),
             name,

@@ -16,7 +16,7 @@ use axum::response::Response;
 use serde::Serialize;
 
 use super::{AppState, response};
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::data::consistency::{Consistency, Level};
 use crate::node::availability::coverage;
 use crate::node::shard::FENCED_OUT;
@@ -24,7 +24,7 @@ use crate::storage::survives_restart;
 
 /// Responds with 200 unless the store has fail-stopped for a reason that a restart can cure. Restarting a node with
 /// damaged or outdated data would only loop, and remove the process that can report the reason.
-pub async fn live<D: Door>(State(state): State<AppState<D>>) -> Response {
+pub async fn live<B: Backend>(State(state): State<AppState<B>>) -> Response {
     match state.node.fenced() {
         Some(reason) if restart_helps(&reason) => fenced(&reason),
         _ => response::page(StatusCode::OK, response::PLAIN, "live"),
@@ -32,7 +32,7 @@ pub async fn live<D: Door>(State(state): State<AppState<D>>) -> Response {
 }
 
 /// Responds with 200 unless the store has fail-stopped.
-pub async fn health<D: Door>(State(state): State<AppState<D>>) -> Response {
+pub async fn health<B: Backend>(State(state): State<AppState<B>>) -> Response {
     match state.node.fenced() {
         None => response::page(StatusCode::OK, response::PLAIN, "ok"),
         Some(reason) => fenced(&reason),
@@ -41,7 +41,7 @@ pub async fn health<D: Door>(State(state): State<AppState<D>>) -> Response {
 
 /// Responds with 200 if the store is open, the layout is not in dispute, this node is a member that sees itself as up,
 /// and enough nodes are up for the consistency level in the query, if there is one.
-pub async fn ready<D: Door>(State(state): State<AppState<D>>, RawQuery(query): RawQuery) -> Response {
+pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query): RawQuery) -> Response {
     let node = &state.node;
     let (layout, up) = node.layout();
     let required = match required_consistency(query.as_deref().unwrap_or_default(), layout.replicas) {

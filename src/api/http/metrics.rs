@@ -11,13 +11,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::{AppState, response};
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::wire::counters::meaning;
 use crate::wire::status::{NodeStatus, PeerStatus, RequestStatus, TOOK_US};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub async fn metrics<D: Door>(State(state): State<AppState<D>>) -> Response {
+pub async fn metrics<B: Backend>(State(state): State<AppState<B>>) -> Response {
     response::page(StatusCode::OK, PROMETHEUS, text(&state.node.status().await))
 }
 

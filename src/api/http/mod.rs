@@ -41,7 +41,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 
 /// Settings of the HTTP listener.
 #[derive(Clone, Debug)]
@@ -79,9 +79,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves HTTP/1.1 on `listener` until `shutdown` becomes true or its sender is dropped. Then finishes the requests in
 /// flight and returns, within the timeout.
-pub async fn serve<D: Door>(
+pub async fn serve<B: Backend>(
     listener: TcpListener,
-    node: D,
+    node: B,
     options: HttpOptions,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
@@ -187,21 +187,21 @@ async fn reject(mut stream: TcpStream) {
 
 /// State shared by all route handlers.
 #[derive(Clone)]
-struct AppState<D> {
-    node: D,
+struct AppState<B> {
+    node: B,
     key_size_max: usize,
 }
 
-fn router<D: Door>(node: D, options: HttpOptions) -> Router {
+fn router<B: Backend>(node: B, options: HttpOptions) -> Router {
     let state = AppState { node, key_size_max: options.key_size_max };
     Router::new()
-        .route("/", get(admin::index::<D>))
-        .route("/live", get(health::live::<D>))
-        .route("/health", get(health::health::<D>))
-        .route("/ready", get(health::ready::<D>))
-        .route("/status", get(admin::status::<D>))
-        .route("/metrics", get(metrics::metrics::<D>))
-        .route("/where", get(admin::key_location::<D>))
+        .route("/", get(admin::index::<B>))
+        .route("/live", get(health::live::<B>))
+        .route("/health", get(health::health::<B>))
+        .route("/ready", get(health::ready::<B>))
+        .route("/status", get(admin::status::<B>))
+        .route("/metrics", get(metrics::metrics::<B>))
+        .route("/where", get(admin::key_location::<B>))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))

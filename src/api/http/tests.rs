@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::{HttpOptions, metrics, serve};
-use crate::api::door::Door;
+use crate::api::backend::Backend;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
-use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
-use crate::host::attention::Absence;
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{HungUp, Reply};
+use crate::host::stall_detector::Absence;
 use crate::node::shard::FENCED_OUT;
 use crate::ring::layout::{Layout, Member};
 use crate::storage::StoreError;
@@ -106,7 +106,7 @@ fn status() -> NodeStatus {
     }
 }
 
-impl Door for Fake {
+impl Backend for Fake {
     async fn submit(&self, _: Request, _: &Arc<HungUp>) -> Response {
         unreachable!("the HTTP frontend is read-only")
     }
@@ -131,14 +131,14 @@ impl Door for Fake {
         unreachable!("the HTTP frontend lists no keys")
     }
 
-    fn whereabouts(&self, key: &Key) -> Whereabouts {
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
         let mut state = self.0.lock().unwrap();
         state.asked.push(key.clone());
         let node = |at: usize| {
             let member = &state.layout.members[at];
             (member.id, member.name.clone(), member.zone.clone(), at < 2, state.up[at])
         };
-        Whereabouts { slot: 15_495, partition: Partition(968), layout: 7, nodes: vec![node(0), node(1), node(2)] }
+        KeyLocation { slot: 15_495, partition: Partition(968), layout: 7, nodes: vec![node(0), node(1), node(2)] }
     }
 
     fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
