@@ -25,3 +25,9 @@ fn cluster_clients_recover_with_the_default_error_codes() {
     let error = fail_over("");
     assert!(error.starts_with("-NOREPLICAS "), "{error}");
 }
+
+#[test]
+fn cluster_clients_recover_with_retry_prefixes() {
+    let error = fail_over("retry_prefixes = true");
+    assert!(error.starts_with("-CLUSTERDOWN NOREPLICAS "), "{error}");
+}
