@@ -57,7 +57,7 @@ fi
 endef
 
 build: setup-build ## build tidewater and tidewater-bench
-	cargo build --bins --features bench
+	cargo build --bins
 
 release: build ## production build with profile-guided optimization (about 15 minutes)
 	deploy/release.sh $(TARGET_DIR)
@@ -68,10 +68,10 @@ demo: setup-build ## load data into a three-node cluster, kill a node and watch 
 
 lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --features bench -- -D warnings
+	cargo clippy --workspace --all-targets -- -D warnings
 
 test: setup lint ## run lint and all tests
-	cargo test --features bench
+	cargo test
 
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)

@@ -56,6 +56,10 @@ fn one_package_installs_exactly_the_two_programs() {
     for (package, target) in programs() {
         assert_eq!(package["name"], "tidewater", "`cargo install --git` fails if two packages have programs");
         if target["kind"][0] == "bin" {
+            for feature in items(&target["required-features"]) {
+                let is_default = items(&package["features"]["default"]).contains(feature);
+                assert!(is_default, "`cargo install` skips {} unless {feature} is a default feature", target["name"]);
+            }
             binaries.insert(text(&target["name"]).to_owned());
         }
     }

@@ -17,7 +17,7 @@ pub const SHARE_WARM_UP_LEAST: Duration = Duration::from_secs(4);
 
 const EXAMPLES: &str = "\
 Examples:
-  tidewater-bench                                        the canonical run: three local nodes, a partition, a kill (3 minutes)
+  tidewater-bench                                        three local nodes, a partition, a kill (3 minutes)
   tidewater-bench run --workload b --write-level all     YCSB B on three local nodes
   tidewater-bench run flapping --duration 2m             a built-in scenario, run for longer
   tidewater-bench run --fault 'at 10s kill n1 for 20s'   a custom fault
