@@ -21,4 +21,5 @@ mod late_requests;
 mod manual;
 mod operations;
 mod outage;
+mod overload;
 mod transfer;
