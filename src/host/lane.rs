@@ -225,6 +225,7 @@ impl Lane {
     /// Runs one batch. Returns true if the lane was asked to stop.
     async fn run_batch(&mut self, first: Option<LaneInput>) -> bool {
         let PreparedBatch { batch, mut out, unhandled, stop } = self.prepare_batch(first);
+        self.admission.record_batch(clock::mono_us() - self.began_us);
         if self.failed.is_none() {
             let shared = self.shared.clone();
             let sync_since_us = out.sync.then(clock::mono_us);

@@ -3,34 +3,38 @@
 /// The limit of a lane that has not been overloaded recently.
 pub(crate) const INITIAL_LIMIT: usize = 128;
 /// The limit never falls below this, so that batches stay large enough to be efficient.
-const LIMIT_MIN: usize = 32;
+const LIMIT_MIN: usize = 16;
 /// The queueing delay a running request may accumulate. It is well below the timers for fallback writes and retries.
 const QUEUE_DELAY_US: u64 = 50_000;
 /// The most network round trips of a normal request: forwarding, pre-read and replication.
 const ROUND_TRIPS: u64 = 3;
-/// The unloaded round trip is the smallest sample in the current and the previous period of this length.
-const ROUND_TRIP_PERIOD_US: u64 = 1_500_000;
+/// A lane that spends more than this fraction of an interval in batches is busy.
+const BUSY_SHARE: u64 = 4;
+/// A busy lane shrinks its limit if more than one in this many requests is slow.
+const SLOW_SHARE: usize = 10;
 /// A request stops occupying its slot after this many intervals. It is then waiting for an unresponsive peer rather
 /// than for the CPU, and must not block requests for other keys.
 const SLOT_INTERVALS: usize = 3;
 
 /// Limits running requests so that most of them finish within a target latency.
 ///
-/// Once per interval the limit shrinks if most requests exceeded the target, and otherwise grows if it was reached.
-/// Using the majority keeps one failed peer from shrinking the limit. The target includes the unloaded round trip, so
-/// distant peers and slow fsyncs do not count as queueing.
+/// Once per interval the limit shrinks if too many requests exceeded the target, and otherwise grows if it was reached.
+/// For a busy lane a tenth is too many, because a single saturated peer delays only the requests forwarded to it. An
+/// idle lane needs a majority, so that one failed peer does not shrink the limit.
+///
+/// The target includes the unloaded round trip, so distant peers and slow fsyncs do not count as queueing. Load inflates
+/// the measured round trip, so only an idle lane may raise its estimate.
 pub(crate) struct ConcurrencyLimit {
     limit: usize,
     /// The number of the current interval.
     interval: u64,
-    interval_end_us: u64,
+    interval_start_us: u64,
     target_us: u64,
     /// Occupied slots by the interval in which they were acquired, newest first.
     occupied: [usize; SLOT_INTERVALS],
     observed: Observed,
-    /// The smallest round-trip samples of the current and the previous period.
-    round_trips_us: [u64; 2],
-    period_end_us: u64,
+    /// The estimate of the unloaded round trip, or `u64::MAX` before the first interval.
+    round_trip_us: u64,
 }
 
 /// Measurements of one interval.
@@ -42,6 +46,8 @@ struct Observed {
     immediate: usize,
     fast: usize,
     slow: usize,
+    /// The time the lane spent preparing batches.
+    busy_us: u64,
 }
 
 /// The permission for one request to run.
@@ -55,17 +61,20 @@ impl ConcurrencyLimit {
         Self {
             limit: INITIAL_LIMIT,
             interval: 0,
-            interval_end_us: 0,
+            interval_start_us: 0,
             target_us: QUEUE_DELAY_US,
             occupied: [0; SLOT_INTERVALS],
             observed: Observed::default(),
-            round_trips_us: [u64::MAX; 2],
-            period_end_us: 0,
+            round_trip_us: u64::MAX,
         }
     }
 
     pub(crate) fn limit(&self) -> usize {
         self.limit
+    }
+
+    pub(crate) fn target_us(&self) -> u64 {
+        self.target_us
     }
 
     pub(crate) fn has_free_slot(&self) -> bool {
@@ -97,31 +106,33 @@ impl ConcurrencyLimit {
         *counter += usize::from(succeeded);
     }
 
+    /// Records the time the lane spent preparing one batch.
+    pub(crate) fn record_batch(&mut self, took_us: u64) {
+        self.observed.busy_us += took_us;
+    }
+
     /// Returns true if the current interval is over and [`adjust`](Self::adjust) must be called.
     pub(crate) fn is_due(&self, now_us: u64) -> bool {
-        now_us >= self.interval_end_us
+        now_us >= self.interval_start_us + 2 * self.target_us
     }
 
     /// Ends the interval and adjusts the limit. `round_trip_us` is the current time for one exchange with the most
     /// distant peer, including any fsync.
     pub(crate) fn adjust(&mut self, now_us: u64, round_trip_us: u64) {
-        let Observed { peak, immediate, fast, slow } = std::mem::take(&mut self.observed);
+        let Observed { peak, immediate, fast, slow, busy_us } = std::mem::take(&mut self.observed);
+        let is_busy = busy_us * BUSY_SHARE > now_us.saturating_sub(self.interval_start_us);
         if peak <= self.limit / 2 {
             // The lane's own requests did not cause any slowness. Recover from an earlier overload.
             self.limit = self.limit.max((self.limit + self.limit / 4).min(INITIAL_LIMIT));
-        } else if slow > fast {
+        } else if slow > fast || is_busy && slow * SLOW_SHARE > slow + fast {
             self.limit = (self.limit - self.limit / 4).max(LIMIT_MIN);
         } else if peak >= self.limit && immediate + fast > 0 {
             self.limit += self.limit / 4;
         }
-        if now_us >= self.period_end_us {
-            self.period_end_us = now_us + ROUND_TRIP_PERIOD_US;
-            self.round_trips_us = [u64::MAX, self.round_trips_us[0]];
-        }
-        self.round_trips_us[0] = self.round_trips_us[0].min(round_trip_us);
-        self.target_us = QUEUE_DELAY_US + ROUND_TRIPS * self.round_trips_us[0].min(self.round_trips_us[1]);
+        self.round_trip_us = if is_busy { self.round_trip_us.min(round_trip_us) } else { round_trip_us };
+        self.target_us = QUEUE_DELAY_US + ROUND_TRIPS * self.round_trip_us;
         self.interval += 1;
-        self.interval_end_us = now_us + 2 * self.target_us;
+        self.interval_start_us = now_us;
         self.occupied.rotate_right(1);
         self.occupied[0] = 0;
         self.observed.peak = self.running();
@@ -184,6 +195,23 @@ mod tests {
         hung.into_iter().for_each(|slot| limit.release(slot, false, 2_000_000));
         limit.adjust(2_000_000, 0);
         assert_eq!((limit.limit(), limit.running()), (INITIAL_LIMIT, 0));
+    }
+
+    #[test]
+    fn only_a_busy_lane_shrinks_for_a_slow_minority_and_only_an_idle_one_raises_its_target() {
+        let after_interval = |busy_us| {
+            let mut limit = ConcurrencyLimit::new();
+            limit.adjust(0, 1_000);
+            let slots: Vec<Slot> = (0..INITIAL_LIMIT).map(|_| limit.acquire(1)).collect();
+            for (at, slot) in slots.into_iter().enumerate() {
+                limit.release(slot, true, if at % 5 == 0 { 100_000 } else { 10_000 });
+            }
+            limit.record_batch(busy_us);
+            limit.adjust(110_000, 40_000);
+            (limit.limit(), limit.target_us())
+        };
+        assert_eq!(after_interval(80_000), (96, 53_000));
+        assert_eq!(after_interval(5_000), (160, 170_000));
     }
 
     #[test]

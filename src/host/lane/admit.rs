@@ -113,6 +113,11 @@ impl Admission {
         }
     }
 
+    /// Records the time the lane spent preparing one batch.
+    pub(super) fn record_batch(&mut self, took_us: u64) {
+        self.limit.record_batch(took_us);
+    }
+
     /// Releases the resources of a client request finished by the batch that began at `batch_us`.
     pub(super) fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> ReplyTo {
         if let Some(slot) = running.slot {
@@ -348,8 +353,13 @@ impl Lane {
     fn adjust_limit(&mut self, now_us: u64) {
         let admission = &mut self.admission;
         let round_trip_us = self.shared.peers.longest_round_trip_us() + std::mem::take(&mut admission.fsync_us);
+        let before = admission.limit.limit();
         admission.limit.adjust(now_us, round_trip_us);
-        admission.metrics.set_concurrency_limit(admission.limit.limit());
+        let (limit, target_us) = (admission.limit.limit(), admission.limit.target_us());
+        if limit != before {
+            tracing::debug!(lane = self.number, limit, target_us, round_trip_us, "concurrency limit changed");
+        }
+        admission.metrics.set_concurrency_limit(limit);
         let is_lost = |_: &(NodeId, Ticket), (_, since_us): &mut (RunningRead, u64)| {
             now_us.saturating_sub(*since_us) >= PEER_READ_US_MAX
         };
