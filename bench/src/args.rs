@@ -26,7 +26,7 @@ Examples:
   tidewater-bench compare bench-out/A bench-out/B --out both   two runs in one report
   tidewater-bench scenarios                              list the built-in scenarios
 
-Developer tools (see docs/benchmarking.md): compare-redis, deletes, floor, growth, micro, outage
+Developer tools (see docs/benchmarking.md): compare-redis, deletes, floor, growth, micro, outage, overload
 ";
 
 /// Generate load on a cluster, inject faults, check every reply and report the results

@@ -9,6 +9,7 @@ mod floor;
 mod growth;
 mod micro;
 mod outage;
+mod overload;
 
 use crate::cluster::Outcome;
 
@@ -23,6 +24,7 @@ const TOOLS: &[(&str, Main)] = &[
     ("growth", growth::main),
     ("micro", micro::main),
     ("outage", outage::main),
+    ("overload", overload::main),
 ];
 
 /// Runs the tool named by the first argument of the command line `words`. Returns `None` if it names no tool.
