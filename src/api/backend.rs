@@ -28,6 +28,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// requests it has not started.
     fn left(&self);
 
+    /// Returns how many commands one connection should have in flight now; at least 1. A busy node lowers this to slow
+    /// pipelines down instead of refusing their commands.
+    fn pipeline_window(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns this node's latest stall or network partition, as long as commands sent during it may still arrive.
     fn last_away(&self) -> Option<Absence>;
 
@@ -106,6 +112,10 @@ impl Backend for Handle {
 
     fn left(&self) {
         Handle::left(self);
+    }
+
+    fn pipeline_window(&self) -> usize {
+        Handle::pipeline_window(self)
     }
 
     fn last_away(&self) -> Option<Absence> {

@@ -13,6 +13,7 @@
 //! after they have sent a whole pipeline. All buffers also count against a node-wide budget (see `buffers`).
 
 mod buffers;
+mod pacing;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -48,6 +49,8 @@ use crate::data::consistency::Receipt;
 use crate::data::op::{Key, Op, RequestError, Response};
 use crate::host::clock;
 use crate::host::reply::{HungUp, reply_bytes};
+
+use pacing::Pacing;
 
 /// Size of unsent output above which no more commands are started and no more replies are encoded.
 const OUT_BYTES_HIGH: usize = 1 << 20;
@@ -142,6 +145,7 @@ struct Connection<S> {
     /// True if the held command waited for memory, so its client may have given up in the meantime.
     was_delayed: bool,
     backpressure: Backpressure,
+    pacing: Pacing,
     /// Total size of the responses that wait in the queue to be encoded.
     reply_bytes: usize,
     /// Largest length of `out` since it was allocated, which is the memory that it occupies.
@@ -185,6 +189,7 @@ where
         has_new_input: false,
         was_delayed: false,
         backpressure,
+        pacing: Pacing::new(),
         reply_bytes: 0,
         out_peak: 0,
         deferred: BTreeMap::new(),
@@ -216,6 +221,9 @@ where
     let (mut delivered, mut started) = (Vec::new(), Vec::new());
     let mut waited = false;
     loop {
+        if connection.pacing.is_held() && connection.sample_backlog().await {
+            in_flight.hung_up.give_up();
+        }
         if std::mem::take(&mut connection.has_new_input) && connection.was_abandoned(&backend).await {
             in_flight.hung_up.give_up();
         }
@@ -330,6 +338,11 @@ impl<F, B: Backend> InFlight<'_, F, B> {
 
 impl<F, B: Backend> Drop for InFlight<'_, F, B> {
     fn drop(&mut self) {
+        self.hung_up.close();
+        if self.hung_up.has_begun() && !self.is_empty() {
+            // The lanes were notified at the end of input, when the reads could not be cancelled yet.
+            self.backend.left();
+        }
         self.give_up();
     }
 }
@@ -397,7 +410,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Starts the complete commands in the buffer until a limit is reached.
     fn dispatch<B: Backend>(&mut self, backend: &B, started: &mut Vec<(u64, Work)>) {
         self.blocked = false;
-        let mut count = 0;
+        let (mut count, mut window, mut is_paced) = (0, None, false);
         let is_overflowing = !self.session.closing && self.reject_overflow();
         while !self.session.closing && !is_overflowing {
             if self.is_full() {
@@ -408,6 +421,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.run_command(resolved, style, backend, started);
                 count += 1;
                 continue;
+            }
+            if self.must_pace(backend, &mut window) {
+                (self.blocked, is_paced) = (true, true);
+                break;
             }
             match self.parser.next(&mut self.buffer, self.session.authenticated) {
                 Ok(Some(command)) => {
@@ -439,6 +456,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 }
                 Ok(None) => {
+                    self.pacing.record_drained();
                     if !self.read_ahead.give(&mut self.buffer) {
                         break;
                     }
@@ -450,6 +468,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
         }
+        self.pacing.set_held(is_paced);
         if count > 0 {
             self.server.commands_total.fetch_add(count, Ordering::Relaxed);
             self.session.client.active_ms.store(backend.wall_ms(), Ordering::Relaxed);
@@ -483,7 +502,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// response is due, and the stream is not read while commands are waiting. Rejecting an overflowed pipeline can
     /// always resume.
     fn can_resume(&self) -> bool {
-        self.blocked && (self.overflow.is_some() || (self.out.is_empty() && !self.is_full()))
+        self.blocked && (self.overflow.is_some() || (self.out.is_empty() && !self.is_full() && !self.pacing.is_held()))
     }
 
     fn is_silent(&mut self) -> bool {
@@ -521,6 +540,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.answer(error::frame(&memory::exhausted()), style)
             }
             Ok(Prepared { plan, terms }) => {
+                if let Some(error) = self.pacing.shed_error() {
+                    return self.answer(error::frame(&error), style);
+                }
+                if matches!(&plan, Plan::One(_, op, _) if op.is_read()) {
+                    self.pacing.record_read();
+                }
                 self.cluster_client.record_command(&plan);
                 self.exclusive = barrier;
                 let touched = plan.touched();
@@ -568,6 +593,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Records a finished command and appends the commands that it unblocks to `started`.
     fn finish(&mut self, finished: Finished, started: &mut Vec<(u64, Work)>) {
         let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
+        self.pacing.record_response();
         let weight = frame.weight();
         self.reply_estimate = weight.max(self.reply_estimate - self.reply_estimate / 8);
         let is_next = ticket == self.queue.first_ticket();

@@ -62,6 +62,14 @@ impl<S: Send> Answered for ReplyHandle<S> {
     fn hung_up_us(&self) -> Option<u64> {
         self.inner.hung_up.at_us()
     }
+
+    fn is_gone(&self) -> bool {
+        self.inner.hung_up.is_closed()
+    }
+
+    fn owns_op_id(&self) -> bool {
+        true
+    }
 }
 
 impl<S> Drop for ReplyHandle<S> {
