@@ -3,9 +3,9 @@
 /// The limit of a lane that has not been overloaded recently.
 pub(crate) const INITIAL_LIMIT: usize = 128;
 /// The limit never falls below this, so that batches stay large enough to be efficient.
-const LIMIT_MIN: usize = 16;
-/// The queueing delay a running request may accumulate. It is well below the timers for fallback writes and retries.
-const QUEUE_DELAY_US: u64 = 50_000;
+const LIMIT_MIN: usize = 48;
+/// The queueing delay a running request may accumulate. It is below the timers for fallback writes and retries.
+const QUEUE_DELAY_US: u64 = 100_000;
 /// The most network round trips of a normal request: forwarding, pre-read and replication.
 const ROUND_TRIPS: u64 = 3;
 /// A lane that spends more than this fraction of an interval in batches is busy.
@@ -14,7 +14,7 @@ const BUSY_SHARE: u64 = 4;
 const SLOW_SHARE: usize = 10;
 /// A request stops occupying its slot after this many intervals. It is then waiting for an unresponsive peer rather
 /// than for the CPU, and must not block requests for other keys.
-const SLOT_INTERVALS: usize = 3;
+const SLOT_INTERVALS: usize = 2;
 
 /// Limits running requests so that most of them finish within a target latency.
 ///
@@ -173,7 +173,7 @@ mod tests {
     fn a_saturated_server_stays_busy_with_a_short_queue_at_any_speed() {
         for per_ms in [1, 10, 100] {
             let (rate, worst_ms) = saturate(per_ms, 1);
-            assert!(rate > 0.99 * per_ms as f64 && worst_ms < 100, "{per_ms}/ms: got {rate}/ms, {worst_ms} ms");
+            assert!(rate > 0.99 * per_ms as f64 && worst_ms < 200, "{per_ms}/ms: got {rate}/ms, {worst_ms} ms");
         }
     }
 
@@ -204,14 +204,14 @@ mod tests {
             limit.adjust(0, 1_000);
             let slots: Vec<Slot> = (0..INITIAL_LIMIT).map(|_| limit.acquire(1)).collect();
             for (at, slot) in slots.into_iter().enumerate() {
-                limit.release(slot, true, if at % 5 == 0 { 100_000 } else { 10_000 });
+                limit.release(slot, true, if at % 5 == 0 { 150_000 } else { 10_000 });
             }
             limit.record_batch(busy_us);
-            limit.adjust(110_000, 40_000);
+            limit.adjust(210_000, 40_000);
             (limit.limit(), limit.target_us())
         };
-        assert_eq!(after_interval(80_000), (96, 53_000));
-        assert_eq!(after_interval(5_000), (160, 170_000));
+        assert_eq!(after_interval(80_000), (96, 103_000));
+        assert_eq!(after_interval(5_000), (160, 220_000));
     }
 
     #[test]

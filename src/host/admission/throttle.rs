@@ -2,7 +2,7 @@
 
 /// Pipelined commands may fill a node with this multiple of its concurrency limit. The queue then holds about a
 /// quarter of a second of work, which lets each connection read and write in efficient bursts.
-const QUEUED_PER_SLOT: usize = 6;
+const QUEUED_PER_SLOT: usize = 4;
 /// One connection may have this fraction of the node's free capacity in flight.
 const FREE_SHARE: usize = 4;
 
