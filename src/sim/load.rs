@@ -3,7 +3,7 @@
 //! A key's first letter says what is done to it, and so which checker judges it: `c` a counter that is never deleted, `d` one that
 //! is, `s` a set, `r` a register, `m` siblings, `h` a map of registers, `i` a map of counters, `f` a flag, `x` anything at all with
 //! expiry (only convergence is judged); `t` a counter that is set to 0, `u` a map of these; `e` a string that is given deadlines, `k` a string
-//! now and a set then.
+//! now and a set then; `l` a rate limiter.
 
 use std::collections::BTreeMap;
 
@@ -150,6 +150,16 @@ pub fn draw(
             3..=5 => Op::SetAdd { members: members(random) },
             _ => Op::Set { value: value(), expiry: SetExpiry::Never, condition: Condition::Always, old: false },
         },
+        // The key's number selects the data type. Each of these additions replies 1 if the key was empty.
+        b'l' => {
+            let (field, by) = (Bytes::from_static(b"m"), Decimal::from_integer(1));
+            match key.bytes.last().map_or(0, |digit| digit % 4) {
+                0 => Op::Increment { by, integer: true },
+                1 => Op::HashIncrement { field, by, integer: true },
+                2 => Op::SetAdd { members: vec![field] },
+                _ => Op::HashSet { fields: vec![(field, value())], absent_only: false },
+            }
+        }
         b'f' => match random.below(5) {
             0 => Op::FlagGet,
             _ => Op::FlagSet { on: random.chance(500_000) },
@@ -218,6 +228,14 @@ fn anything(
         25 => Op::DeleteRest,
         _ => Op::FlagSet { on: random.chance(500_000) },
     }
+}
+
+/// Returns the request that a rate limiter must send next after this reply, if any.
+pub(crate) fn follow_up(random: &mut Random, key: &Key, reply: &Reply, wall_ms: u64) -> Option<Op> {
+    (key.bytes.starts_with(b"l") && *reply == Reply::Integer(1)).then(|| {
+        let at_ms = Some(wall_ms + *random.pick(&[20, 50, 200]));
+        Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }
+    })
 }
 
 /// Remembers what a client was told of siblings.

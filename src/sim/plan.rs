@@ -109,10 +109,14 @@ pub enum Aim {
     Resets,
     /// Strings that are given deadlines, and take the place of sets.
     Deadlines,
+    /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
+    Limiters,
+    /// Clean splits and bridges, in which sloppy requests must keep succeeding.
+    Partitions,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 11] = [
+    pub const ALL: [Aim; 13] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -124,6 +128,8 @@ impl Aim {
         Aim::Stalls,
         Aim::Resets,
         Aim::Deadlines,
+        Aim::Limiters,
+        Aim::Partitions,
     ];
 
     pub fn name(self) -> &'static str {
@@ -139,6 +145,8 @@ impl Aim {
             Aim::Stalls => "stalls",
             Aim::Resets => "resets",
             Aim::Deadlines => "deadlines",
+            Aim::Limiters => "limiters",
+            Aim::Partitions => "partitions",
         }
     }
 }
@@ -233,6 +241,8 @@ impl Plan {
             Aim::Stalls => usual.of_stalls(&mut draw),
             Aim::Resets => usual.of_resets(&mut draw),
             Aim::Deadlines => usual.of_deadlines(&mut draw),
+            Aim::Limiters => usual.of_limiters(&mut draw),
+            Aim::Partitions => usual.of_partitions(&mut draw),
         }
     }
 
@@ -451,6 +461,57 @@ impl Plan {
         let weather = Weather { loss_ppm: *draw.pick(&[20_000, 150_000]), ..aimed.weather };
         // When something has ended must be certain.
         Self { kinds: *draw.pick(&[&b"e"[..], b"eek"]), keys, clients, weather, skew_ms: 0, one_time: true, ..aimed }
+    }
+
+    fn of_limiters(self, draw: &mut Random) -> Self {
+        let delay_max_us = *draw.pick(&[600, 5_000]);
+        let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Cut, Kind::Suspect, Kind::Slow]);
+        if draw.chance(500_000) {
+            aimed.faults.clear();
+        }
+        let weather = Weather { delay_max_us, ..Weather::FAIR };
+        let (keys, skew_ms) = (*draw.pick(&[1, 4]), *draw.pick(&[0, 10]));
+        Self { kinds: b"l", keys, replicas: 3, weather, skew_ms, hint_bytes_max: 1 << 20, ..aimed }
+    }
+
+    fn of_partitions(self, draw: &mut Random) -> Self {
+        let nodes = draw.between(4, 7) as usize;
+        let hurt_us = self.hurt_us.max(16_000_000);
+        let mut faults = Vec::new();
+        let mut at_us = draw.between(100_000, 1_000_000);
+        while at_us < hurt_us {
+            let for_us = draw.between(3_000_000, 8_000_000);
+            // Each node is on one of two sides. In a bridge, one node reaches both sides.
+            let sides = draw.draw();
+            let bridge = draw.chance(500_000).then(|| draw.below(nodes as u64) as usize);
+            for (node, other) in (0..nodes).flat_map(|node| (0..node).map(move |other| (node, other))) {
+                if (sides >> node) & 1 != (sides >> other) & 1 && bridge != Some(node) && bridge != Some(other) {
+                    faults.push(Fault { at_us, kind: Kind::Cut, node, other, for_us, draw: 0 });
+                }
+            }
+            at_us += for_us + draw.between(50_000, 1_000_000);
+        }
+        Self {
+            nodes,
+            replicas: 3,
+            zones: 1,
+            clients: 6,
+            kinds: b"crsh",
+            keys: 5,
+            entries_max: 20_000,
+            rest_us: 100_000,
+            hurt_us,
+            weather: Weather::FAIR,
+            skew_ms: 0,
+            one_time: true,
+            hint_bytes_max: 1 << 20,
+            op_id_window_ms: 600_000,
+            settle_us: 2_500_000,
+            horizon_us: 0,
+            crash_at_turn_ppm: 0,
+            faults,
+            ..self
+        }
     }
 
     fn of_absences(self, draw: &mut Random) -> Self {

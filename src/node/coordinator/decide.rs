@@ -88,6 +88,8 @@ impl Coordinator {
             ..
         } = *gathering;
         running.receipt.acks = acks.values().cloned().collect();
+        // A pre-read that fallback nodes made up may have missed an acknowledged write.
+        running.looks &= !running.receipt.is_degraded();
         let as_of = desk.as_of(running.partition)?;
         let owner = local.is_some();
         let mut held: Vec<(NodeId, Held)> = Vec::with_capacity(1 + same.len() + replies.len());
@@ -165,7 +167,11 @@ impl Coordinator {
         if held.len() > 1 && scope != Scope::Glance {
             self.note_lacks(desk, &mut running, owner, &held, &object);
         }
+        let needs_owner = held.is_empty() && plan::relies_on_absence(&running.request.op, &object, as_of.wall_ms);
         if running.request.op.is_read() {
+            if needs_owner {
+                return self.fail_without_owner(desk, running);
+            }
             // A glance tells no number.
             if scope == Scope::Glance {
                 return self.answer(desk, running, object, owner);
@@ -199,6 +205,9 @@ impl Coordinator {
                 return self.repeat(desk, running, object, owner, known, hinted, surplus);
             }
         }
+        if needs_owner {
+            return self.fail_without_owner(desk, running);
+        }
         if matches!(running.request.op, Op::Delete) && scope == Scope::Rest {
             // It has not been done before, and what is to be removed has not been looked at.
             return self.finish(desk, running, Err(too_much(desk)));
@@ -214,6 +223,12 @@ impl Coordinator {
         let surplus = if is_sure { Vec::new() } else { merge::surplus(&held, &object) };
         let others = self.others(desk, &running, &judged(&object, as_of), owner)?;
         self.mutate(desk, running, object, others, owner, surplus)
+    }
+
+    /// Fails a request that only fallback nodes answered, and whose result would claim that data is absent.
+    fn fail_without_owner(&mut self, desk: &mut Desk, running: Box<Running>) -> Result<(), StoreError> {
+        let error = self.unavailable(desk, running.partition, 1, &Default::default());
+        self.finish(desk, running, Err(error))
     }
 
     /// Answers a read.
@@ -390,6 +405,9 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         if running.left {
             return self.finish(desk, running, Err(RequestError::given_up()));
+        }
+        if running.has_expired(desk) {
+            return self.reject_expired(desk, running);
         }
         let request = &running.request;
         let (as_of, wall_ms) = (desk.as_of(running.partition)?, desk.now.wall_ms);

@@ -2,18 +2,32 @@
 
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
-use crate::data::op::{Outcome, Request, RequestError, Response};
+use crate::data::op::{Op, Outcome, Request, RequestError, Response};
+use crate::data::path::Component;
+use crate::node::planted::Planted;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
 use super::few::NodeSet;
 use super::running::{Running, Stage};
-use super::{Coordinator, Desk, check_op_id, in_doubt, plan, push_answer};
+use super::{Coordinator, Desk, check_op_id, expiry, in_doubt, moving, plan, push_answer};
 
 /// A forwarded request tries the next owner after at least this long.
 pub(super) const RETRY_US: u64 = 300_000;
 
 impl Coordinator {
+    /// Returns the owner to which a client's request is forwarded, or `None` if this node coordinates it.
+    pub(super) fn route(&self, desk: &mut Desk, running: &Running) -> Result<Option<NodeId>, StoreError> {
+        let me = desk.options.me;
+        let Some(first) = self.next_owner(desk, running, &NodeSet::default()).filter(|first| *first != me) else {
+            return Ok(None);
+        };
+        let forwards = !desk.view.is_owner(running.partition, me)
+            || plan::prefers_first_owner(&running.request)
+            || adds_to_key_with_ttl(desk, running)?;
+        Ok(forwards.then_some(first))
+    }
+
     pub(super) fn forward(
         &mut self,
         desk: &mut Desk,
@@ -21,16 +35,16 @@ impl Coordinator {
         to: NodeId,
         tried: NodeSet,
     ) -> Result<(), StoreError> {
-        let ticket = self.ticket();
         let mut request = running.request.clone();
         request.timeout_us = running.deadline_us.saturating_sub(desk.now.mono_us);
         // Whatever has been sent once may have happened.
         request.fresh &= tried.is_empty();
-        let left = request.timeout_us;
+        let wait_us = RETRY_US.max(request.timeout_us / 3).min(request.timeout_us);
+        let ticket = expiry::ticket(self.ticket(), desk.now.wall_ms + wait_us / 1_000);
         self.send(desk, to, running.partition, Body::Forward { ticket, request });
         desk.stats.add("forwards_total", 1);
         running.asked_us = desk.now.mono_us;
-        running.wake_us = running.deadline_us.min(desk.now.mono_us + RETRY_US.max(left / 3));
+        running.wake_us = desk.now.mono_us + wait_us;
         running.stage = Stage::Forwarded { to, tried };
         self.park(ticket, running);
         Ok(())
@@ -46,13 +60,18 @@ impl Coordinator {
         let Stage::Forwarded { to, mut tried } = std::mem::replace(&mut running.stage, Stage::Starting) else {
             return Ok(());
         };
+        if running.is_cancelled_read() {
+            return self.finish(desk, running, Err(RequestError::given_up()));
+        }
         tried.insert(to);
         if silent {
             running.silent = Some(to);
         }
         running.request.fresh = false;
         let me = desk.options.me;
-        if desk.view.is_owner(running.partition, me) {
+        // Another unanswered attempt would use up the time that this node needs to coordinate the request itself.
+        let is_last_chance = silent && running.remaining_us(desk) < 2 * RETRY_US;
+        if is_last_chance || desk.view.is_owner(running.partition, me) {
             return self.begin(desk, running);
         }
         match self.next_owner(desk, &running, &tried) {
@@ -82,7 +101,9 @@ impl Coordinator {
         }
         let other = up.find(|node| !self.patience.is_silent(*node, desk.now.mono_us));
         desk.stats.add("silent_passed_over_total", u64::from(other.is_some()));
-        other.or(Some(first))
+        // If every owner has been unresponsive for long, this node coordinates: it then tries all owners at once.
+        let is_unreachable = self.patience.is_silent_for(first, desk.now.mono_us, desk.options.stand_in_after_us);
+        other.or((!is_unreachable).then_some(first))
     }
 
     pub fn handle_forward_reply(
@@ -103,6 +124,7 @@ impl Coordinator {
             Err(RequestError::Stopping { .. }
                 | RequestError::OutOfService { .. }
                 | RequestError::StoreFailed { .. }
+                | RequestError::Unavailable { .. }
                 | RequestError::Overloaded(_))
         );
         // By the clock here it has not expired: that of the other is ahead.
@@ -118,4 +140,19 @@ impl Coordinator {
         push_answer(desk.out, running.origin, running.partition, response);
         Ok(())
     }
+}
+
+/// Returns true if the request adds to a key for which this owner stores a TTL, expired or not.
+///
+/// Such a request may start the key's next TTL generation. The first reachable owner already coordinates every TTL change,
+/// so it must coordinate these additions too: the client that starts a generation is then the client that sees an empty
+/// key (`docs/design/ttl.md`). `LocalQuorum` is exempt, because that level promises not to wait for another zone.
+fn adds_to_key_with_ttl(desk: &mut Desk, running: &Running) -> Result<bool, StoreError> {
+    let Request { key, op, consistency, .. } = &running.request;
+    Ok(moving::may_stray(op)
+        && !matches!(op, Op::Set { .. })
+        && consistency.write != Level::LocalQuorum
+        && desk.options.planted != Planted::GenerationsUnordered
+        && desk.replica.state(desk.turn, running.partition)?.ends
+        && desk.replica.mask(desk.turn, key)?.has_any(&[Component::Deadline]))
 }

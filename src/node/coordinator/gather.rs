@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::data::consistency::{Ack, Level};
+use crate::data::consistency::{Ack, Consistency, Level};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
@@ -18,7 +18,7 @@ use super::merge::Held;
 use super::patience::SILENT_US;
 use super::plan::Reach;
 use super::quorum::Quorum;
-use super::running::{Beside, Gathering, Running, Stage};
+use super::running::{Beside, Gathering, OverdueTimes, Running, Stage};
 use super::{Coordinator, Desk, ENTRIES_BYTES_MAX, ack, owners, plan};
 
 impl Coordinator {
@@ -88,8 +88,19 @@ impl Coordinator {
             Beside::Asked(scope) => scope.clone(),
             _ => plan::scope(&running.request.op, running.reach),
         };
+        let strict = request.consistency.owners_only;
+        let write_quorum = (asks_others && !needs_rows && !strict).then(|| {
+            let consistency = Consistency { read: request.consistency.write, ..request.consistency };
+            Quorum::read(&consistency, owners(desk.view, partition), running.zone(desk))
+        });
         let mut gathering = Box::new(Gathering {
             quorum,
+            write_quorum,
+            strict: strict && desk.options.planted != Planted::BootstrappingOwnersCount,
+            counts_empty: desk.options.planted != Planted::EmptyFallbacksIgnored,
+            has_own_hints: false,
+            overdue: NodeSet::default(),
+            overdue_at: OverdueTimes::default(),
             local: None,
             plain: None,
             local_version: 0,
@@ -102,7 +113,7 @@ impl Coordinator {
             novices,
             asked: NodeMap::default(),
             failed: NodeSet::default(),
-            empty: NodeSet::default(),
+            empty: NodeMap::default(),
             silent: NodeSet::default(),
             op_known: None,
             mixed: false,
@@ -153,7 +164,9 @@ impl Coordinator {
             gathering.local_forgotten = desk.replica.state(desk.turn, partition)?.forgotten;
         } else {
             gathering.hinted = desk.hints.of_key(desk.turn, partition, &running.request.key)?;
+            gathering.has_own_hints = !gathering.hinted.is_empty();
         }
+        gathering.trust_complete_replies();
         running.receipt.needed = gathering.quorum.needed();
         if alone {
             return self.decide(desk, running, gathering);
@@ -207,62 +220,34 @@ impl Coordinator {
         mut running: Box<Running>,
         mut gathering: Box<Gathering>,
     ) -> Result<(), StoreError> {
-        let me = desk.options.me;
-        let mut hope = gathering.acks.clone();
-        for (node, place) in gathering.asked.iter() {
-            let in_vain = gathering.failed.contains(node) || gathering.empty.contains(node);
-            if !in_vain && !gathering.novices.contains(node) {
-                hope.insert(node, ack(desk, node, *place, false));
-            }
+        let now_us = desk.now.mono_us;
+        let silence_us = running.fallback_after_us(desk);
+        let all_nodes_us = now_us + silence_us.max(running.remaining_us(desk) / 2);
+        gathering.overdue_at = OverdueTimes { silence_us, silent_nodes_us: now_us + silence_us, all_nodes_us };
+        let mut targets = self.choose_owners(desk, &running, &mut gathering);
+        if !running.request.consistency.owners_only {
+            targets.extend(self.choose_fallbacks(desk, &running, &mut gathering));
         }
-        let mut targets = Vec::new();
-        let mut candidates: Vec<NodeId> = desk
-            .view
-            .owners(running.partition)
-            .filter(|node| *node != me && desk.view.is_up(*node) && !gathering.asked.contains(*node))
-            .collect();
-        let quorum = &gathering.quorum;
-        candidates.sort_by_key(|node| (self.patience.is_silent(*node, desk.now.mono_us), quorum.is_far(*node)));
-        for node in candidates {
-            if gathering.quorum.met(&hope) && !gathering.hedged && !gathering.seeks {
-                break;
-            }
-            hope.insert(node, ack(desk, node, None, false));
-            targets.push((node, None));
-        }
-        // An owner that may lack anything is still better than a stand-in, which may have a part.
-        hope.extend(gathering.novices.iter().map(|(node, ack)| (node, ack.clone())));
-        // Whoever stood in for an owner was among the first: to ask all in vain, in a large cluster, would help nobody.
-        let seeks_more = gathering.empty.len() < desk.view.owner_count();
-        if !gathering.quorum.met(&hope) && !running.request.consistency.owners_only && seeks_more {
-            let is_free = |node: &NodeId| *node != me && desk.view.is_up(*node) && !gathering.asked.contains(*node);
-            let free =
-                desk.view.stand_ins(running.partition).filter(is_free).map(|node| (node, desk.view.zone_of(node)));
-            let fills = |owner, node, ack: &Ack| {
-                ack.stand_in_for.unwrap_or(ack.node) == owner && !gathering.empty.contains(node)
-            };
-            let is_open = |owner| !hope.iter().any(|(node, ack)| fills(owner, node, ack));
-            for (owner, node) in gathering.quorum.stand_ins(is_open, free) {
-                hope.insert(node, ack(desk, node, Some(owner), false));
-                targets.push((node, Some(owner)));
-            }
-        }
-        if targets.is_empty() && gathering.awaited().next().is_none() {
+        if gathering.expected().next().is_none() {
             gathering.settle();
         }
         if targets.is_empty() && (gathering.passing || gathering.is_enough()) {
             return self.decide(desk, running, gathering);
         }
-        if !gathering.passing && !gathering.quorum.met(&hope) {
-            let error = self.unavailable(desk, running.partition, gathering.quorum.needed(), &hope);
+        let possible = gathering.with_replies_from(desk, gathering.awaited());
+        if !gathering.passing && !gathering.could_be_met_by(&possible) {
+            let mut error = self.unavailable(desk, running.partition, gathering.quorum.needed(), &possible);
+            if let RequestError::Unavailable { missing, .. } = &mut error {
+                let is_novice = |name: &str| gathering.novices.nodes().any(|node| desk.view.name_of(node) == name);
+                missing.iter_mut().filter(|name| is_novice(name)).for_each(|name| *name += " (still catching up)");
+            }
             running.receipt.acks = gathering.acks.values().cloned().collect();
             return self.finish(desk, running, Err(error));
         }
         let digest = gathering.local_digest();
-        for (node, place) in targets {
-            gathering.asked.insert(node, place);
+        for node in targets {
             // Who was sent this very request and kept silent is the likeliest to have done it.
-            if self.patience.is_silent(node, desk.now.mono_us) && running.silent != Some(node) {
+            if self.patience.is_silent(node, now_us) && running.silent != Some(node) {
                 gathering.silent.insert(node);
                 desk.stats.add("silent_asked_total", 1);
             }
@@ -278,20 +263,87 @@ impl Coordinator {
         if gathering.is_enough() {
             return self.decide(desk, running, gathering);
         }
-        running.asked_us = desk.now.mono_us;
+        running.asked_us = now_us;
         let hedge = self.patience.hedge_us(gathering.asked.nodes());
-        running.wake_us = if gathering.hedged {
-            running.deadline_us
+        running.wake_us = running.deadline_us.min(if gathering.hedged {
+            gathering.next_check_us(now_us)
         } else if gathering.seeks {
             // Who looks in vain must have time left to do it.
-            let left_us = running.deadline_us.saturating_sub(desk.now.mono_us);
-            desk.now.mono_us + hedge.min(left_us / 2)
+            now_us + hedge.min(running.remaining_us(desk) / 2)
         } else {
-            running.deadline_us.min(desk.now.mono_us + hedge)
-        };
+            now_us + hedge
+        });
         running.stage = Stage::Gathering(gathering);
         self.park(ticket, running);
         Ok(())
+    }
+
+    /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked.
+    fn choose_owners(&self, desk: &Desk, running: &Running, gathering: &mut Gathering) -> Vec<NodeId> {
+        let now_us = desk.now.mono_us;
+        let is_free =
+            |node: &NodeId| *node != desk.options.me && desk.view.is_up(*node) && !gathering.asked.contains(*node);
+        let mut candidates: Vec<NodeId> = desk.view.owners(running.partition).filter(is_free).collect();
+        candidates.sort_by_key(|node| (self.patience.is_silent(*node, now_us), gathering.quorum.is_far(*node)));
+        let mut hope = gathering.acks.clone();
+        hope.extend(gathering.expected().map(|node| (node, gathering.ack_of(desk, node))));
+        let mut chosen = Vec::new();
+        for node in candidates {
+            if gathering.quorum.met(&hope) && !gathering.hedged && !gathering.seeks {
+                break;
+            }
+            chosen.push(node);
+            gathering.asked.insert(node, None);
+            // The owner that left this very request unanswered may have applied it, so it always gets a chance to reply.
+            let is_unreachable = running.silent != Some(node)
+                && self.patience.is_silent_for(node, now_us, gathering.overdue_at.silence_us);
+            if is_unreachable && !gathering.strict {
+                gathering.overdue.insert(node);
+            } else {
+                hope.insert(node, ack(desk, node, None, false));
+            }
+        }
+        chosen
+    }
+
+    /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them as
+    /// asked. A coordinator that is not an owner comes first; it has already read its own hints.
+    fn choose_fallbacks(&self, desk: &Desk, running: &Running, gathering: &mut Gathering) -> Vec<NodeId> {
+        let me = desk.options.me;
+        let hope = gathering.with_replies_from(desk, gathering.expected());
+        // Writes go to the first fallback nodes in the preference list, so a longer search for hints would find none.
+        let has_searched = gathering.empty.len() >= desk.view.owner_count() && !gathering.accepts_empty(&hope);
+        if gathering.quorum.met(&hope) || has_searched {
+            return Vec::new();
+        }
+        let is_free = |node: NodeId| !gathering.asked.contains(node);
+        let free = self.fallback_candidates(desk, running.partition, is_free);
+        let is_open = |owner| !hope.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
+        let mut chosen = Vec::new();
+        for (owner, node) in gathering.quorum.stand_ins(is_open, free.into_iter()) {
+            gathering.asked.insert(node, Some(owner));
+            if node != me {
+                chosen.push(node);
+                continue;
+            }
+            let replies = if gathering.has_own_hints { &mut gathering.acks } else { &mut gathering.empty };
+            replies.insert(me, ack(desk, me, Some(owner), false));
+            // This node's reply is known at once. If the reply is empty, another node may have to fill the place.
+            chosen.extend(self.choose_fallbacks(desk, running, gathering));
+            break;
+        }
+        chosen
+    }
+
+    /// Stops expecting replies from nodes that are unresponsive or too slow. Returns true if there were any.
+    pub(super) fn mark_overdue(&self, desk: &Desk, gathering: &mut Gathering) -> bool {
+        let (now_us, times) = (desk.now.mono_us, gathering.overdue_at);
+        let is_overdue = |node: &NodeId| {
+            now_us >= times.all_nodes_us || self.patience.is_silent_for(*node, now_us, times.silence_us)
+        };
+        let overdue: Vec<NodeId> = gathering.expected().filter(|node| !gathering.strict && is_overdue(node)).collect();
+        gathering.overdue.extend(overdue.iter().copied());
+        !overdue.is_empty()
     }
 
     /// Has anybody told of what is not known here, while others only said that they hold the same rows? They may know that it is gone.
@@ -377,9 +429,8 @@ impl Coordinator {
                         gathering.hear(from, ack(desk, from, None, false), reading.novice);
                     }
                     Rows::Hinted { deltas } => {
-                        // A stand-in that has nothing has said nothing.
                         if deltas.is_empty() {
-                            gathering.empty.insert(from);
+                            gathering.empty.insert(from, ack(desk, from, place, false));
                         } else {
                             gathering.hinted.extend(deltas);
                             gathering.acks.insert(from, ack(desk, from, place, false));
@@ -425,7 +476,7 @@ impl Coordinator {
             self.park(ticket, running);
             return Ok(());
         }
-        let open = gathering.awaited().next().is_some();
+        let open = gathering.expected().next().is_some();
         let me = desk.options.me;
         let more = desk
             .view
@@ -446,7 +497,8 @@ impl Coordinator {
         mut running: Box<Running>,
         gathering: Box<Gathering>,
     ) {
-        if !gathering.novices.is_empty() {
+        let has_weak_replies = !gathering.novices.is_empty() || !gathering.empty.is_empty();
+        if has_weak_replies && !gathering.strict && gathering.expected().next().is_some() {
             running.wake_us = running.wake_us.min(desk.now.mono_us + SILENT_US);
         }
         running.stage = Stage::Gathering(gathering);
@@ -465,23 +517,110 @@ pub(super) fn too_much(desk: &Desk) -> RequestError {
     RequestError::CollectionTooLarge { entries: desk.options.entries_max as u64, bytes: 0 }
 }
 
+/// Returns true if an owner sent this reply, whether or not it has caught up.
+fn is_owner(ack: &Ack) -> bool {
+    ack.stand_in_for.is_none_or(|owner| owner == ack.node)
+}
+
 impl Gathering {
+    /// Records the reply of an owner.
     fn hear(&mut self, from: NodeId, ack: Ack, novice: bool) {
         let heard = if novice { &mut self.novices } else { &mut self.acks };
         heard.insert(from, ack);
+        self.trust_complete_replies();
     }
 
-    /// Those who may lack anything count as well: nobody else is left to ask, or whoever is has had his time.
+    /// Counts owners that are catching up as ordinary owners once every owner has replied. Any write that one of them
+    /// lost is then in another reply, if it survives at all.
+    fn trust_complete_replies(&mut self) {
+        let is_catching_up = |ack: &Ack| ack.stand_in_for == Some(ack.node);
+        if self.novices.is_empty() && !self.acks.values().any(is_catching_up) {
+            return;
+        }
+        let replies = self.acks.values().chain(self.novices.values());
+        let owners: NodeMap<Ack> =
+            replies.filter(|ack| is_owner(ack)).map(|ack| (ack.node, Ack { stand_in_for: None, ..*ack })).collect();
+        if owners.len() == self.quorum.owner_count() {
+            self.novices = NodeMap::default();
+            self.acks.extend(owners);
+        }
+    }
+
+    /// Counts the weak replies toward a sloppy quorum, because no better reply is expected.
+    ///
+    /// An owner that is catching up counts as its own fallback node, so the receipt shows a degraded quorum. A fallback
+    /// node without hints counts under [`Self::accepts_empty`]. A strict read counts neither.
     pub(super) fn settle(&mut self) {
-        self.acks.extend(std::mem::take(&mut self.novices));
+        if self.strict {
+            return;
+        }
+        for (node, ack) in std::mem::take(&mut self.novices) {
+            // A read that asks for owners only gets here under an injected bug.
+            let stand_in_for = Some(node).filter(|_| !self.quorum.is_owners_only());
+            self.acks.insert(node, Ack { stand_in_for, ..ack });
+        }
+        if self.accepts_empty(&self.acks) {
+            self.acks.extend(std::mem::take(&mut self.empty));
+        }
     }
 
-    /// Enough answers for the level; and nobody is left who could know of an earlier try that is looked for, or that what was told of
-    /// is gone.
+    /// Returns true if fallback nodes without hints may count beside `replies`. Having no hints proves nothing about a
+    /// key, so they count only together with an owner, or if the request does not depend on the rows.
+    fn accepts_empty(&self, replies: &NodeMap<Ack>) -> bool {
+        self.counts_empty && (self.write_quorum.is_some() || replies.values().any(is_owner))
+    }
+
+    /// Returns the replies that would count, weak ones included, if `nodes` replied too.
+    fn with_replies_from(&self, desk: &Desk, nodes: impl Iterator<Item = NodeId>) -> NodeMap<Ack> {
+        let mut replies = self.acks.clone();
+        replies.extend(nodes.map(|node| (node, self.ack_of(desk, node))));
+        let owners = replies.values().filter(|ack| is_owner(ack)).count() + self.novices.len();
+        if !self.strict || owners == self.quorum.owner_count() {
+            replies.extend(self.novices.clone());
+        }
+        if self.accepts_empty(&replies) {
+            replies.extend(self.empty.clone());
+        }
+        replies
+    }
+
+    fn ack_of(&self, desk: &Desk, node: NodeId) -> Ack {
+        ack(desk, node, self.asked.get(node).copied().flatten(), false)
+    }
+
+    fn could_be_met_by(&self, replies: &NodeMap<Ack>) -> bool {
+        self.quorum.met(replies) || self.write_quorum.as_ref().is_some_and(|quorum| quorum.met(replies))
+    }
+
+    /// Returns true if the replies satisfy the consistency level. Replies from fallback nodes alone, or from only as many
+    /// nodes as the write level needs, are sufficient only when no further reply is expected.
+    pub(super) fn is_met(&self) -> bool {
+        self.quorum.met(&self.acks) && self.acks.values().any(is_owner)
+            || self.expected().next().is_none() && self.could_be_met_by(&self.acks)
+    }
+
+    /// Returns true if the level is satisfied and no expected reply could still reveal an earlier attempt or a removal.
     pub(super) fn is_enough(&self) -> bool {
-        self.quorum.met(&self.acks)
+        self.is_met()
             && self.doubted.is_empty()
-            && !(self.seeks && self.awaited().any(|node| !self.silent.contains(node)))
+            && !(self.seeks && self.expected().any(|node| !self.silent.contains(node)))
+    }
+
+    /// The nodes that were asked, have not replied and are not overdue.
+    pub(super) fn expected(&self) -> impl Iterator<Item = NodeId> {
+        self.awaited().filter(|node| !self.overdue.contains(*node))
+    }
+
+    /// The next time at which a node may become overdue; `u64::MAX` if there is none.
+    pub(super) fn next_check_us(&self, now_us: u64) -> u64 {
+        let times = [self.overdue_at.silent_nodes_us, self.overdue_at.all_nodes_us];
+        times.into_iter().filter(|at_us| *at_us > now_us && !self.strict).min().unwrap_or(u64::MAX)
+    }
+
+    /// Gives the asked nodes more time, because this node was stalled for `by_us`.
+    pub(super) fn postpone(&mut self, by_us: u64) {
+        self.overdue_at.silent_nodes_us += by_us;
+        self.overdue_at.all_nodes_us += by_us;
     }
 
     /// The digest of what was read here.

@@ -17,6 +17,7 @@
 
 mod counts;
 mod decide;
+mod expiry;
 mod few;
 mod forward;
 mod gather;
@@ -27,6 +28,7 @@ mod naming;
 mod patience;
 pub mod plan;
 pub mod quorum;
+mod rebuild;
 mod replicate;
 mod running;
 
@@ -196,6 +198,10 @@ impl Coordinator {
         desk.replica.began_ms.get_or_insert(desk.now.wall_ms);
         let partition = desk.view.partition_of(&request.key.bytes);
         let started_us = desk.now.mono_us;
+        let remaining_us = match origin {
+            Origin::Peer { ticket, .. } => expiry::remaining_us(ticket, desk.now.wall_ms),
+            _ => None,
+        };
         let mut running = Box::new(Running {
             origin,
             partition,
@@ -203,6 +209,7 @@ impl Coordinator {
             started_us,
             // What is under way when a floor is asked for must have ended when it has settled.
             deadline_us: started_us.saturating_add(request.timeout_us.min(desk.options.settle_us)),
+            abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| started_us + remaining_us),
             wake_us: 0,
             asked_us: started_us,
             receipt: Receipt {
@@ -243,18 +250,13 @@ impl Coordinator {
         if let Err(error) = self.admit(desk, &running.request) {
             return self.finish(desk, running, Err(error));
         }
-        let me = desk.options.me;
-        let owner = desk.view.is_owner(partition, me);
-        if !running.forwarded {
-            let first = self.next_owner(desk, &running, &NodeSet::default());
-            let hop = if owner {
-                first.filter(|first| *first != me && plan::prefers_first_owner(&running.request))
-            } else {
-                first
-            };
-            if let Some(to) = hop {
-                return self.forward(desk, running, to, NodeSet::default());
-            }
+        if running.forwarded && running.has_expired(desk) {
+            return self.reject_expired(desk, running);
+        }
+        if !running.forwarded
+            && let Some(to) = self.route(desk, &running)?
+        {
+            return self.forward(desk, running, to, NodeSet::default());
         }
         running.stage = Stage::Starting;
         self.begin(desk, running)
@@ -283,6 +285,18 @@ impl Coordinator {
             return Err(RequestError::Overloaded(format!("{} requests are under way", self.running.len())));
         }
         Ok(())
+    }
+
+    /// Ends an expired request that has written nothing.
+    fn reject_expired(&mut self, desk: &mut Desk, running: Box<Running>) -> Result<(), StoreError> {
+        let error = if running.forwarded {
+            // If the two clocks disagree, the forwarding node is still waiting. This error makes it try elsewhere.
+            RequestError::Overloaded("the forwarded request expired before it could run".into())
+        } else {
+            RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false }
+        };
+        desk.stats.add("expired_requests_total", 1);
+        self.finish(desk, running, Err(error))
     }
 
     // --- time and links
@@ -342,6 +356,9 @@ impl Coordinator {
             self.wakes.remove(&(running.wake_us, *ticket));
             running.deadline_us += more_us;
             running.asked_us += more_us;
+            if let Stage::Gathering(gathering) = &mut running.stage {
+                gathering.postpone(more_us);
+            }
             running.wake_us = running.wake_us.saturating_add(more_us);
             self.wakes.insert((running.wake_us, *ticket));
         }
@@ -353,6 +370,9 @@ impl Coordinator {
             running.wake_us = u64::MAX;
             self.park(ticket, running);
             return Ok(());
+        }
+        if running.is_cancelled_read() {
+            return self.finish(desk, running, Err(RequestError::given_up()));
         }
         for node in running.stage.awaited() {
             self.patience.missed(node, running.asked_us, desk.now.mono_us);
@@ -372,7 +392,7 @@ impl Coordinator {
             // Who is only slow may hold what those lack that have answered.
             let is_silent = |node| self.patience.is_silent(node, desk.now.mono_us);
             let half_us = running.asked_us + running.deadline_us.saturating_sub(running.asked_us) / 2;
-            if desk.now.mono_us >= half_us || gathering.awaited().all(is_silent) {
+            if desk.now.mono_us >= half_us || gathering.expected().all(is_silent) {
                 gathering.settle();
             }
         }
@@ -382,7 +402,7 @@ impl Coordinator {
                 self.forward_on(desk, running, true)
             }
             Stage::Gathering(gathering) if gathering.passing => self.decide(desk, running, gathering),
-            Stage::Gathering(mut gathering) if gathering.quorum.met(&gathering.acks) => {
+            Stage::Gathering(mut gathering) if gathering.is_met() => {
                 gathering.doubted = NodeSet::default();
                 self.decide(desk, running, gathering)
             }
@@ -391,6 +411,9 @@ impl Coordinator {
                 // The slow one is hedged: everybody else who owns the key is asked as well.
                 desk.stats.add("hedges_total", u64::from(!gathering.hedged));
                 gathering.hedged = true;
+                if self.mark_overdue(desk, &mut gathering) {
+                    return self.ask(desk, ticket, running, gathering);
+                }
                 let more = desk
                     .view
                     .owners(running.partition)
@@ -400,7 +423,7 @@ impl Coordinator {
                     self.hedge(desk, ticket, &running, &mut gathering);
                 }
                 let again_us = if looks_again { desk.now.mono_us + SILENT_US } else { u64::MAX };
-                running.wake_us = running.deadline_us.min(again_us);
+                running.wake_us = running.deadline_us.min(again_us).min(gathering.next_check_us(desk.now.mono_us));
                 self.wait_on(desk, ticket, running, gathering);
                 Ok(())
             }
@@ -408,15 +431,7 @@ impl Coordinator {
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(desk, ticket, running, replicating)
             }
-            Stage::Replicating(mut replicating) => {
-                let slow: Vec<NodeId> =
-                    replicating.pending.iter().filter(|(_, place)| place.is_none()).map(|(node, _)| node).collect();
-                self.stand_in(desk, ticket, &running, &mut replicating, &slow);
-                running.wake_us = running.deadline_us;
-                running.stage = Stage::Replicating(replicating);
-                self.park(ticket, running);
-                Ok(())
-            }
+            Stage::Replicating(replicating) => self.replace_slow_nodes(desk, ticket, running, replicating),
             stage => {
                 running.stage = stage;
                 running.wake_us = running.deadline_us;
@@ -516,7 +531,7 @@ impl Coordinator {
                     if let Some(place) = replicating.pending.remove(node) {
                         let owner = place.unwrap_or(node);
                         replicating.stood_in.remove(owner);
-                        self.stand_in(desk, ticket, &running, &mut replicating, &[owner]);
+                        self.stand_in(desk, ticket, &running, &mut replicating, &[owner])?;
                     }
                     if replicating.quorum.met(&replicating.acks) {
                         self.acknowledged(desk, ticket, running, replicating)?;

@@ -68,6 +68,12 @@ impl Patience {
         now_us.saturating_sub(owes_since_us) >= SILENT_US && now_us.saturating_sub(peer.missed_us) < SILENT_LAPSE_US
     }
 
+    /// Returns true if the peer is unresponsive and has sent nothing for at least `for_us` since a request that it missed.
+    pub(super) fn is_silent_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
+        let since_us = self.peers.get(&node).and_then(|peer| peer.owes_since_us);
+        self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)
+    }
+
     /// After what time somebody of these is slow.
     pub(super) fn hedge_us(&self, asked: impl IntoIterator<Item = NodeId>) -> u64 {
         let high_us = |node| self.peers.get(&node).map_or(HIGH_FIRST_US, |peer| peer.high_us);

@@ -44,6 +44,16 @@ impl Quorum {
         }
     }
 
+    /// Returns true if fallback nodes do not count.
+    pub(crate) fn is_owners_only(&self) -> bool {
+        self.owners_only
+    }
+
+    /// The number of owners of the partition.
+    pub(crate) fn owner_count(&self) -> usize {
+        self.owners.len()
+    }
+
     /// How many distinct nodes must answer, zones aside.
     pub fn needed(&self) -> u8 {
         self.needed_at(self.level)

@@ -18,7 +18,9 @@ use super::moving::{self, Move};
 use super::plan::{self, Facts, Joins, Reach};
 use super::quorum::{Quorum, StandIns};
 use super::running::{Payload, Replicating, Running, Stage, Standing};
-use super::{Coordinator, Desk, STAMPS_MAX, ack, is_stamped, owners, refused, restamped, timeout};
+use super::{
+    Coordinator, Desk, STAMPS_MAX, ack, is_stamped, is_too_large, owners, rebuild, refused, restamped, timeout,
+};
 
 /// For so long an owner that has not acknowledged is waited for beyond the level, where it might tell what it had counted. Less than
 /// [`AWAITED_US`](super::AWAITED_US).
@@ -31,6 +33,20 @@ fn stand_ins_with(desk: &Desk, partition: Partition, quorum: &Quorum) -> StandIn
     let first = (!desk.view.is_owner(partition, me)).then_some(me);
     let others = desk.view.stand_ins(partition).filter(|node| *node != me && desk.view.is_up(*node));
     quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, desk.view.zone_of(node))))
+}
+
+/// Returns the delta that a fallback node keeps for this write, if a fallback node can help.
+fn hint_for(desk: &Desk, running: &Running, replicating: &Replicating) -> Option<Arc<Delta>> {
+    let state = match &replicating.payload {
+        Payload::Delta(delta) => return Some(delta.clone()),
+        Payload::Standing(state) => state,
+    };
+    // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the hint.
+    if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
+        return None;
+    }
+    let delta = rebuild::as_hint(&running.request.key, running.request.op_id, state)?;
+    (!is_too_large(&delta, desk.options.message_bytes_max)).then(|| Arc::new(delta))
 }
 
 impl Coordinator {
@@ -119,22 +135,41 @@ impl Coordinator {
         let others = desk.view.owners(partition).filter(|node| *node != me);
         let (others, away): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| desk.view.is_up(*node));
         for node in others {
-            self.send_payload(desk, ticket, partition, &running.request.key, &replicating, node, None);
+            self.send_payload(desk, ticket, partition, &running.request.key, &replicating, node);
             replicating.pending.insert(node, None);
         }
-        self.stand_in(desk, ticket, &running, &mut replicating, &away);
+        self.stand_in(desk, ticket, &running, &mut replicating, &away)?;
         if replicating.quorum.met(&replicating.acks) {
             return self.written(desk, running, replicating);
         }
         running.asked_us = desk.now.mono_us;
-        self.stand_in_for_silent(desk, ticket, &running, &mut replicating);
-        running.wake_us = running.deadline_us.min(desk.now.mono_us + desk.options.stand_in_after_us);
+        self.stand_in_for_silent(desk, ticket, &running, &mut replicating)?;
+        if replicating.quorum.met(&replicating.acks) {
+            return self.acknowledged(desk, ticket, running, replicating);
+        }
+        running.wake_us = running.deadline_us.min(desk.now.mono_us + running.fallback_after_us(desk));
         running.stage = Stage::Replicating(replicating);
         self.park(ticket, running);
         Ok(())
     }
 
-    /// Asks healthy nodes past the owners to keep the write for those of `owners` for whom nobody has been asked.
+    /// Lists the nodes that may serve as fallback nodes, with their zones, in the order in which to try them: this node if
+    /// it is not an owner, then the responsive nodes in preference order, then the unresponsive ones.
+    pub(super) fn fallback_candidates(
+        &self,
+        desk: &Desk,
+        partition: Partition,
+        is_free: impl Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, u16)> {
+        let me = desk.options.me;
+        let free =
+            desk.view.stand_ins(partition).filter(|node| (*node == me || desk.view.is_up(*node)) && is_free(*node));
+        let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, desk.view.zone_of(node))).collect();
+        free.sort_by_key(|(node, _)| (*node != me, self.patience.is_silent(*node, desk.now.mono_us)));
+        free
+    }
+
+    /// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
     pub(super) fn stand_in(
         &mut self,
         desk: &mut Desk,
@@ -142,26 +177,76 @@ impl Coordinator {
         running: &Running,
         replicating: &mut Replicating,
         owners: &[NodeId],
-    ) {
-        let is_open = |owner| owners.contains(&owner) && !replicating.stood_in.contains(owner);
-        if owners.is_empty() || !matches!(replicating.payload, Payload::Delta(_)) {
-            return;
+    ) -> Result<(), StoreError> {
+        if owners.is_empty() {
+            return Ok(());
         }
-        let is_free = |node: &NodeId| {
-            *node != desk.options.me
-                && desk.view.is_up(*node)
-                && !replicating.pending.contains(*node)
-                && !replicating.acks.contains(*node)
-                && !replicating.refusers.contains(*node)
+        let (me, partition, sync) = (desk.options.me, running.partition, replicating.sync);
+        let is_open = |owner| owners.contains(&owner) && !replicating.stood_in.contains(owner);
+        let is_free = |node| {
+            !replicating.pending.contains(node)
+                && !replicating.acks.contains(node)
+                && !replicating.refusers.contains(node)
         };
-        let free = desk.view.stand_ins(running.partition).filter(is_free).map(|node| (node, desk.view.zone_of(node)));
-        let stand_ins = replicating.quorum.stand_ins(is_open, free);
+        let free = self.fallback_candidates(desk, partition, is_free);
+        let stand_ins = replicating.quorum.stand_ins(is_open, free.into_iter());
         replicating.stood_in.extend(owners.iter().copied());
+        if stand_ins.is_empty() {
+            return Ok(());
+        }
+        let Some(delta) = hint_for(desk, running, replicating) else { return Ok(()) };
         for (owner, node) in stand_ins {
             desk.stats.add("stand_ins_asked_total", 1);
-            self.send_payload(desk, ticket, running.partition, &running.request.key, replicating, node, Some(owner));
-            replicating.pending.insert(node, Some(owner));
+            if node != me {
+                let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
+                self.send(desk, node, partition, body);
+                replicating.pending.insert(node, Some(owner));
+                continue;
+            }
+            // A coordinator that is not an owner has kept a new delta for every owner from the start.
+            let is_kept = matches!(replicating.payload, Payload::Delta(_))
+                || desk.hints.keep(desk.turn, partition, [owner].into_iter(), &delta, desk.options.hint_bytes_max)?;
+            if is_kept {
+                desk.out.sync |= sync;
+                replicating.acks.insert(me, ack(desk, me, Some(owner), sync));
+            }
         }
+        Ok(())
+    }
+
+    /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
+    /// nodes that are unresponsive.
+    pub(super) fn replace_slow_nodes(
+        &mut self,
+        desk: &mut Desk,
+        ticket: Ticket,
+        mut running: Box<Running>,
+        mut replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
+        let now_us = desk.now.mono_us;
+        let pending = replicating.pending.clone();
+        let is_silent = |node| self.patience.is_silent(node, now_us);
+        let is_covered = |owner| {
+            replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
+                || pending.iter().any(|(node, place)| *place == Some(owner) && !is_silent(node))
+        };
+        let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
+        let slow: Vec<NodeId> = places.filter(|owner| !is_covered(*owner)).collect();
+        for owner in &slow {
+            replicating.stood_in.remove(*owner);
+        }
+        self.stand_in(desk, ticket, &running, &mut replicating, &slow)?;
+        if replicating.quorum.met(&replicating.acks) {
+            return self.acknowledged(desk, ticket, running, replicating);
+        }
+        running.wake_us = running.deadline_us;
+        if replicating.pending.len() > pending.len() && !running.request.consistency.owners_only {
+            running.asked_us = now_us;
+            running.wake_us = running.wake_us.min(now_us + running.fallback_after_us(desk));
+        }
+        running.stage = Stage::Replicating(replicating);
+        self.park(ticket, running);
+        Ok(())
     }
 
     /// Who is silent already is not waited for first, where the level cannot do without it.
@@ -171,24 +256,25 @@ impl Coordinator {
         ticket: Ticket,
         running: &Running,
         replicating: &mut Replicating,
-    ) {
+    ) -> Result<(), StoreError> {
         let is_silent = |node: NodeId| self.patience.is_silent(node, desk.now.mono_us);
         let asked = replicating.pending.iter();
         let silent: Vec<NodeId> =
             asked.filter(|(node, place)| place.is_none() && is_silent(*node)).map(|(node, _)| node).collect();
         if silent.is_empty() {
-            return;
+            return Ok(());
         }
         let mut hope = replicating.acks.clone();
         let others = replicating.pending.iter().filter(|(node, _)| !silent.contains(node));
         hope.extend(others.map(|(node, place)| (node, ack(desk, node, *place, replicating.sync))));
         if !replicating.quorum.met(&hope) {
-            self.stand_in(desk, ticket, running, replicating, &silent);
+            self.stand_in(desk, ticket, running, replicating, &silent)?;
         }
+        Ok(())
     }
 
-    #[allow(clippy::too_many_arguments)]
-    pub(super) fn send_payload(
+    /// Sends the write to an owner.
+    fn send_payload(
         &self,
         desk: &mut Desk,
         ticket: Ticket,
@@ -196,15 +282,11 @@ impl Coordinator {
         key: &Key,
         replicating: &Replicating,
         to: NodeId,
-        stand_in_for: Option<NodeId>,
     ) {
         let body = match &replicating.payload {
-            Payload::Delta(delta) => Body::Replicate {
-                ticket,
-                delta: delta.clone(),
-                role: stand_in_for.map_or(Role::Owner, Role::StandInFor),
-                sync: replicating.sync,
-            },
+            Payload::Delta(delta) => {
+                Body::Replicate { ticket, delta: delta.clone(), role: Role::Owner, sync: replicating.sync }
+            }
             Payload::Standing(standing) => Body::Repair {
                 ticket: Some(ticket),
                 key: key.clone(),
@@ -302,7 +384,7 @@ impl Coordinator {
                 if !matches!(refusal, Refusal::ClockAhead { .. }) {
                     let owner = place.unwrap_or(from);
                     replicating.stood_in.remove(owner);
-                    self.stand_in(desk, ticket, &running, &mut replicating, &[owner]);
+                    self.stand_in(desk, ticket, &running, &mut replicating, &[owner])?;
                 }
             }
         }
@@ -468,6 +550,9 @@ impl Coordinator {
         above: Hlc,
     ) -> Result<Moved, StoreError> {
         let Payload::Delta(delta) = &mut replicating.payload else { return Ok(Moved::Nothing) };
+        if running.has_expired(desk) {
+            return Ok(Moved::TooLate);
+        }
         let request = &running.request;
         let rows = desk.replica.read(desk.turn, &request.key, &plan::scope(&request.op, Reach::Whole))?;
         let mut object = Object::new(rows);

@@ -6,6 +6,7 @@ use super::counts::Counts;
 use super::few::{NodeMap, NodeSet};
 use super::merge::Held;
 use super::naming::Naming;
+use super::patience::SILENT_US;
 use super::plan::{self, Reach};
 use super::quorum::Quorum;
 use super::{AWAITED_US, Desk, NAMED_AHEAD_MS, Origin, is_stamped};
@@ -27,6 +28,8 @@ pub struct Running {
     pub forwarded: bool,
     pub started_us: u64,
     pub deadline_us: u64,
+    /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such time.
+    pub abandoned_us: u64,
     pub wake_us: u64,
     /// When those who are waited for were asked.
     pub asked_us: u64,
@@ -82,9 +85,30 @@ impl Running {
     /// there and written something else since, which is what is newer: stamped above it, his old value would return.
     pub fn is_waited_for(&self, desk: &Desk) -> bool {
         let waited_us = desk.now.mono_us.saturating_sub(self.started_us);
-        self.is_sole()
-            || waited_us < AWAITED_US.min(self.request.timeout_us / 4)
-            || desk.options.planted == Planted::StampedAgainLate
+        let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
+        (self.is_sole() || is_early || desk.options.planted == Planted::StampedAgainLate) && !self.has_expired(desk)
+    }
+
+    /// Returns true for a read whose client has disconnected. No further node is asked for such a read.
+    pub fn is_cancelled_read(&self) -> bool {
+        self.left && self.request.op.is_read()
+    }
+
+    /// Microseconds until the sender of this request stops waiting for the answer.
+    pub fn remaining_us(&self, desk: &Desk) -> u64 {
+        self.deadline_us.min(self.abandoned_us).saturating_sub(desk.now.mono_us)
+    }
+
+    /// Returns true if the sender no longer waits for this request. An expired request must create no write and take no
+    /// new timestamp: the client may already have written a newer value, which that write would replace.
+    pub fn has_expired(&self, desk: &Desk) -> bool {
+        self.remaining_us(desk) == 0 && desk.options.planted != Planted::ExpiredRequestsRun
+    }
+
+    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both a
+    /// pre-read and a write.
+    pub fn fallback_after_us(&self, desk: &Desk) -> u64 {
+        (self.remaining_us(desk) / 3).max(SILENT_US).min(desk.options.stand_in_after_us)
     }
 
     /// The zone that `LocalQuorum` goes by: that of the node which took the request, wherever it is coordinated.
@@ -146,6 +170,19 @@ pub enum Stage {
 
 pub struct Gathering {
     pub quorum: Quorum,
+    /// Set for the pre-read of a sloppy write that does not depend on the rows. Once no more replies are expected, replies
+    /// from enough nodes for the write level are sufficient, so the pre-read never fails a write that could succeed.
+    pub write_quorum: Option<Quorum>,
+    /// True if only in-sync owners count toward the quorum.
+    pub strict: bool,
+    /// False only under an injected bug: fallback nodes without hints never count.
+    pub counts_empty: bool,
+    /// True if the coordinator is not an owner and holds hints for the key.
+    pub has_own_hints: bool,
+    /// Nodes that were asked and are no longer expected to reply. A late reply still counts.
+    pub overdue: NodeSet,
+    /// The times at which an unresponsive node, and any node, becomes overdue.
+    pub overdue_at: OverdueTimes,
     pub scope: Scope,
     /// As read when the others were asked; its context is only filled in when it is merged.
     pub local: Option<Held>,
@@ -161,13 +198,13 @@ pub struct Gathering {
     pub replies: NodeMap<Held>,
     pub hinted: Vec<Delta>,
     pub acks: NodeMap<Ack>,
-    /// Owners that have answered, and may lack anything: they count only where nobody else answers.
+    /// Owners that replied but have not caught up after losing data. See [`Gathering::settle`] for when they count.
     pub novices: NodeMap<Ack>,
     /// Node asked, and the owner whose place it fills if it is a stand-in.
     pub asked: NodeMap<Option<NodeId>>,
     pub failed: NodeSet,
-    /// Stand-ins that keep nothing of the key.
-    pub empty: NodeSet,
+    /// Fallback nodes that replied without hints for the key. See [`Gathering::settle`] for when they count.
+    pub empty: NodeMap<Ack>,
     /// Were silent when they were asked: an earlier try is not looked for there.
     pub silent: NodeSet,
     /// The log's rows of the operation, if somebody knows it.
@@ -186,6 +223,17 @@ pub struct Gathering {
     pub doubted: NodeSet,
     /// That has been asked, and will not be again: from then on everybody tells all.
     pub doubts: bool,
+}
+
+/// When a read phase stops expecting replies from the nodes that it has asked.
+#[derive(Clone, Copy, Default)]
+pub struct OverdueTimes {
+    /// A node that has sent nothing at all for this long is overdue.
+    pub silence_us: u64,
+    /// The time at which to look for such nodes.
+    pub silent_nodes_us: u64,
+    /// The time at which every node that has not replied is overdue.
+    pub all_nodes_us: u64,
 }
 
 pub struct Replicating {

@@ -1,6 +1,6 @@
 //! What must hold. One file for each promise; each says on top what it does and does not verify.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -16,10 +16,13 @@ use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 
 pub mod answers;
+pub(crate) mod availability;
 pub mod convergence;
 pub mod counters;
 pub mod endings;
 pub mod floors;
+pub(crate) mod late_writes;
+pub(crate) mod limiters;
 pub mod reads;
 pub mod receipts;
 pub mod registers;
@@ -43,12 +46,14 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
     sets::check(world, &objects).map_err(|message| ("sets", message))?;
     registers::check(world, &objects).map_err(|message| ("registers", message))?;
     endings::check(world, &objects).map_err(|message| ("endings", message))?;
+    limiters::check(world, &objects).map_err(|message| ("limiters", message))?;
     siblings::check(world, &objects).map_err(|message| ("siblings", message))
 }
 
 /// Runs every checker of what clients were told while things were under way.
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
+    late_writes::check(world).map_err(|message| ("late_writes", message))?;
     reads::check(world).map_err(|message| ("reads", message))
 }
 
@@ -101,13 +106,22 @@ impl<'a> Look<'a> {
     }
 }
 
-/// Has some owner that answered the read surely acknowledged the mutation before?
+/// Returns true if the read must reflect the write, because an owner that answered the read had acknowledged the write.
+///
+/// The rule survives the loss of one node's data after the write: until that node has caught up, a receipt must not list it
+/// as an owner unless every owner answered.
 pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
         && call.ended_us < read.begun_us
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
         && world.ghost.is_single(call.op_id())
-        && !world.ghost.forgot_between(call.begun_us, read.ended_us)
+        && !world.ghost.forgot_between(call.begun_us, call.ended_us)
+        && nodes_that_lost_data(world, call.ended_us, read.ended_us) <= 1
+}
+
+fn nodes_that_lost_data(world: &World, from_us: u64, to_us: u64) -> usize {
+    let losses = world.ghost.losses.iter().filter(|(at_us, _)| (from_us..=to_us).contains(at_us));
+    losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len()
 }
 
 /// Must the removal have seen this addition, whole?

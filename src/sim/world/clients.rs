@@ -2,28 +2,70 @@
 
 use super::events::Event;
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
+use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
 use crate::node::turn::Input;
+use crate::sim::check::availability;
 use crate::sim::history::{Call, End};
-use crate::sim::load::{self, SiblingsRead};
+use crate::sim::load;
 
 /// How long whoever asks when all is well waits for an answer.
 const ASKED_US: u64 = 500_000;
 
+/// One attempt of a call, as its first node saw it.
+pub(super) struct Attempt {
+    admitted_us: u64,
+    /// The time after which the attempt must have no effect.
+    deadline_us: u64,
+}
+
 impl World {
+    /// Records the requests among the inputs that a node handles now.
+    pub(super) fn note_admitted(&mut self, inputs: &[Input]) {
+        for input in inputs {
+            let Input::Request { ticket, request, sole } = input else { continue };
+            // A Redis client has no deadline of its own: it waits until the node replies.
+            let deadline_us = if *sole { u64::MAX } else { self.now_us + request.timeout_us };
+            self.attempts.insert(*ticket, Attempt { admitted_us: self.now_us, deadline_us });
+        }
+    }
+
+    /// Records and checks the reply of node `at` to an attempt.
+    pub(super) fn note_reply(&mut self, at: usize, ticket: u64, response: &Response) {
+        let Some(attempt) = self.attempts.get_mut(&ticket) else { return };
+        let (call, admitted_us) = (&self.history.calls[(ticket >> 8) as usize], attempt.admitted_us);
+        attempt.deadline_us = attempt.deadline_us.min(self.now_us.max(admitted_us + call.request.timeout_us));
+        if let Err(error) = &response.result
+            && let Err(message) = availability::check(self, at, call, admitted_us, error)
+        {
+            self.violate("availability", message);
+        }
+    }
+
+    /// The latest deadline among the attempts of a call; `None` if no attempt reached a coordinator.
+    pub(crate) fn last_deadline_us(&self, call: usize) -> Option<u64> {
+        let first = (call as u64) << 8;
+        self.attempts.range(first..=first | 0xff).map(|(_, attempt)| attempt.deadline_us).max()
+    }
+
     pub(super) fn begin_call(&mut self, client: usize) {
-        if self.healed || self.now_us >= self.plan.hurt_us {
+        let follow_up = self.clients[client].follow_up.take();
+        if follow_up.is_none() && (self.healed || self.now_us >= self.plan.hurt_us) {
             return;
         }
         let number = self.history.calls.len();
         let wall_ms = WALL_START_MS + self.now_us / 1_000;
-        let (key, op, read) =
-            load::draw(&mut self.load, self.plan.kinds, self.plan.keys, number, wall_ms, &self.clients[client].read);
+        let (key, op, read) = match follow_up {
+            Some((key, op)) => (key, op, Vec::new()),
+            None => {
+                load::draw(&mut self.load, self.plan.kinds, self.plan.keys, number, wall_ms, &self.clients[client].read)
+            }
+        };
         let mut random = [0; 10];
         random[..8].copy_from_slice(&self.load.draw().to_be_bytes());
         random[8..].copy_from_slice(&(number as u16).to_be_bytes());
-        let request = Request {
+        let mut request = Request {
             key,
             op,
             consistency: load::consistency(&mut self.load, self.plan.replicas, self.plan.zones),
@@ -36,6 +78,11 @@ impl World {
             alike: random[0] % 4 == 0,
             mixes: random[1] % 16 == 0,
         };
+        // The rate-limiter idiom relies on reads and writes that intersect.
+        if request.key.bytes.starts_with(b"l") {
+            request.consistency = Consistency::default();
+            request.timeout_us = 2_000_000;
+        }
         // As by Redis's protocol: the node makes the id, and nobody can try the same again.
         let sole = !request.remember && !request.op.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
@@ -56,7 +103,7 @@ impl World {
             ..Request::new(key, op)
         };
         self.history.calls.push(Call { tries: TRIES_MAX, ..Call::new(client, request, self.now_us) });
-        self.clients.push(Client { read: SiblingsRead::new(), call: Some(number) });
+        self.clients.push(Client { call: Some(number), ..Client::default() });
         self.send_to(node, number);
         number
     }
@@ -110,6 +157,9 @@ impl World {
                 if matches!(held.op(), Op::SiblingsGet | Op::SiblingsPut { .. }) {
                     load::remember(&mut self.clients[held.client].read, &held.request.key, &reply);
                 }
+                let wall_ms = WALL_START_MS + self.now_us / 1_000;
+                let follow_up = load::follow_up(&mut self.load, &held.request.key, &reply, wall_ms);
+                self.clients[held.client].follow_up = follow_up.map(|op| (held.request.key.clone(), op));
                 held.reply = Some(reply);
                 held.receipt = Some(response.receipt);
                 self.end_call(call, End::Acked);

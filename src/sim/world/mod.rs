@@ -25,7 +25,7 @@ use super::plan::{Plan, Weather};
 use super::random::Random;
 use super::trace::Trace;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId, hash64};
-use crate::data::op::Key;
+use crate::data::op::{Key, Op};
 use crate::data::row::{Register, Row};
 use crate::node::planted::Planted;
 use crate::node::turn::Input;
@@ -34,6 +34,7 @@ use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
 use crate::wire::message::{Body, Ticket};
+use clients::Attempt;
 use events::{Event, Item};
 use lanes::Lane;
 pub use scans::{Scan, Scans};
@@ -111,6 +112,8 @@ pub struct World {
     clients: Vec<Client>,
     /// Requests that have come in at a node.
     arrived: BTreeSet<u64>,
+    /// The attempts that reached a coordinator, by ticket.
+    attempts: BTreeMap<u64, Attempt>,
     /// No new calls, no new faults.
     healed: bool,
     /// A disk holds what its node never wrote: what is said of disks is not judged any more.
@@ -124,9 +127,12 @@ pub struct World {
     scans: Scans,
 }
 
+#[derive(Default)]
 struct Client {
     read: SiblingsRead,
     call: Option<usize>,
+    /// A request that the client must send next, even after the faults have ended.
+    follow_up: Option<(Key, Op)>,
 }
 
 impl World {
@@ -170,7 +176,7 @@ impl World {
         for node in &nodes {
             node.disk.hides_errors.set(planted == Planted::ReadErrorsHidden);
         }
-        let clients = (0..plan.clients).map(|_| Client { read: SiblingsRead::new(), call: None }).collect();
+        let clients = (0..plan.clients).map(|_| Client::default()).collect();
         let mut world = Self {
             now_us: 0,
             nodes,
@@ -190,6 +196,7 @@ impl World {
             cut: vec![vec![0; count]; count],
             clients,
             arrived: BTreeSet::new(),
+            attempts: BTreeMap::new(),
             healed: false,
             damaged: false,
             ties: random.fork("ties"),
@@ -299,7 +306,7 @@ impl World {
 
     /// Is any call still waited for?
     pub fn is_calling(&self) -> bool {
-        self.clients.iter().any(|client| client.call.is_some())
+        self.clients.iter().any(|client| client.call.is_some() || client.follow_up.is_some())
     }
 
     pub fn count(&mut self, name: &str, count: u64) {

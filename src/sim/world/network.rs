@@ -54,7 +54,7 @@ impl World {
         self.net.between(weather.delay_min_us, weather.delay_max_us) + tail
     }
 
-    pub(super) fn is_reachable(&self, at: usize, of: usize) -> bool {
+    pub(crate) fn is_reachable(&self, at: usize, of: usize) -> bool {
         let other = &self.nodes[of];
         let passes = self.cut[at][of] <= self.now_us && self.cut[of][at] <= self.now_us;
         other.is_running() && other.paused_until <= self.now_us && passes

@@ -151,6 +151,7 @@ impl World {
             };
             self.ghost.saw_page(at, *partition, seen);
         }
+        self.note_admitted(&inputs);
         let node = &mut self.nodes[at];
         let broken = node.disk.set_broken(Broken::Nothing);
         let facts = Facts::gather(&node.disk, &inputs).expect("the disk works for now");
@@ -315,6 +316,7 @@ impl World {
             if let Err(message) = receipts::check(self, at, call, &response) {
                 self.violate("receipts", message);
             }
+            self.note_reply(at, ticket, &response);
             let wait = self.net.between(50, 500);
             self.after(wait, Event::Answer { ticket, response });
         }

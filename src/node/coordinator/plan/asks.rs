@@ -134,6 +134,25 @@ pub fn gathers(op: &Op) -> bool {
     }
 }
 
+/// Returns true if the result of `op` depends on the absence of the key, a member or a field from `object`. Only an owner
+/// can establish absence: a fallback node holds just the writes that were handed to it.
+pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool {
+    match op {
+        _ if !op.is_read() && !gathers(op) => false,
+        Op::SetContains { members } | Op::SetRemove { members } => {
+            !members.iter().all(|member| object.has_member(member, wall_ms))
+        }
+        Op::HashGet { fields } | Op::HashRemove { fields } => {
+            fields.iter().any(|field| object.text(Some(field), wall_ms).is_none())
+        }
+        Op::HashSet { fields, .. } => fields.iter().any(|(field, _)| object.text(Some(field), wall_ms).is_none()),
+        _ => {
+            let is_own = |path: &Path| own_components(op).is_none_or(|own| own.contains(&path.component));
+            !object.rows.iter().any(|(path, row)| is_own(path) && object.path_is_visible(path, row, wall_ms))
+        }
+    }
+}
+
 /// Does it go by whether the key holds anything at all, or anything but a string?
 pub fn judges_kinds(op: &Op) -> bool {
     matches!(op, Op::Set { condition, old, .. } if *condition != Condition::Always || *old)

@@ -8,6 +8,7 @@ use crate::data::object::Object;
 use crate::data::op::DeadlineCondition;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Life, Put, Row};
+use crate::node::planted::Planted;
 
 use super::{Facts, Mutations};
 
@@ -129,6 +130,12 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
     if holds {
         let stamp = out.mint.stamp;
         let mut lives = lives(object, wall_ms);
+        // A bounded probe may have been filled by expired rows, and so may have missed the rows of a live generation.
+        if facts.is_short && facts.planted != Planted::GenerationsUnordered {
+            let unseen = object.deadlines().filter(|(life, at_ms)| at_ms.is_none() && !lives.contains(life));
+            let unseen: Vec<Life> = unseen.map(|(life, _)| life).collect();
+            lives.extend(unseen);
+        }
         // What was deleted before its deadline ends by that. Were it put off with every new one, none would ever pass.
         if !facts.is_short {
             let stands = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);

@@ -22,6 +22,7 @@ use crate::data::row::{Life, Put, Row, tally_is_live};
 use crate::node::planted::Planted;
 use crate::node::replica::Mint;
 
+pub(crate) use asks::relies_on_absence;
 pub use asks::{
     Reach, further, gathers, hides_some, is_blind, judges_kinds, own_components, prefers_first_owner, scope,
 };

@@ -1,0 +1,52 @@
+//! The expiry time of a forwarded request.
+//!
+//! A request carries only a relative timeout, so the receiver cannot see how long the request waited in a link or a
+//! queue. The forwarding node therefore puts an absolute time into the request's ticket: the wall-clock time at which it
+//! stops waiting for this attempt. The receiver creates no write for the request after that time, because the client may
+//! by then have received an answer and written a newer value.
+//!
+//! ```text
+//! bit 63: set | bits 32 to 62: expiry, in milliseconds since 1970, modulo 2^31 | bits 0 to 31: sequence number
+//! ```
+//!
+//! Receivers only echo tickets, so a node that does not know this layout still serves the request. Other tickets leave
+//! bit 63 clear.
+
+use crate::wire::message::Ticket;
+
+const HAS_EXPIRY: Ticket = 1 << 63;
+const TIME_SHIFT: u32 = 32;
+const TIME_MASK: u64 = (1 << 31) - 1;
+
+/// Returns a ticket that carries `expires_ms` and the low bits of `sequence`.
+pub(super) fn ticket(sequence: Ticket, expires_ms: u64) -> Ticket {
+    HAS_EXPIRY | (expires_ms & TIME_MASK) << TIME_SHIFT | sequence & u64::from(u32::MAX)
+}
+
+/// Returns the microseconds until the ticket expires (zero if it has expired), or `None` if it carries no expiry.
+pub(super) fn remaining_us(ticket: Ticket, wall_ms: u64) -> Option<u64> {
+    let ahead_ms = (ticket >> TIME_SHIFT).wrapping_sub(wall_ms) & TIME_MASK;
+    let has_expired = ahead_ms > TIME_MASK / 2;
+    (ticket & HAS_EXPIRY != 0).then_some(if has_expired { 0 } else { ahead_ms * 1_000 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_expires_on_time_even_when_its_time_bits_wrap() {
+        for now_ms in [1_800_000_000_000, (1 << 41) - 100] {
+            let ticket = ticket(u64::MAX, now_ms + 667);
+            assert_eq!(remaining_us(ticket, now_ms), Some(667_000));
+            assert_eq!(remaining_us(ticket, now_ms + 666), Some(1_000));
+            assert_eq!(remaining_us(ticket, now_ms + 667), Some(0));
+            assert_eq!(remaining_us(ticket, now_ms + 86_400_000), Some(0));
+        }
+    }
+
+    #[test]
+    fn the_ticket_of_an_older_release_has_no_expiry() {
+        assert_eq!(remaining_us(255 << 48 | 12_345, 1_800_000_000_000), None);
+    }
+}

@@ -1,0 +1,97 @@
+//! Rebuilds a delta from stored state, so that a fallback node can keep it as a hint.
+//!
+//! A retried write that was already applied creates no new delta: the coordinator sends the owners the stored rows
+//! instead ([`Standing`]). A fallback node stores only deltas. Without this conversion such a retry could not reach its
+//! consistency level while owners are unreachable.
+//!
+//! The conversion relies on the same rule as read repair: a row describes the whole of every mutation that wrote to it.
+
+use std::collections::BTreeMap;
+
+use super::running::Standing;
+use crate::data::clock::Hlc;
+use crate::data::id::{Dot, OpId};
+use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::op::Key;
+use crate::data::path::{Component, Path};
+use crate::data::row::{Put, Register, Row};
+use crate::wire::message::LogRow;
+
+/// The log does not record which row each removed dot was in, so a rebuilt removal lists every dot for every row. This
+/// limits the product of the two counts.
+const REMOVED_DOTS_MAX: usize = 1 << 16;
+
+/// Returns a delta with the same effect as `state`, or `None` if no delta can express that state.
+pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &Standing) -> Option<Delta> {
+    let mut mutations = BTreeMap::new();
+    let mut made = Hlc(0);
+    let logged = state.entries.iter().flat_map(|entry| &entry.rows);
+    let logged = logged.filter_map(|(path, row)| Some((path, row.as_ref()?)));
+    for (path, row) in logged.chain(state.rows.iter().map(|one| (&one.path, &one.row))) {
+        made = made.max(row.stamp().map_or(Hlc(0), |stamp| stamp.hlc));
+        for (dot, put) in puts(path, row)? {
+            let effect = Effect { path: path.clone(), removes: row.removed_by(dot).to_vec(), put: Some(put) };
+            mutations.insert(dot, vec![effect]);
+        }
+    }
+    for entry in &state.entries {
+        made = made.max(entry.made);
+        if !entry.puts {
+            mutations.insert(entry.dot, removal(entry)?);
+        }
+    }
+    // If later writes have replaced none of the operation's mutations, the hint is the original delta and keeps its
+    // operation ID. Otherwise the hint contains the dots of other operations, and must not claim them for this one.
+    let is_own = |entry: &LogRow| entry.op_id == op_id && mutations.contains_key(&entry.dot);
+    let original = state.entries.first().filter(|_| state.entries.iter().all(is_own));
+    if original.is_some() {
+        mutations.retain(|dot, _| state.entries.iter().any(|entry| entry.dot == *dot));
+    }
+    Some(Delta {
+        key: key.clone(),
+        op_id: original.and(op_id),
+        remember: original.is_some_and(|entry| entry.remember),
+        made,
+        basis: None,
+        mutations: mutations.into_iter().map(|(dot, effects)| Mutation { dot, effects }).collect(),
+    })
+}
+
+fn removal(entry: &LogRow) -> Option<Vec<Effect>> {
+    let effect = |(path, _): &(Path, _)| Effect { path: path.clone(), removes: entry.removes.clone(), put: None };
+    (entry.rows.len() * entry.removes.len() <= REMOVED_DOTS_MAX).then(|| entry.rows.iter().map(effect).collect())
+}
+
+/// Returns the write behind each dot of a row, or `None` if the row does not show which dot wrote which part.
+fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
+    let value = |Register { dot, stamp, life, deadline_ms, payload, .. }: Register| match path.component {
+        Component::Field => Some((dot, Put::Field { stamp, life, payload: payload? })),
+        _ => Some((dot, Put::Register { stamp, life, deadline_ms, payload })),
+    };
+    Some(match row.clone() {
+        Row::Register(register) => vec![value(register)?],
+        Row::Field(entries) => entries.into_iter().map(value).collect::<Option<_>>()?,
+        Row::Births(births) => births.iter().map(|birth| (birth.dot, Put::Birth { life: birth.life })).collect(),
+        Row::Sibling(sibling) => vec![(sibling.dot, Put::Sibling { life: sibling.life, payload: sibling.payload })],
+        Row::Deadline(expiry) => vec![(expiry.dot, Put::Deadline { stamp: expiry.stamp, at_ms: expiry.at_ms })],
+        Row::Counter { tally, floor } => {
+            let tally = tally.map(|tally| {
+                let added = Some(tally.added).filter(|added| *added != tally.dot.counter);
+                (tally.dot, Put::Tally { run: tally.run, total: tally.total, added })
+            });
+            let floor = floor.map(|floor| (floor.dot, Put::Floor { upto: floor.upto, total: floor.total }));
+            tally.into_iter().chain(floor).collect()
+        }
+        // The receiver skips dots that it has already applied, so every dot must carry the whole row.
+        Row::Retried(retried) => {
+            let amount = retried.amount;
+            let put = match (&retried.tallies[..], retried.removed) {
+                ([], false) => Put::Retried { amount },
+                ([], true) => Put::RetriedRemoved { amount },
+                (&[tally], false) => Put::RetriedTallied { amount, tally },
+                _ => return None,
+            };
+            retried.dots.iter().map(|dot| (*dot, put.clone())).collect()
+        }
+    })
+}

@@ -1,0 +1,59 @@
+//! A sloppy request succeeds whenever its node can reach enough nodes.
+//!
+//! A write that does not depend on the stored value needs W reachable nodes. A read needs R reachable nodes, one of them
+//! an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the partition.
+//!
+//! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout and
+//! during which no partition begins or ends. Zone levels and `durable` are not checked.
+
+use super::super::history::Call;
+use super::super::plan::{Kind, Weather};
+use super::super::world::World;
+use crate::data::consistency::Level;
+use crate::data::op::RequestError;
+use crate::node::coordinator::plan;
+
+const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
+/// The time that nodes need to learn that a partition has ended.
+const NOTICE_US: u64 = 10_000;
+
+/// Checks an error that node `at` returns for an attempt that it admitted at `admitted_us`.
+pub(crate) fn check(
+    world: &World,
+    at: usize,
+    call: &Call,
+    admitted_us: u64,
+    error: &RequestError,
+) -> Result<(), String> {
+    let (run, consistency) = (&world.plan, call.request.consistency);
+    let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
+    let is_checked = matches!(error, RequestError::Unavailable { .. } | RequestError::Timeout { .. })
+        && !consistency.owners_only
+        && consistency.durable.is_none()
+        && call.request.timeout_us >= DEFAULT_TIMEOUT_US
+        && run.zones == 1
+        && run.weather == Weather::FAIR
+        && run.one_time
+        && world.now_us < run.hurt_us
+        && run.faults.iter().all(|fault| {
+            matches!(fault.kind, Kind::Cut | Kind::Split)
+                && is_stable(fault.at_us)
+                && is_stable(fault.at_us + fault.for_us)
+        });
+    if !is_checked {
+        return Ok(());
+    }
+    let reachable: Vec<usize> = (0..world.nodes.len()).filter(|node| world.is_reachable(at, *node)).collect();
+    let (view, partition) = (world.view_of(at), world.partition_of(&call.request.key));
+    let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));
+    let can_read =
+        has_enough(consistency.read) && reachable.iter().any(|node| view.is_owner(partition, world.nodes[*node].id));
+    let can_succeed = match call.op() {
+        op if op.is_read() => can_read,
+        op => has_enough(consistency.write) && (can_read || !plan::gathers(op)),
+    };
+    if can_succeed {
+        return Err(format!("node {at} reaches {reachable:?} and still failed {call:?} with {error:?}"));
+    }
+    Ok(())
+}
