@@ -1,9 +1,8 @@
-//! What was counted before a value came, and goes with it; and so do a set or a hash that a string takes the place of.
+//! Collects the increments, set members and hash fields that a new value replaces but its coordinator did not know of.
 //!
-//! A value takes the place of what its coordinator knows to be counted. Other owners may have counted what it has not heard of: they say so
-//! when they acknowledge the value, and it is taken out before the request is answered. What is counted beside the value from then on must
-//! stay, so of what an owner has counted itself nobody else is believed if he tells: another may have been told of the value later than he, and
-//! before that of counts that came after it.
+//! Each owner reports such entries when it acknowledges the value, and the coordinator removes them before it replies.
+//! Increments made after the value must stay. An owner's report about its own increments therefore overrides other
+//! owners' reports about them: another owner may have received later increments before it received the value.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +18,12 @@ use crate::wire::message::{Count, Counted};
 pub struct Counts {
     tellers: SmallVec<[Incarnation; 4]>,
     counts: Vec<Count>,
-    /// Somebody had more to tell than fits.
+    /// True if an owner had more entries than fit into its report.
     more: bool,
 }
 
 impl Counts {
-    /// An owner tells what it had counted when the value came. What it tells later it may have counted since.
+    /// Records an owner's report. Only the first report of each owner counts; a later one may include newer increments.
     pub fn hear(&mut self, told: Counted) {
         if self.tellers.contains(&told.incarnation) {
             return;
@@ -36,7 +35,7 @@ impl Counts {
         self.more |= told.more;
     }
 
-    /// Nothing is to be taken out.
+    /// Returns true if there is nothing to remove.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty() && !self.more
     }
@@ -45,18 +44,19 @@ impl Counts {
         self.more
     }
 
-    /// May somebody who has not told yet have counted on top of the value? Whoever had the value gives later times than it has. `again`: he may
-    /// have had it before it was put the way it was told of.
+    /// Returns true if a reported increment may be newer than the value, and the owner that made it has not reported
+    /// yet. An increment made after receiving the value has a later timestamp. `again` is true if the value was
+    /// re-timestamped, which makes that comparison useless.
     pub fn is_hearsay(&self, again: bool) -> bool {
         self.counts.iter().any(|count| (count.later || again) && !self.tellers.contains(&count.dot.incarnation))
     }
 
-    /// What takes it all out. Nothing is left.
+    /// Returns the effects that remove all reported entries, and clears the list.
     pub fn take(&mut self) -> Vec<Effect> {
         let mut floors: BTreeMap<Path, Effect> = BTreeMap::new();
         for Count { floor, .. } in std::mem::take(&mut self.counts) {
             match floors.get_mut(&floor.path) {
-                // Each may know another that put it there.
+                // Each owner may know a different dot of the same entry.
                 Some(known) if known.put.is_none() => known.removes.extend(floor.removes),
                 Some(known) if upto(known) >= upto(&floor) => {}
                 _ => drop(floors.insert(floor.path.clone(), floor)),
@@ -85,7 +85,7 @@ mod tests {
     use crate::data::id::Dot;
     use crate::data::row::Life;
 
-    /// `by` had counted up to `upto`, after the value had been made if that is `later`.
+    /// A running total of incarnation `by` up to dot `upto`; `later` is true if it is newer than the value.
     fn count(by: u64, upto: u64, later: bool) -> Count {
         let incarnation = Incarnation(by);
         let put = Put::Floor { upto, total: Decimal::from_integer(1) };

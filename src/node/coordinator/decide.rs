@@ -1,4 +1,4 @@
-//! Deciding: what was gathered is merged and judged; a read is answered, a mutation planned, minted and kept here.
+//! Merges the replies of the read phase, then answers a read or passes a write on to be built.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ use super::{
     plan, refused,
 };
 
-/// A pick or a glance has not seen enough: it is to begin again, somewhere else. `is_short`: there may be more behind the glance.
+/// Returns true if a random pick or a bounded probe must read more rows, and sets the part to read next. `is_short` is
+/// true if the probe was cut short.
 fn looks_on(running: &mut Running, object: &mut Object, is_short: bool, as_of: AsOf) -> bool {
     object.rows.append(&mut running.kept.rows);
     let more = running.next.is_some() || is_short;
@@ -42,13 +43,13 @@ fn looks_on(running: &mut Running, object: &mut Object, is_short: bool, as_of: A
     true
 }
 
-/// Must this owner not take what others hold, since a full sync is going to bring it? As when a peer sends it.
+/// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.
 fn is_syncing(desk: &mut Desk, partition: Partition, dots: impl Iterator<Item = Dot>) -> Result<bool, StoreError> {
     let seen = &desk.replica.state(desk.turn, partition)?.seen;
     Ok(desk.options.planted != Planted::WritesAmidSync && desk.exchange.is_to_bring(partition, seen, dots))
 }
 
-/// Is it refused for the number that stands there?
+/// Returns true if the error is about the stored value not being a suitable number.
 fn is_of_numbers(error: &RequestError) -> bool {
     matches!(
         error,
@@ -96,11 +97,12 @@ impl Coordinator {
         if let Some(mut local) = local {
             let state = desk.replica.state(desk.turn, running.partition)?;
             if state.forgotten != local_forgotten {
-                // What was read here is known no more, nor what an absent row meant: it is asked anew.
+                // The partition was reset since the local read, so the local rows no longer match the causal context.
                 return self.begin(desk, running);
             }
             let alone = same.is_empty() && replies.is_empty() && hinted.is_empty();
-            // A read tells what was agreed on: what has come here since, late, may be what the others know to be gone.
+            // If all replies agree, a read returns the agreed rows. A row that arrived here since may be one that the
+            // other owners know to be removed.
             let agreed = running.request.op.is_read() && replies.is_empty() && hinted.is_empty();
             if let Some(rows) = plain {
                 if agreed {
@@ -110,7 +112,7 @@ impl Coordinator {
                 local.rows = read::unpack_all(&rows)?.into_iter().collect();
             }
             let mut asked = Object { rows: std::mem::take(&mut local.rows) };
-            // What was read when the others were asked may have been overtaken since, even if nobody has answered.
+            // The local rows may have changed since the other replicas were asked, even if none has replied.
             let overtaken = !agreed
                 && !asked_others.is_empty()
                 && !desk.replica.is_unchanged(desk.turn, &running.request.key, local_version)?;
@@ -121,7 +123,7 @@ impl Coordinator {
             } else {
                 std::mem::take(&mut asked)
             };
-            // Where nothing can be counted twice, nobody needs to be told apart.
+            // If no increment can be counted twice, the replies need not be distinguished.
             if agreed && now.counted_beside().is_empty() {
                 if matches!(running.beside, Beside::Asked(_)) {
                     return self.learn_beside(desk, running, now, as_of);
@@ -133,7 +135,7 @@ impl Coordinator {
                 }
                 return self.answer(desk, running, now, owner);
             }
-            // They hold what was read here when they were asked; what else they know of it is known here too.
+            // These owners hold the rows that were read here at the start, and the local causal context covers theirs.
             let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
             replies.extend(same.iter().map(|node| (node, Held { rows: equal(), context: Context::default() })));
             if !alone {
@@ -143,13 +145,13 @@ impl Coordinator {
             held.push((me, local));
         }
         held.extend(replies);
-        // A page reaches as far as everybody has reached who answered.
+        // A merged page ends where the shortest reply ends.
         running.next = held.iter().filter_map(|(_, held)| scope.end(held.rows.iter())).min();
         if running.next.is_some() {
             scope.up_to(running.next);
             held.iter_mut().for_each(|(_, held)| held.rows.retain(|path, _| scope.covers(path)));
         }
-        // Nor is what lies behind a glance gone because another has not looked there.
+        // Likewise, a row beyond another replica's probe must not count as removed there.
         let is_short = scope == Scope::Glance && merge::cut_to_common(&mut held);
         running.is_short = is_short;
         let mut object = if held.len() == 1 && hinted.is_empty() {
@@ -160,7 +162,7 @@ impl Coordinator {
         if matches!(running.beside, Beside::Asked(_)) {
             return self.learn_beside(desk, running, object, as_of);
         }
-        // What has been done already looks for nothing.
+        // An operation that was already applied needs no further rows.
         if op_known.is_none() && looks_on(&mut running, &mut object, is_short, as_of) {
             return self.begin(desk, running);
         }
@@ -172,7 +174,7 @@ impl Coordinator {
             if needs_owner {
                 return self.fail_without_owner(desk, running);
             }
-            // A glance tells no number.
+            // A probe returns no counter value, so it needs no deduplication.
             if scope == Scope::Glance {
                 return self.answer(desk, running, object, owner);
             }
@@ -184,7 +186,7 @@ impl Coordinator {
         let mut effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
         let mixed = mixed || effects.any(|effect| Mask::of(effect.path.component).is_mixed());
         if let Some(op_id) = running.request.op_id {
-            // One that says it is fresh may have been sent on twice.
+            // Even a request that claims to be a first attempt may have been forwarded twice.
             let mut known = op_known;
             if desk.replica.knows_recent(op_id) || !running.request.fresh {
                 let here = desk.replica.op_rows(desk.turn, running.partition, op_id)?;
@@ -192,7 +194,7 @@ impl Coordinator {
                     known.get_or_insert_default().extend(rows);
                 }
             }
-            // What was put once more has more to tell.
+            // Of several hints for the operation, the one from the latest round has the most mutations.
             let rounds = |delta: &Delta| delta.mutations.len();
             let hinted = hinted
                 .into_iter()
@@ -209,11 +211,12 @@ impl Coordinator {
             return self.fail_without_owner(desk, running);
         }
         if matches!(running.request.op, Op::Delete) && scope == Scope::Rest {
-            // It has not been done before, and what is to be removed has not been looked at.
+            // No earlier attempt exists, and the entries to delete are too many to read.
             return self.finish(desk, running, Err(too_much(desk)));
         }
         if plan::judges_kinds(&running.request.op) && matches!(running.beside, Beside::Here) {
-            // Whoever holds nothing else may have missed it, and whoever does that it has gone.
+            // A replica without rows of another type may have missed their creation; a replica with them, their
+            // removal.
             if mixed || owner && desk.replica.mask(desk.turn, &running.request.key)?.is_mixed() {
                 running.beside = Beside::Asked(Scope::Glance);
                 return self.begin(desk, running);
@@ -231,7 +234,7 @@ impl Coordinator {
         self.finish(desk, running, Err(error))
     }
 
-    /// Answers a read.
+    /// Replies to a read from the merged rows, after checking the key's type.
     pub(super) fn answer(
         &mut self,
         desk: &mut Desk,
@@ -243,7 +246,7 @@ impl Coordinator {
         object.end_by(as_of);
         let mut others = self.others(desk, &running, &object, owner)?;
         others.end_by(as_of);
-        // What is not on this page may be on another.
+        // Live entries may be on a later page.
         let mine = running.next.is_some() || own_visible(&running.request.op, &object, wall_ms);
         if let Err(error) = plan::check_kind(&running.request.op, mine, &others, wall_ms) {
             return self.refuse_kind(desk, running, error);
@@ -252,8 +255,8 @@ impl Coordinator {
         self.finish(desk, running, Ok(reply))
     }
 
-    /// Read repair: owners that answered with less than the merged rows are looked at again. A stand-in, who would not hear of their
-    /// progress, leaves it to the owners, and an owner what it lacks itself to the exchange.
+    /// Schedules read repair for the owners whose replies lacked part of the merged rows. A coordinator that is not an
+    /// owner schedules none, because it cannot see their progress. Anti-entropy repairs the local replica.
     pub(super) fn note_lacks(
         &mut self,
         desk: &mut Desk,
@@ -284,7 +287,7 @@ impl Coordinator {
         }
     }
 
-    /// Refuses a request for what its key holds of another kind, once others have been asked: this node may have missed that it has gone.
+    /// Fails a request with a type error, but first probes the other replicas: this node may have missed a deletion.
     fn refuse_kind(
         &mut self,
         desk: &mut Desk,
@@ -298,7 +301,7 @@ impl Coordinator {
         self.begin(desk, running)
     }
 
-    /// It has been told what the key holds of other kinds, and goes on with that.
+    /// Records the result of the probe for other data types, and restarts the request with it.
     fn learn_beside(
         &mut self,
         desk: &mut Desk,
@@ -314,7 +317,8 @@ impl Coordinator {
         self.begin(desk, running)
     }
 
-    /// What stands of the key's other components, as far as it matters and this coordinator knows.
+    /// Returns the key's rows of the data types that the operation does not work on, as far as the operation needs
+    /// them.
     pub(super) fn others(
         &mut self,
         desk: &mut Desk,
@@ -331,7 +335,7 @@ impl Coordinator {
             gathered = Object::new(others.map(|(path, row)| (path.clone(), row.clone())));
             let mut judged = gathered.clone();
             judged.end_by(desk.as_of(running.partition)?);
-            // Where nothing is left of it, nothing that still stands here has to be replaced.
+            // If the probe found nothing live, the local rows of other types need not be replaced.
             if !replaces || !judged.is_visible(desk.now.wall_ms) {
                 return Ok(gathered);
             }
@@ -358,7 +362,7 @@ impl Coordinator {
         };
         rows.retain(|(path, _)| !own.contains(&path.component));
         for (path, row) in rows {
-            // By each birth that is known here or there it is removed.
+            // The removal must cover the dots that either side knows.
             let row = match gathered.rows.remove(&path) {
                 Some(other) => row.joined(other),
                 None => row,
@@ -368,19 +372,19 @@ impl Coordinator {
         Ok(gathered)
     }
 
-    /// What is visible here, were it members or fields that the request does not name: an addition to a collection with a deadline joins
-    /// its life. Only looked up where there are deadlines.
+    /// Finds the local anchor for an addition: the live entry, in any member or field, whose TTL generation the
+    /// addition joins. Only keys with a pending TTL need one.
     fn beside(&self, desk: &mut Desk, request: &Request, object: &Object) -> Result<Option<Entry>, StoreError> {
         let as_of = desk.as_of(desk.view.partition_of(&request.key.bytes))?;
         let wall_ms = as_of.wall_ms;
         if object.deadlines().next().is_none() || object.is_visible(wall_ms) {
             return Ok(None);
         }
-        // What has ended stands nowhere, and what never ends can be joined whatever stands in it.
+        // An expired generation has no live entries, and a generation without a TTL can be joined without an anchor.
         if !object.will_end(wall_ms) {
             return Ok(None);
         }
-        // The first rows mostly tell; when all of them have ended, the others must be looked at.
+        // The first rows usually suffice. If they have all expired, read the rest.
         for scope in [Scope::Glance, Scope::Everything] {
             let rows = desk.replica.read(desk.turn, &request.key, &scope)?;
             let mut object = Object::new(rows);
@@ -393,7 +397,8 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Mints what the request asks for and keeps it here. `others`: what stands here of the components that it is not about.
+    /// Builds the delta of a write, stores it locally and starts replication. `others` holds the key's rows of other
+    /// types.
     pub(super) fn mutate(
         &mut self,
         desk: &mut Desk,
@@ -415,12 +420,12 @@ impl Coordinator {
         others.end_by(as_of);
         let counts_on = owner && desk.replica.holds_its_own(desk.turn, running.partition)?;
         let promised = desk.replica.state(desk.turn, running.partition)?.promised;
-        // What is older than a floor by that time may be forgotten, but of what was never sent before there is nothing to remember.
+        // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
         let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
         if let Err(error) = check_op_id(desk.options, request, aged_ms) {
             return self.finish(desk, running, Err(error));
         }
-        // What is not on this page may be on another.
+        // Live entries may be on a later page.
         let mine = running.next.is_some() || own_visible(&request.op, &judged, wall_ms);
         if let Err(error) = plan::check_kind(&request.op, mine || request.mixes, &others, wall_ms) {
             return self.refuse_kind(desk, running, error);
@@ -428,21 +433,22 @@ impl Coordinator {
         let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
         let mut above = above.unwrap_or(Hlc(0)).max(running.above);
         if !owner {
-            // What it stamped here before has been handed over, and is read no more.
+            // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
             above = above.max(desk.replica.state(desk.turn, running.partition)?.newest);
         }
-        // Something newer came while it asked: it may be what the caller did after another node had answered him. Then that node's doing is
-        // found now. So too when a floor was promised meanwhile, which what is stamped now must exceed.
+        // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
+        // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
+        // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
         let overtaken = running.began.is_some_and(|began| began <= above.max(promised));
         if overtaken && running.looked_again < LOOKS_AGAIN_MAX && running.may_have_gone_on(desk) {
             running.looked_again += 1;
             running.began = None;
-            // Whoever told of it may not answer again, and this node's clock be behind his.
+            // The replica that reported the newer write may not reply again, and this node's clock may be behind.
             running.above = running.above.max(above);
             return self.begin(desk, running);
         }
         let mut beside = if owner { self.beside(desk, request, &judged)? } else { None };
-        // A deadline is to come, and nothing stands here that it could be of: that has been deleted, or has not come here yet.
+        // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
         let adds = moving::may_stray(&request.op) && !matches!(request.op, Op::Set { .. });
         if owner && adds && beside.is_none() && judged.will_end(wall_ms) && !judged.is_visible(wall_ms) {
             match &running.beside {
@@ -459,12 +465,13 @@ impl Coordinator {
                 Beside::Asked(_) => {}
             }
         }
-        // It has waited for others since it came: its caller may have asked another node, been answered there and gone on.
+        // The probe took so long that the client may have retried elsewhere and issued a later write.
         if running.glances && request.fresh && !running.is_waited_for(desk) {
             running.request.fresh = false;
             return self.begin(desk, running);
         }
-        // Whoever is away, or was until now, may have given what it replaces a deadline, with which it must not end.
+        // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
+        // TTL.
         let is_level = owner && !desk.replica.state(desk.turn, running.partition)?.behind;
         let hears = |owner| desk.view.is_up(owner) && !self.patience.is_silent(owner, desk.now.mono_us);
         let knows_all = || is_level && desk.view.owners(running.partition).all(hears);
@@ -499,7 +506,8 @@ impl Coordinator {
                 Vec::new()
             }
         };
-        // Another try may have been answered while this one asked, and its caller have gone on: it must not come above what he did next.
+        // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
+        // write must stay earlier than the client's next one.
         let (began, op_id, remember) = (running.began.take(), request.op_id, request.remember);
         let mut delta =
             desk.replica.draw_as_of(desk.turn, desk.now, began, &request.key, op_id, remember, above, make)?;
@@ -508,7 +516,7 @@ impl Coordinator {
             if let Some(beside) = &mut basis.beside {
                 running.hears_all = matches!(running.beside, Beside::Gathered(_))
                     || self.leaning.was_told(running.partition, beside.dot);
-                // What is no better than what it went by itself, as long as that stands.
+                // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
                 if let Some(first) = self.leaning.first(running.partition, beside)
                     && desk.replica.held(desk.turn, &request.key, first, as_of)? == EntryHeld::Stands
                 {
@@ -521,7 +529,7 @@ impl Coordinator {
         }
         let reply = match planned {
             Ok(reply) => reply,
-            // What it would have added to may have been replaced where this node did not hear of it.
+            // This node may have missed a write that replaced the value.
             Err(error) if is_of_numbers(&error) && !plan::gathers(&request.op) && !running.doubts_itself => {
                 running.doubts_itself = true;
                 return self.begin(desk, running);
@@ -529,17 +537,20 @@ impl Coordinator {
             Err(error) => return self.finish(desk, running, Err(error)),
         };
         if delta.mutations.is_empty() {
-            // Where not all agree that were asked, what was found may stand at one alone.
+            // If the replicas disagreed, the observed state may exist on one replica only, and must be replicated
+            // first.
             if running.request.fresh && running.receipt.disagreed.is_empty() {
                 running.receipt.unchanged = true;
                 return self.finish(desk, running, Ok(reply));
             }
             running.abstains = owner && is_syncing(desk, running.partition, object.rows.values().flat_map(Row::dots))?;
-            // An earlier try may have done it where not everybody knows yet: what stands is brought to as many as the level asks. And a
-            // later try may be under way, which must not find something to do that was not there when this one was answered.
+            // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
+            // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
+            // this reply.
             let (op_id, remember) = (request.op_id, request.remember);
             let note = desk.replica.draw(desk.turn, desk.now, &request.key, op_id, remember, Hlc(0), |mint| {
-                // The last one says that there was nothing to do, and what goes besides was not this operation's to take.
+                // The last, empty mutation records that the operation had no effect. The removals before it only repair
+                // replicas.
                 let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
                 let effects = surplus.into_iter().chain([Vec::new()]);
                 effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
@@ -558,7 +569,7 @@ impl Coordinator {
             let error = RequestError::ValueTooLarge { size, limit: desk.options.value_size_max };
             return self.finish(desk, running, Err(error));
         }
-        // Not all that the string would take the place of has been looked at.
+        // The value to replace has more entries than were read.
         let entries = || others.rows.keys().filter(|path| path.component >= Component::Field).count();
         let entries_max = desk.options.entries_max;
         if others.rows.len() > entries_max && entries() > entries_max {
@@ -572,8 +583,8 @@ impl Coordinator {
             let error = RequestError::Overloaded("no room for another hint".into());
             return self.finish(desk, running, Err(error));
         }
-        // It has seen what it gives a deadline: what is added here next is to end with that, though it came here late. Only now, since
-        // what is settled on the way takes the next dot.
+        // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
+        // joins their generation. This comes after the delta, because storing them may allocate dots.
         if owner && matches!(running.request.op, Op::SetDeadline { .. }) {
             let state = desk.replica.state(desk.turn, running.partition)?;
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
@@ -586,7 +597,8 @@ impl Coordinator {
         self.replicate(desk, running, Payload::Delta(Arc::new(delta)), reply, 0)
     }
 
-    /// Applies a minted delta here: as an owner to the rows, as a stand-in to the hints, one for each owner.
+    /// Stores a new delta locally: in the rows on an owner, otherwise as a hint for every owner. Returns false if the
+    /// hint store is full.
     pub(super) fn keep_here(
         &mut self,
         desk: &mut Desk,
@@ -598,7 +610,7 @@ impl Coordinator {
             desk.replica.take(desk.turn, desk.now, delta, true)?;
             return Ok(true);
         }
-        // For each owner or for none: what is refused as not done must not be handed over to one of them later.
+        // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
         let away = desk.view.owners(running.partition);
         if !desk.hints.keep(desk.turn, running.partition, away, delta, desk.options.hint_bytes_max)? {
             return Ok(false);
@@ -608,8 +620,8 @@ impl Coordinator {
         Ok(true)
     }
 
-    /// What stands here after an operation, to be brought to the others, and taken here as far as others told of it. `note`: what goes with it, and
-    /// is kept here as well; `None` is returned where there is no room for that.
+    /// Builds the payload that replicates the merged rows, and stores those rows locally. `note` is a delta that
+    /// travels with the rows. Returns `None` if the hint store has no capacity for `note`.
     fn standing(
         &mut self,
         desk: &mut Desk,
@@ -628,14 +640,15 @@ impl Coordinator {
             desk.replica.take_repair(desk.turn, desk.now, &running.request.key, rows.clone())?;
         }
         Ok(Some(match note {
-            // Unlike what stands, a note can be kept for an owner that is away.
+            // A delta alone can go to a fallback node as it is.
             Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
             note => Payload::Standing(Standing { rows, note, ..Standing::default() }),
         }))
     }
 
-    /// The operation was found done: nothing of it is minted, but what it did is brought to as many as the level asks. `surplus`: where the
-    /// log tells of it no more, removals of what others hold and is gone.
+    /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
+    /// replicated at the requested level. If the log no longer has the operation, `surplus` holds removals for entries
+    /// that some replicas still store although they are removed.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn repeat(
         &mut self,
@@ -654,13 +667,13 @@ impl Coordinator {
         let traces = plan::Traces::new(request.op_id, &known, hinted.as_ref());
         let judged = judged(&object, desk.as_of(running.partition)?);
         let told = plan::repeated(&request.op, &request.key, &judged, desk.now.wall_ms, &traces);
-        // As every owner is: nobody could see what stands only where it has ended.
+        // Apply the check that every owner applies: a write into an expired generation would never be visible.
         let late = match &hinted {
             _ if !owner => false,
             Some(delta) => desk.replica.strays(desk.turn, desk.now, delta)?.is_some_and(|strays| strays.ended),
             None => desk.replica.came_too_late(desk.turn, desk.now, &known)?,
         };
-        // Its coordinator was told where it belongs, and nobody has heard that it has been put there.
+        // This node reported the write as misplaced, and has not seen its coordinator relocate it.
         let mut put = known.iter().filter(|entry| entry.puts && entry.op_id == running.request.op_id).peekable();
         let is_lost =
             owner && put.peek().is_some() && put.all(|entry| self.leaning.is_lost(running.partition, entry.dot));
@@ -674,7 +687,7 @@ impl Coordinator {
         running.abstains = owner && is_syncing(desk, running.partition, brought.chain(logged).chain(stands))?;
         let takes = owner && !running.abstains;
         let payload = match hinted {
-            // So far only a stand-in has it.
+            // Only a fallback node has the write so far.
             Some(delta) => {
                 if takes {
                     desk.replica.take(desk.turn, desk.now, &delta, false)?;
@@ -687,7 +700,7 @@ impl Coordinator {
                 }
                 Payload::Delta(Arc::new(delta))
             }
-            // The log may have let it go before every owner had it: then they are brought what stands.
+            // The log may have been trimmed before every owner had the write, so replicate the current rows.
             None if known.is_empty() => {
                 let note = match surplus {
                     surplus if surplus.is_empty() => None,
@@ -723,12 +736,13 @@ impl Coordinator {
                 Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }),
             );
         };
-        // It happened when it did: it is not stamped again above what came after it.
+        // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
         self.replicate(desk, running, payload, reply, STAMPS_MAX)
     }
 }
 
-/// An object as it is judged: mostly as it stands.
+/// Returns the object with expiries adjusted to `as_of`. This copies the object only if the clock is behind the GC
+/// watermark.
 fn judged(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
     let mut judged = Cow::Borrowed(object);
     if as_of.is_behind() {

@@ -1,4 +1,4 @@
-//! Sets and maps of the handful of nodes that a request has to do with: in order, and without memory of their own up to four.
+//! Sorted sets and maps for the few nodes of one request. Up to four entries need no heap allocation.
 
 use smallvec::SmallVec;
 
@@ -20,7 +20,7 @@ impl<V> NodeMap<V> {
         self.entries.binary_search_by_key(&node, |(node, _)| *node)
     }
 
-    /// What was there before.
+    /// Inserts a value and returns the node's previous value, if any.
     pub fn insert(&mut self, node: NodeId, value: V) -> Option<V> {
         match self.find(node) {
             Ok(at) => Some(std::mem::replace(&mut self.entries[at].1, value)),
@@ -95,7 +95,7 @@ pub struct NodeSet {
 }
 
 impl NodeSet {
-    /// True when it was not there.
+    /// Inserts a node. Returns true if the node was not in the set.
     pub fn insert(&mut self, node: NodeId) -> bool {
         self.map.insert(node, ()).is_none()
     }

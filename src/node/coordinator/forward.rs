@@ -1,4 +1,4 @@
-//! Forwarding: who is no owner, or not the first, sends a request to one that is, and on to the next when that one does not answer.
+//! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
@@ -12,7 +12,7 @@ use super::few::NodeSet;
 use super::running::{Running, Stage};
 use super::{Coordinator, Desk, check_op_id, expiry, in_doubt, moving, plan, push_answer};
 
-/// A forwarded request tries the next owner after at least this long.
+/// The minimum time to wait for an owner's reply before the request goes to the next owner.
 pub(super) const RETRY_US: u64 = 300_000;
 
 impl Coordinator {
@@ -37,7 +37,7 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
         request.timeout_us = running.deadline_us.saturating_sub(desk.now.mono_us);
-        // Whatever has been sent once may have happened.
+        // An earlier owner may have applied the request.
         request.fresh &= tried.is_empty();
         let wait_us = RETRY_US.max(request.timeout_us / 3).min(request.timeout_us);
         let ticket = expiry::ticket(self.ticket(), desk.now.wall_ms + wait_us / 1_000);
@@ -50,7 +50,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// The coordinator did not answer, or could not do it: the next owner, or this node itself.
+    /// Continues after an owner did not reply (`silent`) or refused: tries the next owner, or coordinates locally.
     pub(super) fn forward_on(
         &mut self,
         desk: &mut Desk,
@@ -80,8 +80,8 @@ impl Coordinator {
         }
     }
 
-    /// The owner to which a request is sent: the first that is up, and of two the one that is not silent. One that waits for answers of this
-    /// zone alone goes to an owner here, unless all of its kind are to have one coordinator.
+    /// Returns the first untried owner that is up, preferring a responsive one. A `LocalQuorum` request prefers an
+    /// owner in this zone, unless the operation needs one coordinator per key.
     pub(super) fn next_owner(&self, desk: &mut Desk, running: &Running, tried: &NodeSet) -> Option<NodeId> {
         let owners = desk.view.owners(running.partition);
         let mut up = owners.filter(|node| desk.view.is_up(*node) && !tried.contains(*node));
@@ -127,7 +127,8 @@ impl Coordinator {
                 | RequestError::Unavailable { .. }
                 | RequestError::Overloaded(_))
         );
-        // By the clock here it has not expired: that of the other is ahead.
+        // If the operation ID is valid by this node's clock, the owner's clock is ahead, and another owner may accept
+        // it.
         let again = again
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
                 && check_op_id(desk.options, &running.request, desk.now.wall_ms).is_ok();

@@ -1,4 +1,4 @@
-//! Gathering: who is asked what they hold, hedging whoever is slow, and when it is enough.
+//! The read phase: chooses the replicas to read, hedges slow ones, and decides when the replies are sufficient.
 
 use std::collections::VecDeque;
 
@@ -30,13 +30,14 @@ impl Coordinator {
         let quorum = self.quorum_read(desk, &running, &NodeSet::default());
         let asks_beside = matches!(running.beside, Beside::Asked(_));
         let needs_rows = request.op.is_read() || plan::gathers(&request.op);
-        // What was sent before may be known to any owner, whatever the level says.
+        // Any owner may know of an earlier attempt, whatever the consistency level.
         let seeks = !request.fresh && !request.op.is_read();
         let asks_others = needs_rows || seeks || asks_beside || running.doubts_itself;
         if asks_others && !request.op.is_read() && running.began.is_none() {
             running.began = Some(desk.replica.clock.tick(desk.now, running.above));
         }
-        // Does a look at this level hear of everything that was written at it? And at a quorum, as others may write?
+        // Determine whether the pre-read intersects every write at this request's write level, and every majority
+        // write.
         let (meets, meets_quorums) = if asks_others && !request.op.is_read() {
             let members = owners(desk.view, partition);
             let most = members.len();
@@ -68,7 +69,7 @@ impl Coordinator {
             return self.finish(desk, running, Ok(Reply::Value(text)));
         }
         if owner && alone && self.is_blind(desk, &running)? {
-            // Whatever stands there is a register, and what is stamped above all of the partition takes its place.
+            // The key holds at most a register, so a timestamp later than every row of the partition replaces it.
             running.above = running.above.max(desk.replica.state(desk.turn, partition)?.newest);
             running.receipt.needed = quorum.needed();
             running.receipt.acks = acks.values().cloned().collect();
@@ -81,7 +82,8 @@ impl Coordinator {
             if request.fresh && !request.op_id.is_some_and(|op_id| desk.replica.knows_recent(op_id)) {
                 return self.finish(desk, running, Err(too_much(desk)));
             }
-            // An earlier try may have deleted it, and it been filled anew since. If nobody knows of one it is refused after all.
+            // An earlier attempt may have deleted the key before it was filled again. If no replica knows of such an
+            // attempt, the request is refused after the pre-read.
             running.reach = Reach::Rest;
         }
         let scope = match &running.beside {
@@ -130,7 +132,7 @@ impl Coordinator {
                 self.next += 1;
                 queue.push_back(ticket);
                 if running.glances {
-                    // By the time that it has its turn something may stand here.
+                    // The local replica may have an anchor by the time that this request gets the lock.
                     running.beside = Beside::Here;
                 }
                 running.stage = Stage::Queued;
@@ -142,7 +144,7 @@ impl Coordinator {
             running.holds_key = true;
         }
         if owner {
-            // Alone it has been looked for above.
+            // A read that needs no other replica has already tried the cache above.
             if is_get
                 && !alone
                 && let Some(rows) = desk.replica.plain_text(desk.turn, &running.request.key)
@@ -175,8 +177,8 @@ impl Coordinator {
         self.ask(desk, ticket, running, gathering)
     }
 
-    /// Whose answers it waits for. While no owner near the client answers, `LocalQuorum` goes by this node's zone: what stands here is the
-    /// nearest there is. `failed`: who has been asked in vain.
+    /// Returns the read quorum. If no owner in the client's zone responds, `LocalQuorum` uses this node's zone instead.
+    /// `failed` holds the nodes that have already failed this read.
     fn quorum_read(&self, desk: &Desk, running: &Running, failed: &NodeSet) -> Quorum {
         let Request { consistency, .. } = &running.request;
         let at = |zone| Quorum::read(consistency, owners(desk.view, running.partition), zone);
@@ -189,7 +191,8 @@ impl Coordinator {
         if stays { quorum } else { at(mine) }
     }
 
-    /// For a read under way that goes by another zone: whose answers it waits for now, since there nobody may answer.
+    /// Recomputes the quorum of a `LocalQuorum` read that came from another zone, whose owners may have stopped
+    /// responding. Returns `None` for other requests.
     pub(super) fn nearer(&self, desk: &Desk, running: &Running, failed: &NodeSet) -> Option<Quorum> {
         let Request { op, consistency, .. } = &running.request;
         let is_local = op.is_read() && consistency.read == Level::LocalQuorum;
@@ -197,22 +200,23 @@ impl Coordinator {
         (is_local && is_from_afar()).then(|| self.quorum_read(desk, running, failed))
     }
 
-    /// Can it be written without a look at what stands there, or at whether it has been done before?
+    /// Returns true if the write needs neither the stored value nor a search for an earlier attempt.
     fn is_blind(&self, desk: &mut Desk, running: &Running) -> Result<bool, StoreError> {
         let Request { key, op, op_id, fresh, .. } = &running.request;
         if !fresh || !plan::is_blind(op) {
             return Ok(false);
         }
-        // With this the operations of the last moments are known as well, were the partition not looked at before.
+        // Loading the partition state also loads its recent operation IDs.
         let newest = desk.replica.state(desk.turn, running.partition)?.newest;
-        // A clock that ran far ahead has left such stamps: nobody else is to be drawn after it.
+        // A clock that ran far ahead can leave such a timestamp. Writes to other keys must not inherit it.
         let latest_ms = desk.now.wall_ms.saturating_add(desk.options.clock_ahead_max_ms);
         Ok(newest.wall_ms() <= latest_ms
             && !op_id.is_some_and(|op_id| desk.replica.knows_recent(op_id))
             && desk.replica.is_plain_text(desk.turn, key)?)
     }
 
-    /// Sends reads to as many as are needed and parks the request. `ticket`: that under which others may have been asked already.
+    /// Sends reads to as many further nodes as the quorum needs, then waits, decides or fails. Nodes that were asked
+    /// earlier reply under the same `ticket`.
     pub(super) fn ask(
         &mut self,
         desk: &mut Desk,
@@ -246,7 +250,7 @@ impl Coordinator {
         }
         let digest = gathering.local_digest();
         for node in targets {
-            // Who was sent this very request and kept silent is the likeliest to have done it.
+            // The owner that left this very request unanswered is the most likely to have applied it.
             if self.patience.is_silent(node, now_us) && running.silent != Some(node) {
                 gathering.silent.insert(node);
                 desk.stats.add("silent_asked_total", 1);
@@ -268,7 +272,7 @@ impl Coordinator {
         running.wake_us = running.deadline_us.min(if gathering.hedged {
             gathering.next_check_us(now_us)
         } else if gathering.seeks {
-            // Who looks in vain must have time left to do it.
+            // A fruitless search must leave time for the write.
             now_us + hedge.min(running.remaining_us(desk) / 2)
         } else {
             now_us + hedge
@@ -346,7 +350,8 @@ impl Coordinator {
         !overdue.is_empty()
     }
 
-    /// Has anybody told of what is not known here, while others only said that they hold the same rows? They may know that it is gone.
+    /// Returns true if a reply or hint contains a dot unknown to this replica while other owners replied only that
+    /// their digest matches. Those owners may know that the dot was removed, so they must be read again in full.
     pub(super) fn is_doubtful(
         &self,
         desk: &mut Desk,
@@ -364,10 +369,10 @@ impl Coordinator {
         Ok(told.any(|dot| !state.knows(dot)))
     }
 
-    /// Asks those who hold the same rows once more, for all that they know.
+    /// Reads the owners that replied with a matching digest again, this time with their rows and causal context.
     pub(super) fn ask_again(&mut self, desk: &mut Desk, mut running: Box<Running>, mut gathering: Box<Gathering>) {
         desk.stats.add("reads_doubted_total", 1);
-        // Whoever has not answered yet would answer to another ticket.
+        // Outstanding replies carry the old ticket and will be ignored.
         let late: Vec<NodeId> = gathering.awaited().collect();
         for node in late {
             gathering.asked.remove(node);
@@ -381,7 +386,7 @@ impl Coordinator {
             self.send(desk, node, running.partition, body);
         }
         running.asked_us = desk.now.mono_us;
-        // Longer than for others: it has just answered, and what was removed must not be told.
+        // Wait longer than a hedge delay: these owners have just replied, and a removed value must not be returned.
         let left_us = running.deadline_us.saturating_sub(desk.now.mono_us);
         running.wake_us = desk.now.mono_us + left_us / 2;
         running.stage = Stage::Gathering(gathering);
@@ -439,7 +444,7 @@ impl Coordinator {
                 }
             }
             Err(_) if doubted => {}
-            // As where its coordinator finds it too large.
+            // Handle this like a key that is too large on the local replica.
             Err(Refusal::TooLarge { .. })
                 if matches!(running.request.op, Op::Delete)
                     && !running.request.fresh
@@ -448,7 +453,7 @@ impl Coordinator {
                 running.reach = Reach::Rest;
                 return self.begin(desk, running);
             }
-            // A glance that shows too much is done without.
+            // A probe for an anchor is optional, so an oversized probe counts as a failed reply.
             Err(Refusal::TooLarge { bytes_max }) if !running.glances => {
                 let error = RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max };
                 return self.finish(desk, running, Err(error));
@@ -460,7 +465,8 @@ impl Coordinator {
         self.ask_or_wait(desk, ticket, running, gathering)
     }
 
-    /// After an answer, a refusal or a broken link: decide, ask whoever has not been asked yet, or wait for those who have.
+    /// Continues the read phase after a reply, a refusal or a broken link: decides, asks further nodes, or keeps
+    /// waiting.
     pub(super) fn ask_or_wait(
         &mut self,
         desk: &mut Desk,
@@ -489,7 +495,8 @@ impl Coordinator {
         self.ask(desk, ticket, running, gathering)
     }
 
-    /// Waits for more answers. Where some have come that may lack anything, it is seen soon whether there is anybody to wait for.
+    /// Waits for more replies. If weak replies have arrived, the coordinator soon checks whether a better one can still
+    /// come.
     pub(super) fn wait_on(
         &mut self,
         desk: &Desk,
@@ -506,13 +513,13 @@ impl Coordinator {
     }
 }
 
-/// Has a key more entries here than are deleted or replaced at once?
+/// Returns true if the local replica holds more entries of the key than one request may delete or replace.
 pub(super) fn has_too_much(desk: &mut Desk, key: &Key) -> Result<bool, StoreError> {
     Ok(!desk.replica.is_plain_text(desk.turn, key)?
         && desk.replica.has_more_entries(desk.turn, key, desk.options.entries_max, ENTRIES_BYTES_MAX)?)
 }
 
-/// Nothing was done.
+/// The error for a key with too many entries; nothing was written.
 pub(super) fn too_much(desk: &Desk) -> RequestError {
     RequestError::CollectionTooLarge { entries: desk.options.entries_max as u64, bytes: 0 }
 }
@@ -623,7 +630,7 @@ impl Gathering {
         self.overdue_at.all_nodes_us += by_us;
     }
 
-    /// The digest of what was read here.
+    /// Returns the digest of the local rows to offer to other owners, or `None` if they must send their rows.
     pub(super) fn local_digest(&self) -> Option<u128> {
         if self.doubts {
             return None;
@@ -631,7 +638,7 @@ impl Gathering {
         self.local_digest.or_else(|| self.local.as_ref().map(|held| digest(&held.rows)))
     }
 
-    /// Who has been asked and has not said anything yet.
+    /// Returns the nodes that were asked and have neither replied nor failed.
     pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         let answered =
             |node: NodeId| self.acks.contains(node) || self.novices.contains(node) || self.empty.contains(node);
@@ -639,8 +646,8 @@ impl Gathering {
     }
 }
 
-/// The operation id to ask about along with the rows. Were it never sent before: a read may be answered late, when whoever forwarded the
-/// request has had it done by somebody else, and what a removal would see then is more than it may take.
+/// Returns the operation ID that a pre-read asks about. Even a first attempt asks: a read may be answered after the
+/// forwarding node has had the request applied elsewhere, and a removal would then see entries that it must not remove.
 pub(super) fn asked_about(request: &Request) -> Option<OpId> {
     request.op_id.filter(|_| !request.op.is_read())
 }

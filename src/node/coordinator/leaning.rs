@@ -1,9 +1,10 @@
-//! Additions that are not known to belong where they were put.
+//! Tracks provisional writes: additions whose TTL generation the other owners have not confirmed yet.
 //!
-//! An addition to a collection with a deadline joins the life of what it stands beside, of which its coordinator may have missed the deletion:
-//! the owners tell when they get it. One that stands beside such an addition is worth no more than that: were it to go by it, each
-//! would vouch for the other, and all of them end when the deleted value would have. So it goes by what the first of them went by. Beside
-//! one that this node has told another coordinator of, it is waited for what all owners say.
+//! An addition to a key with a TTL joins the generation of a live entry, its anchor. The coordinator may have missed
+//! the anchor's deletion, which the other owners report when they receive the addition. A provisional write must not
+//! serve as the anchor of another: the two would confirm each other, and both would expire with the deleted value. A
+//! later addition therefore uses the first one's anchor. If the anchor is a write that this node has itself reported as
+//! misplaced, the coordinator waits for all owners.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,44 +12,47 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::wire::message::Strays;
 
-/// What is told lately matters as long as anything is under way that was put beside it.
+/// Capacity of each cache of recently reported or relocated dots. An entry is needed only while a write anchored to
+/// that dot is in flight.
 const LATELY_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub struct Leaning {
-    /// What is under way, and what each went by.
+    /// The anchor of each provisional write in flight.
     beside: BTreeMap<(Partition, Dot), Entry>,
-    /// What did not belong where it was put and has been taken away. A total does not tell. With it, for a count, by which mutation what it
-    /// had counted on, and what still counts there, was last added to.
+    /// The dots that this node has relocated; a running total does not show that. For an increment, the value is the
+    /// dot counter of the last increment that remains in the old total.
     strayed: Lately<Option<u64>>,
-    /// What others have put, and were told that it may not belong there: `true` if nothing stands there that it could belong to.
+    /// Other coordinators' dots that this node has reported as possibly misplaced. The value is true if their
+    /// generation has no other live entry here.
     told: Lately<bool>,
 }
 
 impl Leaning {
-    /// What something that is under way went by.
+    /// If `beside` is a provisional write in flight, returns that write's own anchor.
     pub fn first(&self, partition: Partition, beside: &Entry) -> Option<&Entry> {
         self.beside.get(&(partition, beside.dot))
     }
 
-    /// Something is being put beside that.
+    /// Records `dots` as a provisional write anchored to `beside`.
     pub fn begin(&mut self, partition: Partition, dots: &[Dot], beside: &Entry) {
         self.beside.extend(dots.iter().map(|dot| ((partition, *dot), beside.clone())));
     }
 
-    /// It is under way no more: what is put from now on stands beside it like beside anything else.
+    /// Records that the write has finished, so that it can be an anchor like any other entry.
     pub fn end(&mut self, partition: Partition, dots: &[Dot]) {
         dots.iter().for_each(|dot| drop(self.beside.remove(&(partition, *dot))));
     }
 
-    /// It does not belong there, and is taken away. Gives by which mutation what it counted on, and what still counts there, was last added to.
+    /// Records that `delta` is being relocated. For an increment, returns the dot counter of the last increment that
+    /// remains in the old running total.
     pub fn stray(&mut self, partition: Partition, delta: &Delta) -> Option<u64> {
         let mut added = delta.basis.as_ref().and_then(|basis| basis.added);
         while let Some(counter) = added
             && let Some(dot) = delta.mutations.first().map(|mutation| Dot { counter, ..mutation.dot })
             && let Some(before) = self.strayed.known.get(&(partition, dot))
         {
-            // Never in circles, should some of them have been forgotten.
+            // The counter must decrease, so that the loop ends even if the cache has dropped entries.
             added = before.filter(|before| *before < counter);
         }
         delta.mutations.iter().for_each(|mutation| self.strayed.insert((partition, mutation.dot), added));
@@ -59,7 +63,7 @@ impl Leaning {
         self.beside.contains_key(&(partition, dot)) || self.strayed.known.contains_key(&(partition, dot))
     }
 
-    /// This node, an owner, tells its coordinator that it may not belong there.
+    /// Records that this owner has reported `delta` to its coordinator as possibly misplaced.
     pub fn tell(&mut self, partition: Partition, delta: &Delta, strays: &Strays) {
         let is_told = |entry: &Entry| self.told.known.get(&(partition, entry.dot)) == Some(&true);
         let stands = |entry: &Entry| Some(entry.life) == delta.life() && !is_told(entry);
@@ -71,13 +75,13 @@ impl Leaning {
         self.told.known.contains_key(&(partition, dot))
     }
 
-    /// It will end with what was deleted, as far as is known here, unless its coordinator puts it elsewhere.
+    /// Returns true if, as far as this node knows, the write will expire with a deleted value unless it is relocated.
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }
 }
 
-/// What was put in last, up to [`LATELY_MAX`].
+/// A map that keeps a bounded number of entries and evicts the oldest.
 #[derive(Default)]
 struct Lately<T> {
     known: BTreeMap<(Partition, Dot), T>,
@@ -85,7 +89,7 @@ struct Lately<T> {
 }
 
 impl<T> Lately<T> {
-    /// What is known stays as it is.
+    /// Inserts a value unless the key is already present.
     fn insert(&mut self, at: (Partition, Dot), value: T) {
         if self.known.contains_key(&at) {
             return;

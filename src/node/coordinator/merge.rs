@@ -1,4 +1,4 @@
-//! Joins what replicas answered into one object, and tells who lacked what.
+//! Merges the replicas' replies into one object, and finds the rows that each replica lacks or should have removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Row, merge};
 use crate::wire::message::{GLANCE, RepairRow, Scope};
 
-/// One owner's rows of a scope with what it knows of the partition.
+/// One owner's reply to a read: its rows in the requested scope, and its causal context for the partition.
 #[derive(Clone, Debug)]
 pub struct Held {
     pub rows: BTreeMap<Path, Row>,
@@ -23,7 +23,7 @@ impl Held {
     }
 }
 
-/// The join of all answers.
+/// Merges the owners' rows, then applies the hinted mutations that no owner has seen.
 pub fn join(held: &[(NodeId, Held)], hinted: &[Delta], scope: &Scope) -> Object {
     let mut parts = held.iter().map(|(_, held)| held.clone());
     let mut sum = parts.next().unwrap_or(Held { rows: BTreeMap::new(), context: Context::default() });
@@ -60,7 +60,7 @@ pub fn join(held: &[(NodeId, Held)], hinted: &[Delta], scope: &Scope) -> Object 
     Object { rows: sum.rows }
 }
 
-/// What one owner must be sent to hold the merged object. What it holds too much it will be told by name, from the log.
+/// Returns the rows that read repair must send to an owner. Read repair only adds; anti-entropy delivers removals.
 pub fn repair(held: &Held, merged: &Object) -> Vec<RepairRow> {
     let adds = |path: &Path, row: &Row| match held.rows.get(path) {
         None => true,
@@ -78,7 +78,8 @@ pub fn repair(held: &Held, merged: &Object) -> Vec<RepairRow> {
         .collect()
 }
 
-/// What somebody still holds though somebody else knows that it was removed, as effects that remove it.
+/// Returns removals, sorted by path, for the entries that one owner still stores although another knows that they were
+/// removed.
 pub fn surplus(held: &[(NodeId, Held)], merged: &Object) -> Vec<Effect> {
     let mut gone: BTreeMap<&Path, Vec<Dot>> = BTreeMap::new();
     for (path, row) in held.iter().flat_map(|(_, held)| &held.rows) {
@@ -99,9 +100,9 @@ pub fn surplus(held: &[(NodeId, Held)], merged: &Object) -> Vec<Effect> {
         .collect()
 }
 
-/// Has removals name, beside the entries that they take, what those had taken the place of: as far as they tell it themselves, and as far as
-/// somebody still holds it ([`surplus`], in its order). An owner that missed the later entry would else acknowledge the removal and go on
-/// telling the earlier one.
+/// Extends each removal in `delta` to the older entries that the removed entries had superseded, as far as the rows or
+/// `surplus` list them. Otherwise an owner that missed the newer entry would acknowledge the removal and keep returning
+/// the older entry.
 pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     let effects = delta.mutations.iter_mut().flat_map(|mutation| &mut mutation.effects);
     for Effect { path, removes, .. } in effects.filter(|effect| effect.put.is_none()) {
@@ -113,18 +114,19 @@ pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     }
 }
 
-/// The components of which a glance shows the first rows only.
+/// The components of which a bounded probe reads only the first rows.
 fn glanced() -> impl Iterator<Item = Component> {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline)
 }
 
-/// May there be more behind a glance that shows so much?
+/// Returns true if a bounded probe that returned these rows may have been cut short.
 pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
     let count = |component| rows.keys().filter(|path| path.component == component).count();
     glanced().any(|component| count(component) >= GLANCE)
 }
 
-/// A glance cut short says nothing about what lies behind it: keep what all of them reached. True: there may be more behind it.
+/// Truncates the replies to a bounded probe to the range that all of them cover. Returns true if any reply was cut
+/// short.
 pub fn cut_to_common(held: &mut [(NodeId, Held)]) -> bool {
     let mut is_short = false;
     for component in glanced() {

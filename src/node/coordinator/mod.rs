@@ -1,19 +1,21 @@
-//! The life of a request: admitted, routed, gathered, decided, replicated, answered.
+//! The coordinator runs a client request from admission to reply.
 //!
 //! ```text
-//!             not an owner                        enough answers            enough acks
-//!  request ───────────────> Forwarded ──┐   Gathering ─────────> decide ──────────────> answer + receipt
-//!     │                                 │       ^                  │ mutation            ^
-//!     └── an owner, or none is up ──────┴───────┘                  v                     │
-//!                                                           mint, write here ── Replicating
+//!             not an owner                       quorum of replies
+//!  request ──────────────> Forwarded ──┐     ┌─> Reading ──> decide ──┬─> (Deduplicating) ─> reply + receipt
+//!     │                                v     │                 │      └─> build delta ─> Replicating ──┘
+//!     └── an owner, or none is up ──> begin ─┴─> Queued        │               │           │     ^
+//!                                      ^                       │               │           └─────┘
+//!                                      └── restart(reason) ────┴───────────────┘     re-timestamp, relocate,
+//!                                                                                    reset counters
 //! ```
-//! A first `SET` of a plain string needs to know nothing and is minted at once (`gather`: `is_blind`).
-//! A read whose answers may count an increment twice asks who counted it before it is answered (`naming`).
-//! A value that met counts of which this node had not heard is replicated once more, with what takes them out (`counts`).
 //!
-//! What it waits for it waits for as sets of nodes. An owner that is away, or slow, gets a stand-in. Reading, judging and minting for
-//! one key are one turn whenever this node's own copy is enough; otherwise requests that judge the same key queue behind each other.
-//! It trusts the view for who owns what and for nothing else: that somebody is said to be up is only a reason to ask them.
+//! A first attempt of `SET` on a plain string skips the read phase. Other writes that do not depend on the stored value
+//! read only the local replica. Writes that must read other replicas queue behind each other per key.
+//! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
+//!
+//! The coordinator trusts the cluster view for ownership only. A node that the view reports as up may still be
+//! unreachable, so an owner that is down or slow gets a fallback node.
 
 mod counts;
 mod decide;
@@ -60,35 +62,38 @@ use patience::{Patience, SILENT_US};
 use plan::Reach;
 use running::{Beside, Gathering, Running, Stage};
 
-/// How often a write that meets newer stamps is stamped again.
+/// The maximum number of replication rounds that re-timestamp or relocate one write.
 const STAMPS_MAX: u8 = 5;
-/// Forwarded mutations that are known again when they come twice.
+/// The number of recently forwarded writes that a lane remembers, to drop duplicates.
 const TAKEN_MAX: usize = 8192;
-/// An operation id older than this may have been sent on to another coordinator in the meantime, whatever the request says: it lay in
-/// a queue, or came from a node that was paused. Less than the time after which anybody tries again; never more than half of a request's own.
+/// A request whose operation ID is older than this is treated as a retry, even if it claims to be a first attempt: it
+/// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
+/// retry interval. Half of the request's timeout is used if that is less.
 const FRESH_MAX_MS: u64 = 200;
-/// For so long after it came a request that others may try elsewhere is surely waited for, and never for more than a quarter of its time.
-/// With the time before, less than what they wait, unless their clock is ahead.
+/// For this long after a request arrives, its sender certainly still waits and has not retried elsewhere. A quarter of
+/// the request's timeout is used if that is less. Together with the age limit for first attempts, this stays within the
+/// shortest retry interval, unless the sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
 
-/// So often a request that judges begins anew for what came while it asked, lest it never end where others write all the time. Once is not
-/// enough: a node may stand still just then.
+/// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
+/// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
 const LOOKS_AGAIN_MAX: u8 = 3;
 
-/// What is named later than this node's time by no more than this may be counted within its total, and so for as long after its start not.
+/// How far an operation ID's timestamp may be ahead of this node's clock if the increment is to join the node's running
+/// total. For the same time after a start, the node cannot rule out that it has already counted an ID.
 const NAMED_AHEAD_MS: u64 = 1_000;
 
-/// What `entries_max` is for their number, for how much memory they would take.
+/// The memory limit for the entries of a key that one request deletes or replaces; `entries_max` limits their number.
 const ENTRIES_BYTES_MAX: usize = 16 << 20;
-/// Members picked with repetition: a set of one must not become an answer of any size.
+/// The maximum count of a random pick with repetition, so that a one-member set cannot produce a huge reply.
 const PICKS_MAX: u32 = 1_000_000;
 
-/// Who comes this late to the first thing that is due has stood still: its process was stopped, its machine moved or asleep.
+/// A timer that fires this late shows that the node was stalled: its process was stopped, or its machine was suspended.
 const STOOD_STILL_US: u64 = 100_000;
-/// What it has missed has arrived by now, or soon will have; it is read and decrypted within this time.
+/// The time that a node needs after a stall to read and decrypt the messages that arrived during the stall.
 pub const HEARS_US: u64 = 100_000;
 
-/// What the coordinator works with during one turn.
+/// The shard state that the coordinator borrows while it handles one batch of inputs.
 pub struct Desk<'a, 'b> {
     pub now: Now,
     pub view: &'a Arc<View>,
@@ -103,16 +108,16 @@ pub struct Desk<'a, 'b> {
 }
 
 impl Desk<'_, '_> {
-    /// What has ended in a partition.
+    /// Returns the reference time for deciding which values of a partition have expired.
     fn as_of(&mut self, partition: Partition) -> Result<AsOf, StoreError> {
         self.replica.as_of(self.turn, self.now, partition)
     }
 }
 
-/// Who waits for the answer.
+/// The sender of a request, which receives the reply.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
-    /// `sole`: see [`Input::Request`](super::turn::Input::Request).
+    /// A client of this node. `sole` is true if the client never retries the request at another node.
     Door {
         ticket: DoorTicket,
         sole: bool,
@@ -121,28 +126,28 @@ pub enum Origin {
         node: NodeId,
         ticket: Ticket,
     },
-    /// A scan of this lane: what stands at this place of its page?
+    /// A key scan on this lane, which needs the type of the key at index `place` of its page.
     Scan {
         ticket: Ticket,
         place: usize,
     },
 }
 
-/// All requests under way in one lane.
+/// The state of all requests that are in flight on one lane.
 pub struct Coordinator {
     running: BTreeMap<Ticket, Box<Running>>,
     wakes: BTreeSet<(u64, Ticket)>,
-    /// Keys that a judging request holds, and who queues behind it.
+    /// The keys that are locked by a write in its pre-read, each with the queue of requests that wait for the lock.
     busy: BTreeMap<Key, VecDeque<Ticket>>,
     patience: Patience,
     next: Ticket,
     taken: Taken,
-    /// Additions that may not belong where they were put.
+    /// Writes whose TTL generation has not been confirmed by the other owners yet.
     pub leaning: Leaning,
 }
 
-/// Mutations that were forwarded to this node lately. A link delivers each message once, but not every way to lose one has been met:
-/// a copy that comes late would judge anew what has been answered. Bounded.
+/// A bounded set of the writes that were recently forwarded to this node. A link should deliver each message once; this
+/// set makes sure that a duplicate does not run an answered request again.
 #[derive(Default)]
 struct Taken {
     known: BTreeSet<(NodeId, Ticket, OpId)>,
@@ -150,7 +155,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// True the first time.
+    /// Records a forwarded write. Returns false if it is a duplicate.
     fn first(&mut self, from: NodeId, ticket: Ticket, op_id: OpId) -> bool {
         let one = (from, ticket, op_id);
         if !self.known.insert(one) {
@@ -167,7 +172,8 @@ impl Taken {
 }
 
 impl Coordinator {
-    /// Tickets begin at `first`: an answer to an earlier process must not be taken for one to this.
+    /// Creates a coordinator whose tickets start at `first`. Each process must choose a different start, so that a
+    /// reply to an earlier process matches no request of this one.
     pub fn new(first: Ticket) -> Self {
         Self {
             running: BTreeMap::new(),
@@ -188,7 +194,7 @@ impl Coordinator {
         self.wakes.first().map(|(at_us, _)| *at_us)
     }
 
-    /// Takes a request. It is answered in this turn or is under way afterwards.
+    /// Starts a request. The request is either answered in this batch or left in flight.
     pub fn handle_request(&mut self, desk: &mut Desk, origin: Origin, request: Request) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
             && !self.taken.first(node, ticket, op_id)
@@ -207,7 +213,7 @@ impl Coordinator {
             partition,
             forwarded: matches!(origin, Origin::Peer { .. }),
             started_us,
-            // What is under way when a floor is asked for must have ended when it has settled.
+            // Garbage collection assumes that no request lives longer than `settle_us`.
             deadline_us: started_us.saturating_add(request.timeout_us.min(desk.options.settle_us)),
             abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| started_us + remaining_us),
             wake_us: 0,
@@ -239,11 +245,12 @@ impl Coordinator {
             stage: Stage::Starting,
             request,
         });
-        // A full node must not look for earlier tries of all that waits here: it would have the more to do, the less it gets done.
+        // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
+        // overloaded node would search for earlier attempts of every queued request, and fall further behind.
         let fresh_ms = FRESH_MAX_MS.min(running.request.timeout_us / 2_000);
         running.request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
             || running.request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(desk.now.wall_ms) <= fresh_ms);
-        // Once, and not by each node that has a part in it.
+        // Only the node that received the request from the client counts it.
         if matches!(origin, Origin::Door { .. }) {
             desk.stats.add(if running.request.op.is_read() { "reads_total" } else { "writes_total" }, 1);
         }
@@ -299,19 +306,18 @@ impl Coordinator {
         self.finish(desk, running, Err(error))
     }
 
-    // --- time and links
 
-    /// A peer said something, whatever it was.
+    /// Records that a message arrived from a peer, which makes the peer responsive again.
     pub fn heard(&mut self, node: NodeId, now_us: u64) {
         self.patience.heard(node, now_us);
     }
 
-    /// It has not answered in time what it was asked at `asked_us`.
+    /// Records that a peer did not reply in time to a message sent at `asked_us`.
     pub fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
         self.patience.missed(node, asked_us, now_us);
     }
 
-    /// Others are better asked first.
+    /// Returns true if the peer is unresponsive, so that other nodes should be asked first.
     pub fn is_silent(&self, node: NodeId, now_us: u64) -> bool {
         self.patience.is_silent(node, now_us)
     }
@@ -330,18 +336,19 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Nobody waits for these any more.
+    /// Marks these client requests as cancelled, because their clients have disconnected.
     pub fn handle_left(&mut self, tickets: &BTreeSet<DoorTicket>) {
         for running in self.running.values_mut() {
             running.left |= matches!(&running.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
         }
     }
 
-    /// Must be called before the first input of a turn. True: this node has stood still since the first thing that was due.
+    /// Detects a stall of this node and extends the deadlines that the stall consumed. Returns true after a stall. Call
+    /// this before the first input of a batch.
     ///
-    /// That is nobody else's silence: the answers may be there already, and what was not sent is late by its own fault. So that time does
-    /// not count for who waits for this node alone; others have gone elsewhere. Once only, or a node that is always late would never give
-    /// up; and what must have ended when a floor has settled ends then all the same.
+    /// A stall is not the peers' fault: their replies may already be waiting. Only requests whose client cannot retry
+    /// elsewhere get more time. A deadline is extended by at most one stall, so that a node that is always late still
+    /// times out, and never beyond `settle_us`, which garbage collection relies on.
     pub fn stood_still(&mut self, now_us: u64, settle_us: u64) -> bool {
         let Some((since_us, _)) = self.wakes.first().copied() else { return false };
         if now_us < since_us.saturating_add(STOOD_STILL_US) {
@@ -389,7 +396,8 @@ impl Coordinator {
             if let Some(nearer) = nearer {
                 gathering.quorum = nearer;
             }
-            // Who is only slow may hold what those lack that have answered.
+            // An owner that is slow but responsive may hold data that the weak replies lack, so it gets half of the
+            // time.
             let is_silent = |node| self.patience.is_silent(node, desk.now.mono_us);
             let half_us = running.asked_us + running.deadline_us.saturating_sub(running.asked_us) / 2;
             if desk.now.mono_us >= half_us || gathering.expected().all(is_silent) {
@@ -408,7 +416,7 @@ impl Coordinator {
             }
             Stage::Gathering(mut gathering) => {
                 gathering.seeks = false;
-                // The slow one is hedged: everybody else who owns the key is asked as well.
+                // Hedge the slow read: ask all remaining owners too.
                 desk.stats.add("hedges_total", u64::from(!gathering.hedged));
                 gathering.hedged = true;
                 if self.mark_overdue(desk, &mut gathering) {
@@ -419,7 +427,7 @@ impl Coordinator {
                     .owners(running.partition)
                     .any(|node| node != desk.options.me && desk.view.is_up(node) && !gathering.asked.contains(node));
                 if more {
-                    // A new ticket would orphan the answers under way.
+                    // Keep the ticket, so that replies in flight still match.
                     self.hedge(desk, ticket, &running, &mut gathering);
                 }
                 let again_us = if looks_again { desk.now.mono_us + SILENT_US } else { u64::MAX };
@@ -462,7 +470,7 @@ impl Coordinator {
         }
     }
 
-    /// The deadline has come.
+    /// Fails a request whose deadline has passed.
     fn late(&mut self, desk: &mut Desk, ticket: Ticket, mut running: Box<Running>) -> Result<(), StoreError> {
         let mutation = !running.request.op.is_read();
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
@@ -503,7 +511,8 @@ impl Coordinator {
             match std::mem::replace(&mut running.stage, Stage::Starting) {
                 Stage::Forwarded { to, tried } => {
                     running.stage = Stage::Forwarded { to, tried };
-                    // It may have come all the same, and be done as a first try for as long as nobody would try elsewhere.
+                    // The write may have arrived before the link broke. The owner treats it as a first attempt for a
+                    // while, so the retry must wait until that time has passed.
                     let left_us = running.deadline_us.saturating_sub(running.asked_us);
                     let elsewhere_us = running.asked_us + forward::RETRY_US.min(left_us / 4 * 3);
                     let first = running.request.fresh && !running.request.op.is_read();
@@ -525,8 +534,8 @@ impl Coordinator {
                 }
                 Stage::Naming(naming) => self.not_named(desk, ticket, running, naming, node)?,
                 Stage::Replicating(mut replicating) => {
-                    // The owner may hold it or not; a stand-in makes sure.
-                    // Not asked again for somebody else: an answer to the first would be taken for one to the second.
+                    // The node may or may not have stored the write, so a fallback node takes its place. The node is
+                    // not asked again for another owner, because its first reply could be mistaken for the second.
                     replicating.refusers.insert(node);
                     if let Some(place) = replicating.pending.remove(node) {
                         let owner = place.unwrap_or(node);
@@ -551,11 +560,12 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends everything under way with one error: the store failed, or the node stops.
+    /// Fails every request in flight, because the store failed or the node is stopping. `error` receives true if the
+    /// request may have written data.
     pub fn fail_all(&mut self, view: &View, out: &mut Outbox, now: Now, error: impl Fn(bool) -> RequestError) {
         for (_, mut running) in std::mem::take(&mut self.running) {
             let started = matches!(running.stage, Stage::Replicating(_) | Stage::Forwarded { .. });
-            // Who was asked before and kept silent may have done it.
+            // An owner that left a forwarded write unanswered may have applied it.
             let started = started || running.silent.is_some();
             let result = Err(error(started && !running.request.op.is_read()));
             running.receipt.took_us = now.mono_us.saturating_sub(running.started_us);
@@ -566,7 +576,6 @@ impl Coordinator {
         self.busy.clear();
     }
 
-    // --- the table
 
     fn ticket(&mut self) -> Ticket {
         let ticket = self.next;
@@ -585,7 +594,7 @@ impl Coordinator {
         Some(running)
     }
 
-    /// Lets the next request that judges this key begin.
+    /// Releases the request's key lock and starts the requests that wait for the lock.
     fn release_key(&mut self, desk: &mut Desk, running: &mut Running) -> Result<(), StoreError> {
         if !std::mem::take(&mut running.holds_key) {
             return Ok(());
@@ -595,7 +604,7 @@ impl Coordinator {
             let Some(next) = self.unpark(ticket) else { continue };
             let key = next.request.key.clone();
             self.begin(desk, next)?;
-            // It took the key, or was done at once.
+            // The started request either took the lock or has already finished.
             match self.busy.get_mut(&key) {
                 Some(waiting) => {
                     waiting.extend(queue);
@@ -643,10 +652,10 @@ fn owners(view: &View, partition: Partition) -> quorum::Owners {
     view.owners(partition).map(|node| (node, view.zone_of(node))).collect()
 }
 
-/// An operation id is remembered for a while, and refused afterwards: nobody could tell any more whether it was done.
+/// Rejects an operation ID that is outside the deduplication window, because no replica remembers its outcome.
 fn check_op_id(options: &ShardOptions, request: &Request, wall_ms: u64) -> Result<(), RequestError> {
     match request.op_id.filter(|_| request.remember) {
-        // One from far ahead would not be forgotten before its time has come.
+        // An ID from the far future is rejected too; it would be stored until its time came.
         Some(op_id) if op_id.wall_ms().abs_diff(wall_ms) > options.op_id_window_ms => {
             Err(RequestError::OpIdExpired { window_ms: options.op_id_window_ms })
         }
@@ -664,7 +673,8 @@ fn ack(desk: &Desk, node: NodeId, stand_in_for: Option<NodeId>, fsynced: bool) -
     Ack { node, zone: desk.view.zone_of(node), stand_in_for, fsynced }
 }
 
-/// That nothing happened here says nothing of the node that was asked before and kept silent.
+/// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
+/// owner may have applied it.
 fn in_doubt(view: &View, running: &Running, error: RequestError) -> RequestError {
     match running.silent {
         Some(node) if !running.request.op.is_read() && error.outcome() == Outcome::NotApplied => {
@@ -728,8 +738,8 @@ fn refused(desk: &Desk, from: NodeId, refusal: Refusal) -> RequestError {
     }
 }
 
-/// Does it put what must be stamped above all that stands? The deadline that a life is begun with must not: whoever gave it another has
-/// seen it begin.
+/// Returns true if the mutation must be timestamped later than the stored row. The expiry row that starts a new
+/// generation is exempt: any later TTL on that generation was set by a request that saw the generation start.
 fn is_stamped(op: &Op, mutation: &Mutation) -> bool {
     let sets_deadline = matches!(op, Op::SetDeadline { .. } | Op::GetExpire { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {
@@ -738,7 +748,7 @@ fn is_stamped(op: &Op, mutation: &Mutation) -> bool {
     })
 }
 
-/// The stamped effects once more, under new dots and a stamp above.
+/// Rebuilds the timestamped mutations of `delta` with new dots and the allocator's later timestamp.
 fn restamped(op: &Op, delta: &Delta, mint: &mut Mint) -> Vec<Mutation> {
     let stamp = mint.stamp;
     delta
@@ -757,7 +767,7 @@ fn restamped(op: &Op, delta: &Delta, mint: &mut Mint) -> Vec<Mutation> {
                     *held = stamp;
                 }
                 if effect.path.component == Component::Field {
-                    // The field's first round is superseded by name, like any write that was seen.
+                    // The new field entry removes the previous round's entry by dot.
                     effect.removes.push(mutation.dot);
                 }
             }
@@ -766,7 +776,7 @@ fn restamped(op: &Op, delta: &Delta, mint: &mut Mint) -> Vec<Mutation> {
         .collect()
 }
 
-/// Is something of the operation's own kind visible?
+/// Returns true if the key has a live row of the data type that the operation works on.
 fn own_visible(op: &Op, object: &Object, wall_ms: u64) -> bool {
     let Some(own) = plan::own_components(op) else { return true };
     object.rows.iter().any(|(path, row)| own.contains(&path.component) && object.path_is_visible(path, row, wall_ms))
@@ -785,7 +795,8 @@ fn largest_value(op: &Op) -> u64 {
     size as u64
 }
 
-/// Would it, when it is put once more, be too large for a message though no single value is?
+/// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for a
+/// second round, which may repeat every entry.
 fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
     let entries = delta.mutations.iter().map(|mutation| mutation.effects.len()).sum::<usize>();
     entries > 1 && delta.bytes() > message_bytes_max / 2
@@ -802,7 +813,7 @@ fn largest_payload(delta: &Delta) -> u64 {
     effects.map(|effect| size(&effect.put)).max().unwrap_or(0) as u64
 }
 
-/// The first dot of a delta names the whole of it in logs.
+/// Returns the first dot of a delta, which identifies the delta in logs.
 pub fn first_dot(delta: &Delta) -> Option<Dot> {
     delta.mutations.first().map(|mutation| mutation.dot)
 }

@@ -1,5 +1,4 @@
-//! Moving over: what a coordinator that had missed a deadline or a deletion has put is put once more where it belongs, and taken away
-//! from where it was.
+//! Relocates a write to the right TTL generation after its coordinator missed a TTL change or a deletion.
 
 use std::collections::BTreeSet;
 
@@ -15,19 +14,21 @@ use crate::data::row::{Deadline, Put, Row};
 use crate::node::replica::Mint;
 use crate::wire::message::{BESIDE_MAX, Strays};
 
-/// Where something is to be put once more.
+/// A decision to relocate a write, with the generation to move it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
     pub joins: Joins,
-    /// What it was put in has ended.
+    /// True if the write's current generation has expired.
     pub ended: bool,
-    /// Or is going to, as far as is known here or there.
+    /// True if the write's current generation has a TTL, or may have one that only the reporting owner knows.
     pub ends: bool,
 }
 
-/// Where does what an owner told of belong? `None`: it is right where it is, or that owner knows less. `here`: all of the key at the
-/// coordinator, as far as it was looked at. `knows`: the dots that it has seen, or knows to be removed. `leans`: is it not known yet whether
-/// what was put by that dot belongs where it is?
+/// Decides from an owner's placement report whether `delta` must be relocated. Returns `None` if the write is in the
+/// right generation, or if the owner knows less than the coordinator.
+///
+/// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has seen or pre-removed
+/// a dot, and `leans` whether a dot belongs to a provisional write.
 pub fn strayed(
     strays: &Strays,
     delta: &Delta,
@@ -38,7 +39,7 @@ pub fn strayed(
 ) -> Option<Move> {
     let life = delta.life()?;
     let unknown = strays.news.is_some();
-    // The deadline may have come to be known since, or be older than what is known here.
+    // The coordinator may have received the reported TTL, or a newer one, in the meantime.
     let ended = match here.rows.get(&Path::deadline(life)) {
         Some(Row::Deadline(held)) if strays.news.is_some_and(|stamp| stamp <= held.stamp) => {
             held.at_ms.is_some_and(|at_ms| at_ms <= wall_ms)
@@ -51,29 +52,29 @@ pub fn strayed(
     let is_gone = |entry: &Entry| {
         let mut stand = stands_beside.visible_entries(wall_ms);
         let stands = stand.any(|held| entry.is_in(&held));
-        // A floor takes away what has not come yet as well.
+        // A counter's reset baseline also removes increments that have not arrived yet.
         let floored = match here.rows.get(&entry.path) {
             Some(Row::Counter { floor: Some(floor), .. }) => floor.upto >= entry.dot.counter,
             _ => false,
         };
         (floored || knows(entry.dot) && !stands) && !replaced().any(|dot| dot == entry.dot)
     };
-    // Those that lean on what their coordinator did not know to be gone stand for nothing.
+    // If the coordinator missed a deletion, its provisional writes are no evidence that the generation is live.
     let beside = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref());
     let leans = |dot: Dot| (strays.gone || unknown && beside.is_none()) && leans(dot);
     let ends = ended || unknown || here.deadline_of(life, None).is_some();
     if let Some(entry) = strays.beside.iter().find(|entry| !is_gone(entry) && !leans(entry.dot)) {
-        // A count ends with its value, whenever it was put.
+        // An increment always expires with the string value that it adds to.
         let valued = delta.counts_a_string() && entry.path.component == Component::Register;
         let missed = ended || unknown || strays.gone || valued || !knows(entry.dot);
         let ends_ms = |life| here.deadline_of(life, None);
         let apart = strays.apart || ends_ms(life) != ends_ms(entry.life);
         return (missed && apart && life != entry.life).then_some(Move { joins: Joins::Life(entry.life), ended, ends });
     }
-    // What its coordinator has put since says nothing of what was there before.
+    // The coordinator's later writes are no evidence about the state before this write.
     let last = delta.mutations.last().map(|mutation| mutation.dot);
     let since = |dot: Dot| last.is_some_and(|last| dot.incarnation == last.incarnation && dot.counter > last.counter);
-    // What was put once more a moment ago may have begun another life, of which the owner did not know yet.
+    // A recent relocation may have started a generation that the owner has not seen yet.
     let joins = || {
         let news = stands_beside.visible_entries(wall_ms).filter(|entry| !strays.seen.contains(entry.dot));
         let lives = news.map(|entry| entry.life).filter(|other| *other != life);
@@ -82,7 +83,7 @@ pub fn strayed(
     if ended {
         return Some(Move { joins: joins(), ended, ends });
     }
-    // What was seen by whoever joined it, and what the delta has taken the place of.
+    // The witnesses are the entries that showed the generation to be live, and those that the delta replaced.
     let own = |dot: Dot| delta.mutations.iter().any(|mutation| mutation.dot == dot);
     let known = stands_beside.visible_entries(wall_ms).filter(|entry| entry.life == life).map(|entry| entry.dot);
     let known = known.filter(|dot| !own(*dot) && !since(*dot));
@@ -90,21 +91,21 @@ pub fn strayed(
         Some(Put::Tally { run, .. }) => Some(Dot { counter: run + 1, ..dot }).filter(|first| *first != dot),
         _ => None,
     });
-    // A value stands for itself.
+    // A string value needs no witness.
     let alone = effects().any(|(_, effect)| matches!(effect.put, Some(Put::Register { .. })));
     let gone = beside.map(|entry| entry.dot).filter(|_| strays.gone);
     let mut witnesses =
         known.chain(replaced()).chain(counted).filter(|dot| !alone && Some(*dot) != gone && !leans(*dot)).peekable();
     let missed = match witnesses.peek() {
         None => unknown || strays.gone,
-        // It sees more than it told of.
+        // The owner's report is truncated, so a witness may be live there without being listed.
         Some(_) if strays.beside.len() >= BESIDE_MAX && !strays.beside.iter().any(|entry| leans(entry.dot)) => false,
         Some(_) => witnesses.all(|dot| strays.seen.contains(dot)),
     };
     missed.then(|| Move { joins: if alone { Joins::New } else { joins() }, ended, ends })
 }
 
-/// Does it put something without asking first what a read level of owners hold, so that its coordinator may not know what it stands beside?
+/// Returns true if the operation writes without a pre-read, so that it may join the wrong TTL generation.
 pub fn may_stray(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
@@ -114,7 +115,8 @@ pub fn may_stray(op: &Op) -> bool {
     }
 }
 
-/// Has what it counted been counted on here since? Then nothing tells any more whether the total holds it, once that is taken back.
+/// Returns true if this node has added later increments to the running total that contains `delta`. After a relocation,
+/// that total would no longer show whether it contains the increment.
 pub fn is_counted_on(delta: &Delta, here: &Object) -> bool {
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     effects().any(|(dot, effect)| {
@@ -126,7 +128,8 @@ pub fn is_counted_on(delta: &Delta, here: &Object) -> bool {
     })
 }
 
-/// By which mutation the total was last added to that a count was added to. `here`: the rows before it was.
+/// If `delta` adds to a running total, returns the dot counter of that total's previous increment. `here` holds the
+/// rows before `delta`.
 pub fn stands_on(delta: &Delta, here: &Object) -> Option<u64> {
     let mut effects = delta.mutations.iter().flat_map(|one| &one.effects);
     let counted = effects.find(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))?;
@@ -136,10 +139,13 @@ pub fn stands_on(delta: &Delta, here: &Object) -> Option<u64> {
     }
 }
 
-/// Puts once more, in the life that it should have joined, what a delta has put elsewhere, and takes it away from there: by name, a count
-/// by just what it added. What has been removed since, or replaced, is left so. `object`: what stands here of its scope, the delta's own
-/// among it. `ended`: the life that it was put in has, whatever is known of that in `facts`; nothing of it counts for the answer. Nothing is
-/// returned when nothing of it stands. What took the place of something is not put any more by the delta itself.
+/// Builds the mutations that remove a write from its TTL generation and repeat it in the generation `facts.joins`, with
+/// the new reply. Returns `None` if no part of the write is live any more.
+///
+/// Entries are removed by dot, and an increment by subtracting its amount. Entries that were removed or replaced since
+/// are not repeated. The function strips the misplaced entries from `delta`, which keeps only its removals.
+/// `facts.object` includes the rows of `delta`. If `ended` is true, the old generation has expired and does not count
+/// toward the reply.
 pub fn moved(
     op: &Op,
     facts: &Facts,
@@ -178,10 +184,10 @@ pub fn moved(
     };
     let mut others = delta.left_out(rows.clone()).collect::<Vec<_>>();
     if matches!(op, Op::Set { .. }) {
-        // What it replaces it has replaced.
+        // The first round has already removed the old value.
         others.retain(|(path, _)| path.component == Component::Deadline);
     }
-    // By the last dot of an operation it is known whether it counts: what counts comes last. One dot each, as with all that is taken away.
+    // An operation's last dot shows whether the operation is an increment, so the removals come first, one dot each.
     let (mut list, mut again) = (Vec::new(), Vec::new());
     for (dot, Effect { path, put, .. }) in standing {
         let back = match put {
@@ -191,13 +197,13 @@ pub fn moved(
             }
             Some(Put::Sibling { .. }) => Some(Effect { path, removes: vec![dot], put: None }),
             Some(Put::Tally { .. }) => match (rows.get(&path), &op) {
-                // It counts nothing else.
+                // The running total contains only this increment.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.dot == dot && held.holds_only(dot.counter) =>
                 {
                     floor(&path, row)
                 }
-                // What else it counted has been taken back before.
+                // The total's other increments have already been relocated.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.added == dot.counter && delta.basis.as_ref().is_some_and(|basis| basis.added.is_none()) =>
                 {
@@ -208,7 +214,7 @@ pub fn moved(
                     Op::Increment { by, .. } | Op::HashIncrement { by, .. },
                 ) => {
                     let total = held.total.saturating_sub(*by);
-                    // It stood on what was added before, if nothing has been since.
+                    // If no increment has followed, the previous increment is again the last one.
                     let before =
                         delta.basis.as_ref().and_then(|basis| basis.added).filter(|_| held.added == dot.counter);
                     let put = Put::Tally { run: held.run, total, added: Some(before.unwrap_or(held.added)) };

@@ -1,10 +1,12 @@
-//! Naming: an increment that was tried twice may stand in one owner's answer under its operation id and in another's within a total, until
-//! they have heard of each other. Who merges the two asks the owners that do not hold the former whether they know the operation by the
-//! latter, so that what is read was counted once.
+//! Keeps a read from counting a retried increment twice.
 //!
-//! Nobody is asked for an answer of one: its owner has said what it knows by itself (`Replica::settle`). A total may contain increments that
-//! nobody has heard of but who counted them, so who has not been asked, does not answer, or may have forgotten ([`RECENT_US`]) leaves a
-//! doubt, which the receipt tells.
+//! An increment that two coordinators applied can appear twice in a merged read: in one owner's running total, and in
+//! another owner's row under its operation ID. The coordinator asks the owners without that row whether one of their
+//! totals contains the operation.
+//!
+//! A read from a single replica asks no other owner. Only the owner that made a total knows its increments, so the
+//! receipt counts an increment as `doubted` if an owner was not asked, did not reply, or may have forgotten the ID
+//! ([`RECENT_US`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,21 +24,21 @@ use super::merge::Held;
 use super::running::{Running, Stage};
 use super::{Coordinator, Desk};
 
-/// Operations that are asked about for one answer, at most.
+/// The maximum number of operation IDs that one read asks an owner about.
 const OPERATIONS_MAX: usize = 4_096;
 
-/// A merged answer that may count an increment twice.
+/// The state of a read that may count retried increments twice, while the owners are asked about them.
 pub(super) struct Naming {
     object: Object,
     owner: bool,
     doubts: BTreeMap<OpId, Path>,
     awaited: BTreeMap<NodeId, Vec<OpId>>,
-    /// Some owner has not told of these.
+    /// The operations about which at least one owner has not reported.
     unheard: BTreeSet<OpId>,
 }
 
 impl Coordinator {
-    /// Answers a read, once nobody is left to ask whether something is counted twice in it.
+    /// Answers a read, after asking the owners about any increment that the merged rows may count twice.
     pub(super) fn name(
         &mut self,
         desk: &mut Desk,
@@ -76,7 +78,8 @@ impl Coordinator {
         let mut naming = Box::new(Naming { object, owner, doubts, awaited: BTreeMap::new(), unheard });
         for node in desk.view.owners(partition).filter(|node| *node != desk.options.me) {
             let seen = match desk.exchange.seen_by(node, partition).filter(|_| owner) {
-                // What it said of an increment when that came to it is told by a mutation like any other.
+                // An owner records a duplicate as an ordinary mutation, so this node knows of it once it has all of
+                // that owner's dots.
                 Some(theirs) => desk.replica.state(desk.turn, partition)?.seen.covers(theirs).then_some(theirs),
                 None => None,
             };
@@ -91,7 +94,7 @@ impl Coordinator {
                 continue;
             }
             naming.unheard.extend(unknown.drain(unknown.len().min(OPERATIONS_MAX)..));
-            // Who does not know of these may have forgotten.
+            // An owner may have forgotten these IDs, so a negative reply proves nothing.
             naming.unheard.extend(unknown.iter().filter(|op_id| is_old(op_id)));
             if !unknown.is_empty() {
                 naming.awaited.insert(node, unknown);
@@ -105,7 +108,7 @@ impl Coordinator {
         for (node, op_ids) in naming.awaited.clone() {
             self.send(desk, node, partition, Body::AskTallied { ticket, op_ids });
         }
-        // Who is slow is waited for, but for who turns out to be away: it is level again that is slow, and few reads meet it.
+        // Wait for slow owners too. Duplicates exist only until the owners converge, so few reads pay for this.
         let left_us = running.deadline_us.saturating_sub(desk.now.mono_us);
         running.asked_us = desk.now.mono_us;
         running.wake_us = desk.now.mono_us + left_us / 2;
@@ -141,7 +144,7 @@ impl Coordinator {
         }
     }
 
-    /// One that is waited for refused, or the link to it broke.
+    /// Stops waiting for an owner that refused the query or whose link broke.
     pub(super) fn not_named(
         &mut self,
         desk: &mut Desk,
@@ -169,7 +172,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Answers with what is known by now.
+    /// Answers the read with the duplicates found so far, and counts the unresolved ones in the receipt.
     pub(super) fn named(
         &mut self,
         desk: &mut Desk,

@@ -1,22 +1,22 @@
-//! Patience: after what time a peer counts as slow, and who has been silent for so long that nobody waits for it any more.
+//! Tracks each peer's latency and responsiveness, to decide when to hedge and which nodes to ask first.
 //!
-//! SWIM takes seconds to say that a member is down, and until then it is asked like any other. A coordinator that waited for it with every
-//! request would do so a hundred times; here it learns from the first, and once in a while from another. Whoever is silent is still sent
-//! what concerns it, and its first word of any kind ends it. These are reasons to ask somebody else first, never to hold anything for true.
+//! The failure detector needs seconds to declare a node down. This module lets a coordinator learn from the first
+//! missed reply, so that later requests do not all wait for the same node. An unresponsive peer still receives its
+//! writes, and any message from it makes it responsive again. Only the choice of nodes depends on this state.
 
 use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
 
-/// A hedge is never sent sooner than this, nor later.
+/// The lower and upper bound of the hedge delay.
 const HEDGE_MIN_US: u64 = 2_000;
 const HEDGE_MAX_US: u64 = 100_000;
-/// Of a peer that has answered nothing yet.
+/// The assumed 99th-percentile latency of a peer that has not replied yet.
 const HIGH_FIRST_US: u64 = 20_000;
-/// Nothing heard for this long since a question that was not answered in time: silent.
+/// A peer is unresponsive if it has sent nothing for this long since a request that it missed.
 pub(super) const SILENT_US: u64 = 50_000;
-/// After this long without another miss it is waited for again: a single answer that was lost must not cost a peer its trust for good
-/// where there is little to say.
+/// A peer counts as responsive again this long after its last miss, so that one lost reply on a quiet link does not
+/// exclude the peer forever.
 const SILENT_LAPSE_US: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -25,24 +25,25 @@ pub(super) struct Patience {
 }
 
 struct Peer {
-    /// Its recent 99th percentile, by stochastic approximation: up by much when exceeded, down by little when not.
+    /// An estimate of the recent 99th-percentile latency: it rises in large steps when exceeded, and otherwise falls in
+    /// small ones.
     high_us: u64,
     heard_us: u64,
-    /// When it was asked what it has not answered, if nothing has been heard of it since.
+    /// The send time of the oldest missed request, if no message has arrived from the peer since.
     owes_since_us: Option<u64>,
-    /// When it was last found to owe something.
+    /// The time of the peer's most recent miss.
     missed_us: u64,
 }
 
 impl Patience {
-    /// It said something.
+    /// Records that a message of any kind arrived from the peer.
     pub(super) fn heard(&mut self, node: NodeId, now_us: u64) {
         let peer = self.peer(node);
         peer.heard_us = now_us;
         peer.owes_since_us = None;
     }
 
-    /// It answered a question.
+    /// Updates the peer's latency estimate with a reply that took `took_us`.
     pub(super) fn answered(&mut self, node: NodeId, took_us: u64) {
         let peer = self.peer(node);
         let step = (peer.high_us / 64).max(10);
@@ -53,7 +54,7 @@ impl Patience {
         }
     }
 
-    /// It has not answered in time what it was asked at `asked_us`.
+    /// Records that the peer did not reply in time to a message sent at `asked_us`.
     pub(super) fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
         let peer = self.peer(node);
         if peer.heard_us <= asked_us {
@@ -74,7 +75,7 @@ impl Patience {
         self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)
     }
 
-    /// After what time somebody of these is slow.
+    /// Returns how long to wait for the `asked` peers before a read is also sent to other owners.
     pub(super) fn hedge_us(&self, asked: impl IntoIterator<Item = NodeId>) -> u64 {
         let high_us = |node| self.peers.get(&node).map_or(HIGH_FIRST_US, |peer| peer.high_us);
         asked.into_iter().map(high_us).max().unwrap_or(HEDGE_MAX_US).clamp(HEDGE_MIN_US, HEDGE_MAX_US)

@@ -1,4 +1,4 @@
-//! When is a level met? Counting acknowledgements by kind: sets of nodes, never numbers.
+//! Decides whether a set of acknowledgements satisfies a consistency level.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,25 @@ use crate::data::id::NodeId;
 
 use super::few::NodeMap;
 
-/// Owners of a partition and their zones.
+/// The owners of a partition, each with its zone.
 pub type Owners = SmallVec<[(NodeId, u16); 4]>;
 
-/// Owners, each with the node that stands in for it.
+/// Pairs of an owner and the fallback node that replaces it.
 pub type StandIns = SmallVec<[(NodeId, NodeId); 4]>;
 
-/// What a request needs of the owners of its partition.
+/// The acknowledgements that a request needs from the replicas of its partition.
 #[derive(Clone, Debug)]
 pub struct Quorum {
     level: Level,
     durable: Option<Level>,
     zones: u8,
     owners_only: bool,
-    /// Owner and its zone.
     owners: Owners,
     my_zone: u16,
 }
 
 impl Quorum {
-    /// `my_zone`: that of the node which took the request, here and below.
+    /// The quorum for the read level. `my_zone` is the zone of the node that received the request from the client.
     pub fn read(consistency: &Consistency, owners: Owners, my_zone: u16) -> Self {
         Self { level: consistency.read, durable: None, zones: 1, owners_only: consistency.owners_only, owners, my_zone }
     }
@@ -54,7 +53,7 @@ impl Quorum {
         self.owners.len()
     }
 
-    /// How many distinct nodes must answer, zones aside.
+    /// The number of distinct nodes that must reply, ignoring the `zones` requirement.
     pub fn needed(&self) -> u8 {
         self.needed_at(self.level)
     }
@@ -64,12 +63,13 @@ impl Quorum {
         match level {
             Level::LocalQuorum => majority(self.in_zone(self.local_zone())),
             Level::EachQuorum => self.each_zone().values().map(|owners| majority(*owners)).sum(),
-            // A cluster smaller than the level asks for can still be used whole.
+            // A level above the replica count means all replicas.
             level => level.needed(count).min(count.max(1)),
         }
     }
 
-    /// How many owners hold at least what was written at this level, whoever coordinated it: with `LocalQuorum` that is up to his zone.
+    /// The smallest number of owners that hold a write acknowledged at this level. For `LocalQuorum` that is the
+    /// smallest majority of any zone.
     pub fn least(&self) -> u8 {
         match self.level {
             Level::LocalQuorum => self.each_zone().into_values().map(majority).min().unwrap_or(1),
@@ -77,7 +77,7 @@ impl Quorum {
         }
     }
 
-    /// Do these answers meet it?
+    /// Returns true if the acknowledgements satisfy the level and the zone and durability requirements.
     pub fn met(&self, acks: &NodeMap<Ack>) -> bool {
         let any = self.level == Level::Any || !self.owners_only;
         let counted = || acks.values().filter(|ack| ack.stand_in_for.is_none() || any);
@@ -87,7 +87,7 @@ impl Quorum {
     }
 
     fn is_met_by<'a>(&self, level: Level, acks: impl Iterator<Item = &'a Ack> + Clone) -> bool {
-        // One owner's place is filled once, by itself or by its stand-in; one node fills one place.
+        // Each owner's place counts once, whether the owner or a fallback node fills it. A node fills one place.
         let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
         let filled = |zone: u16, from_anywhere: bool| {
             let fills = |ack: &Ack, owner| place(ack) == owner && (from_anywhere || ack.zone == zone);
@@ -99,7 +99,7 @@ impl Quorum {
                 let zone = self.local_zone();
                 filled(zone, true) >= majority(self.in_zone(zone))
             }
-            // Each zone is to have it, so a stand-in elsewhere does not count.
+            // Every zone needs its own copies, so a fallback node in another zone does not count.
             Level::EachQuorum => {
                 let mut zones = self.each_zone().into_iter();
                 zones.all(|(zone, owners)| filled(zone, false) >= majority(owners))
@@ -108,8 +108,9 @@ impl Quorum {
         }
     }
 
-    /// Who of those that are `free`, each with its zone, stands in for which of the owners that are away. First each has somebody in its own
-    /// zone, which levels may ask for; who is left then stands in for anybody, near owners first.
+    /// Assigns fallback nodes from `free` (nodes with their zones) to the owners for which `is_away` is true. Each
+    /// owner first gets a node in its own zone, because zone levels may need that. The remaining nodes then serve the
+    /// remaining owners, local owners first.
     pub fn stand_ins(
         &self,
         is_away: impl Fn(NodeId) -> bool,
@@ -132,13 +133,13 @@ impl Quorum {
         pairs
     }
 
-    /// Can the level do without this owner, which is in another zone?
+    /// Returns true if the level is `LocalQuorum` and `node` is not an owner in the local zone.
     pub fn is_far(&self, node: NodeId) -> bool {
         self.level == Level::LocalQuorum && !self.owners.contains(&(node, self.local_zone()))
     }
 
     fn local_zone(&self) -> u16 {
-        // A coordinator in a zone without owners: the first owner's zone is the nearest there is.
+        // If the client's zone has no owner, the first owner's zone counts as local.
         if self.in_zone(self.my_zone) > 0 { self.my_zone } else { self.owners.first().map_or(0, |owner| owner.1) }
     }
 
@@ -155,7 +156,7 @@ impl Quorum {
     }
 }
 
-/// How many different values there are of something of which there is only a handful.
+/// Counts the distinct values of `of` among a few acknowledgements, without allocating.
 fn distinct<'a, T: PartialEq>(acks: impl Iterator<Item = &'a Ack> + Clone, of: impl Fn(&Ack) -> T) -> usize {
     let first = |(at, ack): &(usize, &Ack)| !acks.clone().take(*at).any(|other| of(other) == of(ack));
     acks.clone().enumerate().filter(first).count()
@@ -186,7 +187,7 @@ mod tests {
         Consistency { write: level, ..Consistency::default() }
     }
 
-    /// Found by reading: a look in a zone of two of three owners was taken to meet what the third alone had acknowledged.
+    /// A read of one zone's two owners does not intersect a write that only the other zone's single owner acknowledged.
     #[test]
     fn a_local_quorum_may_have_been_that_of_another_zone() {
         let least = |level, zone| Quorum::write(&write(level), owners(), zone).least();
@@ -228,7 +229,6 @@ mod tests {
         assert!(each.met(&acks(&[(1, None, 0, false), (2, None, 0, false), (3, None, 1, false)])));
     }
 
-    /// Found by reading: a stand-in in one zone was taken for the copy in another that was lost.
     #[test]
     fn each_zone_has_a_copy_of_its_own() {
         let each = Quorum::write(&write(Level::EachQuorum), owners(), 0);
@@ -239,7 +239,6 @@ mod tests {
         assert!(local.met(&acks(&[near[0], (9, Some(2), 1, false)])), "it says whom to wait for, not where copies are");
     }
 
-    /// Found by reading: zones did not matter for fsyncs.
     #[test]
     fn fsyncs_are_asked_for_by_zone() {
         let durable = |write, durable, zone| {
@@ -252,7 +251,6 @@ mod tests {
         assert!(local.met(&acks(&[(3, None, 1, true)])), "it is the only one there");
     }
 
-    /// Found by reading: they were handed out in order, and levels refused that could be met.
     #[test]
     fn owners_have_stand_ins_of_their_own_zone_first() {
         let quorum = |zone| Quorum::write(&write(Level::LocalQuorum), owners(), zone);

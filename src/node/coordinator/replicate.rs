@@ -1,4 +1,4 @@
-//! Replicating: owners and stand-ins are asked to keep it, and their acknowledgements counted.
+//! The write phase: sends a write to the owners and fallback nodes, and counts their acknowledgements.
 
 use std::sync::Arc;
 
@@ -22,11 +22,12 @@ use super::{
     Coordinator, Desk, STAMPS_MAX, ack, is_stamped, is_too_large, owners, rebuild, refused, restamped, timeout,
 };
 
-/// For so long an owner that has not acknowledged is waited for beyond the level, where it might tell what it had counted. Less than
-/// [`AWAITED_US`](super::AWAITED_US).
+/// How long the coordinator waits beyond the quorum for an owner whose acknowledgement could change the write. This is
+/// less than [`AWAITED_US`](super::AWAITED_US), so a further round is still allowed afterwards.
 const HEARS_OUT_US: u64 = 25_000;
 
-/// Who stands in for the owners that are away. This node is there; where it is no owner it keeps the write whoever else does, so it comes first.
+/// Pairs each owner that is down with a fallback node. A coordinator that is not an owner comes first, because it
+/// stores the write in any case.
 fn stand_ins_with(desk: &Desk, partition: Partition, quorum: &Quorum) -> StandIns {
     let me = desk.options.me;
     let is_away = |node| node != me && !desk.view.is_up(node);
@@ -50,13 +51,13 @@ fn hint_for(desk: &Desk, running: &Running, replicating: &Replicating) -> Option
 }
 
 impl Coordinator {
-    /// Could the write's level be met by those who are up? Asked before anything is written.
+    /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
     pub(super) fn reach(&self, desk: &Desk, running: &Running) -> Result<(), RequestError> {
         let partition = running.partition;
         let me = desk.options.me;
         let consistency = &running.request.consistency;
         let is_there = |owner: NodeId| owner == me || desk.view.is_up(owner);
-        // All owners meet every level that asks for nothing but acknowledgements.
+        // All owners together satisfy any level, unless the request also asks for zones or fsyncs.
         let asks_more = consistency.zones > 1 || consistency.durable.is_some();
         if !asks_more && desk.view.owners(partition).all(is_there) {
             return Ok(());
@@ -117,7 +118,7 @@ impl Coordinator {
             sync,
             hears_until_us: None,
         });
-        // Who keeps nothing of it acknowledges nothing.
+        // The coordinator counts itself only if it stored the write.
         let stands = matches!(&replicating.payload, Payload::Standing(Standing { note: None, .. }));
         let keeps = if owner { !running.abstains } else { !stands };
         if keeps && owner {
@@ -126,7 +127,8 @@ impl Coordinator {
             let mut stand_ins = stand_ins_with(desk, partition, &replicating.quorum).into_iter();
             let my_place = stand_ins.find(|(_, node)| *node == me).map(|(owner, _)| owner);
             replicating.stood_in.extend(my_place);
-            // It keeps it for every owner, so it counts for one also where others are to stand in for all that are away.
+            // The coordinator keeps a hint for every owner, so it counts for one even if other fallback nodes were
+            // chosen.
             let counts = |owner: &NodeId| !desk.view.is_up(*owner) || consistency.write == Level::Any;
             let place = my_place.or_else(|| desk.view.owners(partition).find(counts));
             replicating.acks.extend(place.map(|owner| (me, ack(desk, me, Some(owner), sync))));
@@ -249,7 +251,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Who is silent already is not waited for first, where the level cannot do without it.
+    /// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
     fn stand_in_for_silent(
         &mut self,
         desk: &mut Desk,
@@ -330,7 +332,7 @@ impl Coordinator {
                 running.counts.hear(counted);
             }
         }
-        // What is newer may be what the caller wrote next: put once more, this would come above it.
+        // The newer write may be the client's next one. Relocating this write would give it a later timestamp.
         let overwritten = matches!(&result, Ok(Kept { newer: Some(_), .. })) && running.may_have_gone_on(desk);
         if !overwritten
             && let Ok(Kept { strays: Some(strays), .. }) | Err(Refusal::Ended(strays)) = &result
@@ -356,10 +358,10 @@ impl Coordinator {
             Ok(Kept { newer: Some(stamp), .. })
                 if replicating.stamps < STAMPS_MAX
                     && !running.looks
-                    // It takes what it tells: whoever wrote meanwhile comes after it.
+                    // `GETDEL` removes only the value that it returns; a newer write comes after it.
                     && !matches!(running.request.op, Op::GetDelete)
                     && desk.options.planted != Planted::NotStampedAgain
-                    // Its level is met, and it only hears who else has something to tell: it need not fail for that.
+                    // If the quorum is already met, a late report of a newer write must not fail the request.
                     && (replicating.hears_until_us.is_none() || running.is_waited_for(desk))
                     && replicating.payload.is_stamped(&running.request.op) =>
             {
@@ -399,7 +401,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// A replica held a newer write that this one did not know: the later request must win, so it is stamped above it.
+    /// Repeats the write with a timestamp later than `above`, the timestamp of a write that a replica reported. This
+    /// request began after that write, so it must win.
     pub(super) fn stamp_again(
         &mut self,
         desk: &mut Desk,
@@ -415,11 +418,11 @@ impl Coordinator {
             restamped(&running.request.op, &delta, mint)
         })?;
         if !self.keep_here(desk, &running, &again, owner)? {
-            // Round one has been sent.
+            // The first round was already sent, so the outcome is unknown.
             let error = timeout(desk, &running, replicating.quorum.needed(), &replicating.acks, true);
             return self.finish(desk, running, Err(error));
         }
-        // Round two carries what was stamped; what was not has been sent and need not be again, but its acks went with round one.
+        // The new round also repeats the mutations without timestamps, because acknowledgements are counted per round.
         let mut whole = Arc::unwrap_or_clone(delta);
         whole.mutations.retain(|mutation| !is_stamped(&running.request.op, mutation));
         whole.mutations.extend(again.mutations);
@@ -427,7 +430,8 @@ impl Coordinator {
         self.replicate(desk, running, Payload::Delta(Arc::new(whole)), replicating.reply, replicating.stamps + 1)
     }
 
-    /// Enough owners keep it. What they had counted before the value came goes first: whoever is answered has set it to just that.
+    /// Continues a write whose quorum is met. Before the reply, a further round removes any increments that the owners
+    /// held when the new value arrived, so that the client reads exactly the value that it set.
     pub(super) fn acknowledged(
         &mut self,
         desk: &mut Desk,
@@ -437,7 +441,7 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let owner = desk.view.is_owner(running.partition, desk.options.me);
         match &replicating.payload {
-            // It has looked at what it had counted itself when it put the value, and has counted on since.
+            // This node's own increments were reset when the delta was built; any increments since then must stay.
             Payload::Delta(_) if owner && !running.counts.is_empty() => {
                 running.counts.hear(Counted::nothing(desk.replica.incarnation));
             }
@@ -448,7 +452,7 @@ impl Coordinator {
             }
             _ => {}
         }
-        // Stand-ins have nothing to tell. An owner may know of something newer, of counts, or that what was put belongs elsewhere.
+        // Fallback nodes report nothing. A remaining owner may report a newer write, increments, or a misplaced write.
         let stood_in = matches!(replicating.payload, Payload::Delta(_))
             && replicating.acks.values().any(|ack| ack.stand_in_for.is_some());
         let again = replicating.stamps > 0;
@@ -463,7 +467,8 @@ impl Coordinator {
                 return Ok(());
             }
         }
-        // An owner that has kept silent may know of a deadline that the others do not.
+        // An owner that has not replied may know of a TTL on the shared generation, so the value gets its own
+        // generation.
         if stood_in
             && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_life())
             && matches!(running.request.op, Op::Set { .. })
@@ -504,18 +509,19 @@ impl Coordinator {
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         whole.basis = None;
-        // The value stands where it came first: what is newer has come after it.
+        // The value keeps its timestamp: any newer write came after it.
         self.replicate(desk, running, Payload::Delta(Arc::new(whole)), replicating.reply, STAMPS_MAX)
     }
 
-    /// The value is kept, and beside it counts from before it. Its caller may have been answered by another node and have counted on, so they
-    /// are not taken out any more.
+    /// Fails a write whose value is stored but whose earlier increments can no longer be removed safely: the client may
+    /// have been answered by another node and have incremented again.
     fn not_reset(&mut self, desk: &mut Desk, running: Box<Running>) -> Result<(), StoreError> {
         let missing = vec!["the removal of what had been counted there before".to_string()];
         self.finish(desk, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }))
     }
 
-    /// Does what was put belong elsewhere, as an owner thinks?
+    /// Evaluates an owner's placement report. Returns the relocation to make, if the write is in the wrong TTL
+    /// generation.
     fn strayed(
         &self,
         desk: &mut Desk,
@@ -539,8 +545,8 @@ impl Coordinator {
         Ok(moving::strayed(strays, delta, &here, knows, leans, wall_ms))
     }
 
-    /// A replica knows of a deadline, or of a new beginning, that this one did not: what was put, as far as it still stands, is put once
-    /// more where it belongs.
+    /// Relocates the live part of a write to the right TTL generation, after an owner reported a TTL or a deletion that
+    /// this node had missed.
     fn move_over(
         &mut self,
         desk: &mut Desk,
@@ -557,7 +563,8 @@ impl Coordinator {
         let rows = desk.replica.read(desk.turn, &request.key, &plan::scope(&request.op, Reach::Whole))?;
         let mut object = Object::new(rows);
         object.end_by(desk.as_of(running.partition)?);
-        // Where it is going to end it must not stay: for as long as that lasts it may then be missing in the sum, and not for ever.
+        // Relocating an increment that later increments build on can hide it from the sum for a while. That is
+        // acceptable only if the increment would otherwise expire.
         if !ends && running.may_have_gone_on(desk) && moving::is_counted_on(delta, &object) {
             return Ok(Moved::TooLate);
         }
@@ -603,7 +610,7 @@ impl Coordinator {
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         *delta = Arc::new(whole);
-        // A context must name what stands, and nothing is counted that has ended.
+        // A sibling context must list the new dots, and a counter reply must leave out the expired generation.
         if let Some(told) = reply
             && (ended || matches!(told, Reply::Siblings { .. }))
         {
@@ -622,7 +629,7 @@ impl Coordinator {
         self.finish(desk, running, Ok(replicating.reply))
     }
 
-    /// Nobody is left who could acknowledge.
+    /// Fails a write whose quorum is not met and for which no acknowledgement is outstanding.
     pub(super) fn fell_short(
         &mut self,
         desk: &mut Desk,
@@ -639,17 +646,18 @@ impl Coordinator {
     }
 }
 
-/// What came of putting something where it belongs.
+/// The outcome of an attempt to relocate a write.
 #[derive(PartialEq, Eq)]
 enum Moved {
-    /// Nothing of it stands, and nothing was done.
+    /// No part of the write is live any more, so nothing was relocated.
     Nothing,
     Over,
-    /// It may have been tried elsewhere since, and who did may have found it in a total that holds more by now: it stays where it is.
+    /// The write stays where it is, because the client may have retried it elsewhere or issued a later write.
     TooLate,
 }
 
-/// What is said of a write that fell short when somebody has refused it: his reason, and who else is missing.
+/// Combines a quorum failure with a replica's refusal: the error gives that replica's reason and lists the other
+/// missing replicas.
 fn refused_among(short: RequestError, refused: RequestError) -> RequestError {
     match (short, refused) {
         (

@@ -1,4 +1,4 @@
-//! What is known of a request under way, and what it waits for.
+//! The state of one request in flight, and of each of its stages.
 
 use std::sync::Arc;
 
@@ -24,65 +24,67 @@ pub struct Running {
     pub origin: Origin,
     pub request: Request,
     pub partition: Partition,
-    /// Came from a peer: it is not sent on.
+    /// True if a peer forwarded the request; it is then not forwarded again.
     pub forwarded: bool,
     pub started_us: u64,
     pub deadline_us: u64,
     /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such time.
     pub abandoned_us: u64,
     pub wake_us: u64,
-    /// When those who are waited for were asked.
+    /// The time at which the coordinator sent the messages whose replies it awaits.
     pub asked_us: u64,
     pub receipt: Receipt,
     pub holds_key: bool,
-    /// What it writes is to be stamped above this, whatever the rows that were read say.
+    /// A lower bound for the write's timestamp, in addition to the timestamps of the rows that were read.
     pub above: Hlc,
-    /// Of a mutation that asks others first: the time at which it began to, which is what it is stamped with.
+    /// The time at which the pre-read began. The write takes this timestamp, so that it stays earlier than any write
+    /// that the client issues after a retry elsewhere.
     pub began: Option<Hlc>,
-    /// It may have been tried before, and asks a quorum that meets every quorum of writes. What that does not tell of had not been
-    /// acknowledged, and may as well come after this: it is not stamped again above it.
+    /// True if this write may be a retry and its pre-read intersects every write quorum. Any write that the pre-read
+    /// misses was not yet acknowledged and may be ordered later, so this write is not re-timestamped to beat it.
     pub looks: bool,
-    /// What owners had counted when the value came there that this puts.
+    /// The increments that the owners held when this write's value reached them.
     pub counts: Counts,
-    /// That has been taken out.
+    /// True once a further round has removed those increments.
     pub has_reset: bool,
-    /// How often it has asked once more, since something newer stood there than the time at which it began.
+    /// How often the pre-read was repeated because a newer write arrived during it.
     pub looked_again: u8,
-    /// What the key holds of other kinds.
+    /// The state of the read of the key's other data types.
     pub beside: Beside,
-    /// It asks for that only to know what it stands beside, and does without where nobody answers.
+    /// True if the probe only looks for an anchor entry. Such a probe is skipped if no owner replies.
     pub glances: bool,
-    /// It would have been refused for what this coordinator alone holds, and looks first at what others do.
+    /// True if the local value is not a valid number, so the other replicas are read before the increment is refused.
     pub doubts_itself: bool,
-    /// A full sync is going to bring this owner what the operation is about: it takes nothing of it by another way.
+    /// True if a full sync in progress will deliver the operation's rows, so this owner must not apply them now.
     pub abstains: bool,
-    /// Was sent this mutation and has not answered: it may be doing it.
+    /// An owner that left this request unanswered after it was forwarded, and may still apply it.
     pub silent: Option<NodeId>,
-    /// How far a pick looks, and what it saw before it went round.
+    /// The part of the key to read next.
     pub reach: Reach,
     pub kept: Object,
-    /// There may be more behind the glance that was gathered.
+    /// True if the bounded probe was cut short, so the key may have more rows.
     pub is_short: bool,
-    /// Where to go on behind the page that was gathered.
+    /// The cursor of the page after the one that was read, if there is one.
     pub next: Option<u64>,
-    /// What it has put beside something else, of which it is not known yet whether that still stands.
+    /// The dots that this request added next to an anchor entry that the other owners have not confirmed yet.
     pub leaning: Vec<Dot>,
-    /// That may not belong there: an owner that has not answered yet may know.
+    /// True if the anchor is doubtful, so the coordinator briefly waits for the owners beyond the quorum.
     pub hears_all: bool,
-    /// Its caller has given up, and may have done it elsewhere under another operation id and gone on since. Nothing would tell of that, so it
-    /// is not begun any more.
+    /// True if the client has disconnected. The client may have repeated the command elsewhere under another operation
+    /// ID, which cannot be detected, so a cancelled request creates no write.
     pub left: bool,
     pub stage: Stage,
 }
 
 impl Running {
-    /// Does somebody wait for it who asks nobody else?
+    /// Returns true if the client is still waiting and never retries this request at another node.
     pub fn is_sole(&self) -> bool {
         !self.left && matches!(self.origin, Origin::Door { sole: true, .. })
     }
 
-    /// Does whoever sent this still wait for this very try? A caller who has been waiting for long may have asked another node, been answered
-    /// there and written something else since, which is what is newer: stamped above it, his old value would return.
+    /// Returns true if the sender certainly still waits for this attempt. After a longer wait the client may have
+    /// retried at another node and then written a newer value; re-timestamping this write would bring the old value
+    /// back.
     pub fn is_waited_for(&self, desk: &Desk) -> bool {
         let waited_us = desk.now.mono_us.saturating_sub(self.started_us);
         let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
@@ -111,7 +113,7 @@ impl Running {
         (self.remaining_us(desk) / 3).max(SILENT_US).min(desk.options.stand_in_after_us)
     }
 
-    /// The zone that `LocalQuorum` goes by: that of the node which took the request, wherever it is coordinated.
+    /// The zone that counts as local for `LocalQuorum`: the zone of the node that received the request from the client.
     pub fn zone(&self, desk: &Desk) -> u16 {
         match self.origin {
             Origin::Peer { node, .. } => desk.view.zone_of(node),
@@ -119,9 +121,10 @@ impl Running {
         }
     }
 
-    /// See [`Facts::counts_alone`](plan::Facts::counts_alone).
+    /// Returns true if only this node can add the increment to a running total, whichever nodes the client has tried.
     pub fn counts_alone(&self, desk: &Desk) -> bool {
-        // What was tried before, this node may have counted and forgotten. No clock that is further ahead may say that it was not.
+        // This node may have counted an ID from before its start and forgotten it. An ID from a clock that is too far
+        // ahead cannot prove that it is newer.
         let begins = |op_id: OpId| {
             let is_after = |began_ms| op_id.wall_ms() > began_ms + NAMED_AHEAD_MS;
             op_id.wall_ms() <= desk.now.wall_ms + NAMED_AHEAD_MS && desk.replica.began_ms.is_some_and(is_after)
@@ -131,30 +134,31 @@ impl Running {
             && self.request.op_id.is_some_and(begins)
     }
 
-    /// Is what was counted before the value that it puts to go with it, as its owners tell? Not once more, and not by who asks others first:
-    /// what that look did not meet had not been acknowledged, or is not in what it has answered.
+    /// Returns true if this write must remove the earlier increments that the owners report. That happens once, and not
+    /// after a pre-read: increments that the pre-read missed were not yet acknowledged, or are not part of the reply.
     pub fn takes_counts_out(&self) -> bool {
         !self.has_reset && !self.looks && !plan::gathers(&self.request.op)
     }
 
-    /// Does it take the place of whatever stands under its key? A look before it is at strings only.
+    /// Returns true if this write replaces a value of any data type. Its pre-read covers only string rows.
     pub fn replaces_all(&self) -> bool {
         let replaces =
             matches!(self.request.op, Op::Set { condition: Condition::Always | Condition::Present, old: false, .. });
         !self.has_reset && !self.request.mixes && replaces
     }
 
-    /// May its caller have been answered by another node, and have gone on?
+    /// Returns true if the client may already have a reply from another node, and may have issued a later write.
     pub fn may_have_gone_on(&self, desk: &Desk) -> bool {
         self.looks || !self.is_waited_for(desk)
     }
 }
 
-/// What a key holds of other kinds than the operation is about: this coordinator may have missed that it came, or that it has gone.
+/// The state of a probe for the key's rows of other data types. The local replica may have missed their creation or
+/// removal.
 pub enum Beside {
-    /// As far as is known here.
+    /// No probe was made; the local replica's rows are used.
     Here,
-    /// It is being gathered: at a glance, and if that shows only what has ended, whole.
+    /// The probe is in progress. It reads the first rows, and then all rows if the first ones have all expired.
     Asked(Scope),
     Gathered(Object),
 }
@@ -184,44 +188,45 @@ pub struct Gathering {
     /// The times at which an unresponsive node, and any node, becomes overdue.
     pub overdue_at: OverdueTimes,
     pub scope: Scope,
-    /// As read when the others were asked; its context is only filled in when it is merged.
+    /// The local rows at the time when the other replicas were asked. The causal context is added at the merge.
     pub local: Option<Held>,
-    /// In the place of its rows: of a key that is a string and nothing else they are taken apart only when they are needed.
+    /// The local rows of a plain string, still encoded. They replace `local` and are decoded only if a merge needs
+    /// them.
     pub plain: Option<Packed>,
-    /// What `local` was read at.
+    /// The partition's row version when `local` was read.
     pub local_version: u64,
-    /// Of its rows, where it was known without them.
+    /// The cached digest of the local rows, if the cache had one.
     pub local_digest: Option<u128>,
     pub local_forgotten: u64,
-    /// Owners that hold the same rows as were read here.
+    /// The owners that replied that their rows match the local digest.
     pub same: NodeSet,
     pub replies: NodeMap<Held>,
     pub hinted: Vec<Delta>,
     pub acks: NodeMap<Ack>,
     /// Owners that replied but have not caught up after losing data. See [`Gathering::settle`] for when they count.
     pub novices: NodeMap<Ack>,
-    /// Node asked, and the owner whose place it fills if it is a stand-in.
+    /// Each node that was asked and, for a fallback node, the owner that it replaces.
     pub asked: NodeMap<Option<NodeId>>,
     pub failed: NodeSet,
     /// Fallback nodes that replied without hints for the key. See [`Gathering::settle`] for when they count.
     pub empty: NodeMap<Ack>,
-    /// Were silent when they were asked: an earlier try is not looked for there.
+    /// The nodes that were already unresponsive when asked. The search for an earlier attempt does not wait for them.
     pub silent: NodeSet,
-    /// The log's rows of the operation, if somebody knows it.
+    /// The log rows of an earlier attempt of this operation, if a replica knows of one.
     pub op_known: Option<Vec<LogRow>>,
-    /// Some owner may hold something but a string.
+    /// True if an owner reported that the key may hold a type other than a string.
     pub mixed: bool,
     pub hedged: bool,
-    /// Only an earlier try of the request is looked for, and its level could not make sure of meeting it: the look must not cost the
-    /// write, which does not depend on it.
+    /// True if the write does not depend on this read, and the read's level could not guarantee to find an earlier
+    /// attempt anyway. The write then proceeds even if the read gets no quorum.
     pub passing: bool,
-    /// An earlier try is looked for at every owner that is up. Whoever is slow is waited for no longer than a hedge, and whoever is
-    /// silent not at all: then the level decides alone, and where it cannot make sure of meeting the earlier try the operation may be done twice.
+    /// True if every owner that is up is asked for an earlier attempt. The search waits for a slow owner only until the
+    /// hedge delay. If the levels do not intersect, the operation may therefore be applied twice.
     pub seeks: bool,
-    /// Said that they hold the same rows, and have been asked what else they know: others told of something that may be gone there. Should
-    /// they not say it, what they said holds.
+    /// The owners that first replied with a matching digest and are now being read in full. If they do not reply again,
+    /// their first reply is used.
     pub doubted: NodeSet,
-    /// That has been asked, and will not be again: from then on everybody tells all.
+    /// True once the full re-read has been sent. From then on no digest is offered, so every owner sends its rows.
     pub doubts: bool,
 }
 
@@ -241,21 +246,21 @@ pub struct Replicating {
     pub payload: Payload,
     pub reply: Reply,
     pub acks: NodeMap<Ack>,
-    /// Node asked, and the owner whose place it fills if it is a stand-in.
+    /// Each node whose acknowledgement is outstanding and, for a fallback node, the owner that it replaces.
     pub pending: NodeMap<Option<NodeId>>,
-    /// Places for which a stand-in has been asked.
+    /// The owners for which a fallback node has already been sought.
     pub stood_in: NodeSet,
     pub refused: Option<RequestError>,
-    /// Who refused, or to whom the link broke: not asked again.
+    /// The nodes that refused the write or whose link broke. They are not asked again.
     pub refusers: NodeSet,
     pub stamps: u8,
     pub sync: bool,
-    /// Until then owners are heard beyond the level, if they are.
+    /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.
     pub hears_until_us: Option<u64>,
 }
 
 impl Stage {
-    /// Who has been asked and has not answered.
+    /// Returns the nodes that were asked and have not replied.
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
             Stage::Starting | Stage::Queued => Vec::new(),
@@ -270,12 +275,12 @@ impl Stage {
 #[derive(Clone)]
 pub enum Payload {
     Delta(Arc<Delta>),
-    /// What stands, for an operation that was found done or had nothing to do.
+    /// Stored state to replicate, for an operation that was already applied or had no effect.
     Standing(Standing),
 }
 
 impl Payload {
-    /// Is it something that another stamp could help?
+    /// Returns true if a later timestamp could change the write's effect.
     pub fn is_stamped(&self, op: &Op) -> bool {
         match self {
             Payload::Delta(delta) => delta.mutations.iter().any(|mutation| is_stamped(op, mutation)),
@@ -284,7 +289,8 @@ impl Payload {
     }
 }
 
-/// Rows or the log's rows, and a note that the operation has been answered.
+/// The stored state that a retried or ineffective operation replicates: rows or log rows, and optionally a delta
+/// without effects that records the operation ID.
 #[derive(Clone, Default)]
 pub struct Standing {
     pub rows: Vec<RepairRow>,

@@ -1,4 +1,4 @@
-//! What an operation needs to see before it is planned: which rows, how much of them, and of whom.
+//! The rows that each operation must read, and whether it must read them from other replicas.
 
 use std::collections::BTreeSet;
 
@@ -8,35 +8,35 @@ use crate::data::op::{Condition, Op, Request, SetExpiry};
 use crate::data::path::{Component, PLACES, Path};
 use crate::wire::message::{Collection, GLANCE, PAGE_PLACES, Scope};
 
-/// How much of a set is looked at for members picked at random. Most sets are small, and of a large one some stretch will do.
+/// The part of a key that a request reads next. A random pick from a large set reads only one range of the set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
-    /// Its beginning, which may be all of it.
+    /// The first rows, which may be the whole key.
     Beginning,
-    /// Where the dice fell.
+    /// A range that starts at a random position.
     Somewhere,
-    /// From there it goes round to the beginning, where so many places are still to be looked at.
+    /// The random range reached the end of the set, and continues at the start for `places` more hash positions.
     Around {
         places: u32,
     },
     Whole,
-    /// All but the members and fields of a key that is to be deleted: they are too many.
+    /// All rows except members and fields, for deleting a key that has too many of those.
     Rest,
 }
 
-/// Members are picked from so many places at least, so that the gaps between them matter little: the wider the gap before a stretch, the
-/// likelier it is looked at.
+/// The minimum number of hash positions from which a random pick chooses. A member after a wide gap is more likely to
+/// start the range; a long range makes that bias small.
 const PICK_PLACES: u32 = 64;
 
-/// Where to look next, when a pick or a glance has seen so much: `None` when it is enough. `more`: there may be something behind. What was
-/// seen before is kept when it goes round.
+/// Returns the part of the key that a random pick or a bounded probe must read next, or `None` if `object` is
+/// sufficient. `more` is true if the key may have rows beyond those that were read.
 pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
     let Op::SetPick { count, .. } = op else {
-        // All that it has seen may have reached its deadline, and what was added since lie behind: if any life goes on.
+        // The probed rows may all have expired while later rows are live, provided that any generation is live.
         let sees_nothing = more
             && scope(op, reach) == Scope::Glance
             && match op {
-                // What is visible of one kind tells nothing of the others.
+                // A live row of one data type reveals nothing about the other types.
                 Op::Kinds => hides_some(object, wall_ms),
                 _ => !object.is_visible(wall_ms),
             };
@@ -48,7 +48,7 @@ pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64)
         Reach::Beginning => more.then_some(Reach::Somewhere),
         Reach::Somewhere if !more => {
             let places: BTreeSet<u64> = object.rows.keys().filter_map(Path::place).collect();
-            // Each owner may have reached the end with other rows; one place at least is looked at.
+            // The owners' rows may differ, so the merged count can exceed the limit. Read at least one position.
             let places = pick_places(*count).saturating_sub(u32::try_from(places.len()).unwrap_or(u32::MAX)).max(1);
             Some(Reach::Around { places })
         }
@@ -57,7 +57,7 @@ pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64)
     }
 }
 
-/// Is there a component of which a glance has seen no more than it sees at most, and nothing of that is visible?
+/// Returns true if, for some component, a bounded probe was cut short and found no live row.
 pub fn hides_some(object: &Object, wall_ms: u64) -> bool {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline).any(|component| {
         let rows = || object.of(component);
@@ -69,7 +69,7 @@ fn pick_places(count: u32) -> u32 {
     (count * 2).max(PICK_PLACES)
 }
 
-/// Which rows an operation must see.
+/// Returns the rows that an operation must read.
 pub fn scope(op: &Op, reach: Reach) -> Scope {
     match op {
         Op::SetPick { count, seed, .. } if reach != Reach::Whole && *count <= PAGE_PLACES / 2 => {
@@ -112,8 +112,8 @@ fn page(of: Collection, from: u64, limit: u32) -> Scope {
     Scope::Page { of, from, upto: None, limit: limit.clamp(1, PAGE_PLACES) }
 }
 
-/// Must a mutation first see what a read level of replicas hold? True for whatever judges or removes; an addition or an overwrite
-/// is right on what its coordinator has.
+/// Returns true if a write must first read the key at its read level. Conditional writes and removals must. Additions
+/// and plain overwrites need only the coordinator's own copy.
 pub fn gathers(op: &Op) -> bool {
     match op {
         Op::Set { expiry, condition, old, .. } => *condition != Condition::Always || *old || *expiry == SetExpiry::Keep,
@@ -153,18 +153,18 @@ pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool 
     }
 }
 
-/// Does it go by whether the key holds anything at all, or anything but a string?
+/// Returns true for a `SET` whose result depends on whether the key holds a value of any type.
 pub fn judges_kinds(op: &Op) -> bool {
     matches!(op, Op::Set { condition, old, .. } if *condition != Condition::Always || *old)
 }
 
-/// Does it write the same whatever string was there before?
+/// Returns true for a `SET` whose effect does not depend on the previous string value.
 pub fn is_blind(op: &Op) -> bool {
     matches!(op, Op::Set { .. }) && !gathers(op)
 }
 
-/// Is one coordinator for all of a key's requests of this kind worth a hop? What judges first then judges in turn, and what is counted within
-/// one total takes no row of its own.
+/// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
+/// coordinator, conditional writes run in sequence, and increments with client-chosen IDs share one running total.
 pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
     let removes_by_name = matches!(
         op,
@@ -179,7 +179,7 @@ pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
     gathers(op) && !removes_by_name || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
 }
 
-/// The components that an operation is about; `None`: all of them.
+/// Returns the components of a key that an operation works on; `None` means all components.
 pub fn own_components(op: &Op) -> Option<&'static [Component]> {
     match op {
         Op::Kind | Op::Kinds | Op::Exists | Op::Deadline | Op::SetDeadline { .. } | Op::Delete | Op::DeleteRest => None,

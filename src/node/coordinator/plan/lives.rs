@@ -1,5 +1,7 @@
-//! Which life of a key something is put into, and when that ends. A deadline belongs to a life of the value (rule 23), so that what is
-//! written after it has passed, or beside it, does not end with it.
+//! Chooses the TTL generation that a write joins, and plans TTL changes.
+//!
+//! A TTL belongs to a generation of the key, not to the key. A write made after the expiry, or concurrently in another
+//! generation, therefore does not expire with it. See `docs/design/ttl.md`.
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{OpId, hash64};
@@ -12,20 +14,24 @@ use crate::node::planted::Planted;
 
 use super::{Facts, Mutations};
 
-/// The life that what strays should have joined.
+/// The TTL generation to which a misplaced write is relocated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Joins {
     Life(Life),
-    /// One of its own.
+    /// A new generation for this write.
     New,
 }
 
-/// So many lives of a key may wait for their deadlines with nothing in them. To take one back costs a row that is looked at again and again.
+/// The number of empty generations of a key that may wait for their expiry before one is reused. Reuse is not free: it
+/// leaves a row that every read of the key examines.
 const FREE_LIVES_MAX: usize = 3;
 
-/// The life of a string without a deadline: 0 while that has none, else one in which nothing stands, made never to end. A key that is given a
-/// value and then a deadline again and again would otherwise keep the deadlines of them all until they have passed. That it never ends takes
-/// the place of just the deadline that was seen: whoever knows a later one says so, and the value is put elsewhere.
+/// Chooses the generation for a string value without a TTL: generation 0 while that has no expiry row, otherwise a new
+/// or an empty generation.
+///
+/// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
+/// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the value is
+/// relocated.
 pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) -> Life {
     let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
     if joins.is_some() || lags {
@@ -34,8 +40,8 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) 
     if !object.rows.contains_key(&Path::deadline(Life(0))) {
         return Life(0);
     }
-    // What has ended must not begin again before it is gone, what never ends is soon forgotten if it is let alone, and of a collection there
-    // may be more than is known here.
+    // An expired generation must not restart before it is garbage-collected. One without a TTL is collected soon
+    // anyway. A collection may have entries that this node does not know.
     let is_free = |(life, at_ms): &(Life, Option<u64>)| {
         others.rows.is_empty() && at_ms.is_some_and(|at_ms| at_ms > wall_ms && Some(*life) != replaced)
     };
@@ -45,23 +51,23 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) 
             let path = Path::deadline(life);
             let seen = object.rows.get(&path).and_then(Row::stamp).map_or(0, |stamp| stamp.hlc.0);
             let stamp = Stamp { hlc: Hlc(seen + 1), ..out.mint.stamp };
-            // Whoever has dropped what was seen needs it as well.
+            // Write the row even for replicas that have already dropped the old expiry.
             out.put(path, object, Put::Deadline { stamp, at_ms: None });
             life
         }
     }
 }
 
-/// The life that an addition to a collection joins: that of what is there, so that it ends with it. Any other that has not ended may be
-/// that of a value deleted before its deadline. Starting one is itself written down, so that it can be given a deadline later. `named`: one that is
-/// started is known by this operation, whoever does it.
+/// Chooses the generation for an addition: that of the key's live entries, so that the addition expires with them. Any
+/// other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
+/// `EXPIRE` finds it. If `named` is given, every attempt of that operation derives the same new generation.
 pub fn collection_life(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Life {
     let Facts { object, joins, .. } = *facts;
     match joins {
         Some(Joins::Life(life)) => return life,
         Some(Joins::New) => return begin_life(out, object, out.new_life()),
-        // Its owners may know when that ended. A count stays in life 0 all the same: another try of it may stand there, and whoever deletes
-        // the one deletes the other only if they are one row.
+        // The owners may know that generation 0 has expired, so a fallback coordinator starts a new one. An increment
+        // stays in generation 0: another attempt may be there, and a deletion removes both only if they share a row.
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
             return begin_life(out, object, out.new_life());
         }
@@ -72,10 +78,11 @@ pub fn collection_life(out: &mut Mutations, facts: &Facts, named: Option<OpId>) 
     match beside(facts).map(|entry| entry.life).or_else(endless) {
         Some(life) => life,
         None => {
-            // One that has ended since does not begin again.
+            // A generation that has expired since the first attempt must not restart.
             let named = named.map(|op_id| Life(hash64(&op_id.0) | 1));
             match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
-                // Another try may have begun it, and somebody have given it a deadline since: nothing is said of that.
+                // Another attempt may have started the generation, and a TTL may have been set on it since. Leave its
+                // expiry row alone.
                 Some(life) if !facts.fresh => life,
                 Some(life) => begin_life(out, object, life),
                 None => begin_life(out, object, out.new_life()),
@@ -84,14 +91,15 @@ pub fn collection_life(out: &mut Mutations, facts: &Facts, named: Option<OpId>) 
     }
 }
 
-/// What an addition stands beside.
+/// Returns the anchor of an addition: the live entry whose TTL generation the addition joins.
 pub fn beside(facts: &Facts) -> Option<Entry> {
     let Facts { object, wall_ms, .. } = *facts;
     let elsewhere = || facts.beside.filter(|entry| object.is_alive(entry.life, None, wall_ms)).cloned();
     object.last_visible(wall_ms).or_else(elsewhere)
 }
 
-/// What a delta goes by that was made of these facts.
+/// Returns the expiry basis of `delta`: the TTL and the anchor that the coordinator assumed, for other owners to
+/// verify.
 pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     let object = facts.object;
     let stamp_of = |life| match object.rows.get(&Path::deadline(life)) {
@@ -123,7 +131,7 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
         DeadlineCondition::Always => at_ms.is_some() || current.is_some(),
         DeadlineCondition::None => current.is_none(),
         DeadlineCondition::Some => current.is_some(),
-        // No deadline counts as later than any.
+        // A key without a TTL expires later than any time.
         DeadlineCondition::Greater => current.is_some_and(|current| at_ms.is_some_and(|at_ms| at_ms > current)),
         DeadlineCondition::Less => current.is_none_or(|current| at_ms.is_some_and(|at_ms| at_ms < current)),
     };
@@ -136,7 +144,7 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
             let unseen: Vec<Life> = unseen.map(|(life, _)| life).collect();
             lives.extend(unseen);
         }
-        // What was deleted before its deadline ends by that. Were it put off with every new one, none would ever pass.
+        // An empty generation keeps its earlier expiry. If every new TTL extended it, its row would never be collected.
         if !facts.is_short {
             let stands = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);
             let is_sooner = |ends_ms| at_ms.is_some_and(|at_ms| at_ms < ends_ms);
@@ -149,7 +157,8 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
     holds
 }
 
-/// The lives that are visible now: the register's and the tallies', and of collections every life that may have members.
+/// Returns the unexpired generations that may have live entries. For a collection that is all of them, because the
+/// probe reads only the first entries.
 fn lives(object: &Object, wall_ms: u64) -> Vec<Life> {
     let mut lives: Vec<Life> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
     let alone = [Component::Register, Component::Counter, Component::Retry];
@@ -164,13 +173,13 @@ fn lives(object: &Object, wall_ms: u64) -> Vec<Life> {
     lives
 }
 
-/// When the key ends: the latest deadline of what is visible, `None` when some of it never does.
+/// Returns the key's expiry time: the latest among its live entries, or `None` if one of them has no TTL.
 pub fn deadline(object: &Object, wall_ms: u64) -> Option<u64> {
     let mut latest = None;
     let is_visible = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);
     for life in lives(object, wall_ms) {
         match object.deadline_of(life, None) {
-            // A life of a collection may have no members left, or never had any: life 0 most of all.
+            // Ignore an empty generation without a TTL. Generation 0 of a collection often is one.
             None if object.deadlines().next().is_some() && !is_visible(life) => {}
             None => return None,
             Some(at_ms) => latest = latest.max(Some(at_ms)),

@@ -1,7 +1,7 @@
-//! What an operation does to what was gathered: pure, for every type. Out come mutations and the answer.
+//! Turns an operation and the merged rows of its key into mutations and a reply. These are pure functions.
 //!
-//! A removal removes just what was gathered. An addition supersedes what it saw of its own row. Whatever nothing visible precedes
-//! starts a new life when the old one has a deadline.
+//! A removal removes exactly the entries that were read. An addition supersedes the entries that it read in its own
+//! row. An addition to a key without live entries starts a new TTL generation if the old one has a TTL.
 
 mod asks;
 mod lives;
@@ -33,46 +33,46 @@ pub use repeated::{Traces, repeated};
 use lives::{collection_life, deadline, endless_life, set_deadline};
 use mutations::Mutations;
 
-/// Everything a plan is made from.
+/// The inputs for planning one write.
 pub struct Facts<'a> {
     pub key: &'a Key,
-    /// The rows of [`scope`], merged.
+    /// The merged rows within the operation's [`scope`].
     pub object: &'a Object,
-    /// What this coordinator holds of the key's other components (all of it for `Set` and `Delete`, else a glance).
+    /// The key's rows of other data types: all of them for `Set` and `Delete`, otherwise only the first few.
     pub others: &'a Object,
-    /// Of what is visible at the coordinator, named or not, that which ends last, when nothing named is visible; only known of keys that have
-    /// deadlines.
+    /// The coordinator's live entry with the latest expiry, if `object` has no live entry and the key has a pending
+    /// TTL.
     pub beside: Option<&'a Entry>,
-    /// Where an owner that knows more of the key says that it belongs.
+    /// The TTL generation to write to, if the write is being relocated.
     pub joins: Option<Joins>,
-    /// This coordinator is an owner of the key.
+    /// True if the coordinator is an owner of the key.
     pub owner: bool,
-    /// Somebody may have given what a `Set` replaces a deadline that is not known here.
+    /// True if the coordinator may have missed a TTL on the value that a `Set` replaces.
     pub lags: bool,
-    /// There may be more behind the glance that `object` is.
+    /// True if `object` comes from a bounded probe that was cut short.
     pub is_short: bool,
-    /// Where to go on behind the page that `object` is.
+    /// If `object` is a page of a collection, the cursor of the next page.
     pub next: Option<u64>,
-    /// See [`Request::mixes`](crate::data::op::Request::mixes).
+    /// True if the write may coexist with values of other data types under the same key.
     pub mixes: bool,
     pub wall_ms: u64,
     pub siblings_max: u64,
     pub op_id: Option<OpId>,
-    /// The operation id was never sent before.
+    /// True if this is the first attempt with this operation ID.
     pub fresh: bool,
-    /// Nobody else counts it within a total, whoever has tried it: see [`Request::alike`].
+    /// True if no other node can add this increment to a running total, whichever nodes the client has tried.
     pub counts_alone: bool,
-    /// This coordinator holds all that it has ever counted here, and may count on.
+    /// True if the coordinator's rows contain all of its own earlier increments, so it may extend its running total.
     pub counts_on: bool,
-    /// See [`Planted`].
+    /// The bug that the simulator has injected, if any.
     pub planted: Planted,
 }
 
-/// Refuses an operation on a key that visibly holds something else and nothing of its own. `mine`: something of its own is visible
-/// at the coordinator.
+/// Returns `WrongType` if the key has live rows of another data type and none of the operation's own. `mine` is true if
+/// the key has live rows of the operation's type.
 pub fn check_kind(op: &Op, mine: bool, others: &Object, wall_ms: u64) -> Result<(), RequestError> {
     let Some(own) = own_components(op) else { return Ok(()) };
-    // A walk that has begun goes on, whatever was written beside it.
+    // A scan in progress continues even if the key has gained another type.
     let under_way = matches!(
         op,
         Op::SetPage { from: 1.., .. }
@@ -90,7 +90,7 @@ pub fn check_kind(op: &Op, mine: bool, others: &Object, wall_ms: u64) -> Result<
     if foreign { Err(RequestError::WrongType) } else { Ok(()) }
 }
 
-/// Answers a read. `next`: where to go on, of a page.
+/// Computes the reply to a read. For a page of a collection, `next` is the cursor of the next page.
 pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u64) -> Reply {
     match op {
         Op::Kind => Reply::Kind(kind(object, wall_ms)),
@@ -125,7 +125,7 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
     }
 }
 
-/// Plans a mutation: what it does and what it is answered. No mutations: nothing needs doing.
+/// Computes the mutations and the reply of a write. The list is empty if the write has no effect.
 pub fn plan(op: &Op, facts: &Facts, mint: &mut Mint) -> Result<(Vec<Mutation>, Reply), RequestError> {
     let Facts { object, wall_ms, .. } = *facts;
     let mut out = Mutations { mint, list: Vec::new() };
@@ -240,7 +240,7 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let (life, deadline_ms) = match (expiry, kept) {
         (SetExpiry::Keep, Some(kept)) => kept,
         (SetExpiry::At(at_ms), _) => (out.new_life(), Some(at_ms)),
-        // What it replaces was of another kind.
+        // The replaced value was of another type.
         (SetExpiry::Keep, None) if let Some(at_ms) = deadline(facts.others, wall_ms) => (out.new_life(), Some(at_ms)),
         _ => (endless_life(out, facts, kept.map(|(life, _)| life)), None),
     };
@@ -281,16 +281,16 @@ fn increment(
     if integer && sum.to_integer().is_none() {
         return Err(RequestError::Overflow);
     }
-    // Of several the one that ends last: the others may be of what has been deleted.
+    // Choose the generation that expires last; the others may belong to a deleted value.
     let lives = || object.tallies(field, wall_ms).filter_map(|(path, ..)| path.life());
     let counted = || lives().max_by_key(|life| (object.deadline_of(*life, None).unwrap_or(u64::MAX), *life));
     let stands = object.register(field, wall_ms).map(|register| register.life).or_else(counted);
     let life = match stands.filter(|_| facts.joins.is_none()) {
         Some(life) => life,
-        // Another try may count somewhere else: in one life the two are known to be one.
+        // Two attempts of one increment can be deduplicated only within one generation.
         None => collection_life(out, facts, facts.op_id),
     };
-    // A stand-in has handed over what it counted before: were it to begin a new total, that would take the place of the earlier one.
+    // A fallback coordinator has handed off its earlier increments. A new running total would overwrite them.
     let apart = (!facts.counts_on && facts.planted != Planted::StandInsCountAnew).then(|| out.mint.op_id(wall_ms));
     match facts.op_id.filter(|_| !(facts.fresh || facts.counts_alone) || apart.is_some()).or(apart) {
         Some(op_id) => {
@@ -299,7 +299,7 @@ fn increment(
         }
         None => {
             let path = Path::tally(field, life, out.mint.incarnation);
-            // What a floor has taken away whole is not counted on: a replica may have dropped both.
+            // Do not extend a total that was reset completely: a replica may have garbage-collected it.
             let held = match object.rows.get(&path) {
                 Some(Row::Counter { tally, floor }) => {
                     tally.filter(|_| tally_is_live(tally, floor) || facts.planted == Planted::FloorsCountedOn)
@@ -322,7 +322,7 @@ fn hash_set(out: &mut Mutations, facts: &Facts, fields: &[(Bytes, Bytes)], absen
     let Facts { object, wall_ms, .. } = *facts;
     let life = collection_life(out, facts, None);
     let mut added = 0;
-    // The last of several values for one field is the one that counts.
+    // If a field is listed several times, its last value wins.
     let last: BTreeMap<&Bytes, &Bytes> = fields.iter().map(|(field, value)| (field, value)).collect();
     for (field, value) in last {
         let known = object.text(Some(field), wall_ms).is_some();
@@ -349,7 +349,7 @@ fn siblings_put(out: &mut Mutations, facts: &Facts, value: &Bytes, replaced: Vec
     let life = collection_life(out, facts, None);
     let dot = out.mint.dot();
     let put = Some(Put::Sibling { life, payload: value.clone() });
-    // The new one first: whoever has only this yet sees a sibling too many, never one too few.
+    // Add the new sibling first: a replica with only this mutation shows an extra sibling, never a missing one.
     out.list.push(Mutation { dot, effects: vec![Effect { path: sibling_path(dot), removes: Vec::new(), put }] });
     let effects =
         replaced.into_iter().map(|gone| Effect { path: sibling_path(gone), removes: vec![gone], put: None }).collect();
@@ -380,12 +380,12 @@ fn siblings(key: &Key, object: &Object, wall_ms: u64) -> Reply {
     }
 }
 
-/// What an object visibly holds, as `TYPE` tells it.
+/// Returns the key's data type as `TYPE` reports it: the first of its live types.
 pub fn kind(object: &Object, wall_ms: u64) -> Option<Kind> {
     kinds(object, wall_ms).first().copied()
 }
 
-/// All that an object visibly holds, in order.
+/// Returns every data type of which the key has live rows, in the order of [`Kind`].
 pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
     let visible = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms));
     let components: BTreeSet<Component> = visible.map(|(path, _)| path.component).collect();
@@ -400,7 +400,7 @@ pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
     held.map(|(kind, _)| kind).collect()
 }
 
-/// The listed ones, each once, in the order of their first mention.
+/// Returns the list without duplicates, in order of first occurrence.
 fn distinct(list: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let mut met = BTreeSet::new();
     list.iter().filter(move |one| met.insert(*one))

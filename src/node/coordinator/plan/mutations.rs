@@ -1,4 +1,4 @@
-//! What a plan writes: dots, and the effects under each.
+//! A builder for the mutations of one write: each mutation is a dot and its effects.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Life, Put, Row, tally_is_live};
 use crate::node::replica::Mint;
 
-/// Rows that one removal names at most; a larger collection is removed by several mutations.
+/// The maximum number of rows in one removal mutation. A larger removal is split into several mutations.
 const REMOVALS_MAX: usize = 4096;
 
 pub struct Mutations<'a> {
@@ -24,17 +24,17 @@ impl Mutations<'_> {
         dot
     }
 
-    /// Puts an entry that supersedes what is known of its row.
+    /// Writes an entry that supersedes the known entries of its row.
     pub fn put(&mut self, path: Path, object: &Object, put: Put) {
         let removes = match path.component {
-            // The stamp decides: naming what is overwritten would only cost a read at every replica.
+            // These rows are last-writer-wins. Listing the overwritten dot would only cost every replica a read.
             Component::Register | Component::Deadline => Vec::new(),
             _ => object.rows.get(&path).map(Row::removable).unwrap_or_default(),
         };
         self.push(vec![Effect { path, removes, put: Some(put) }]);
     }
 
-    /// Removes what is known of these rows, by name.
+    /// Removes the known entries of these rows, by dot.
     pub fn remove(&mut self, paths: Vec<Path>, object: &Object) {
         let effects = paths
             .into_iter()
@@ -46,14 +46,14 @@ impl Mutations<'_> {
         self.chunked(effects);
     }
 
-    /// One dot each: what is put is told by its dot wherever it stands, without the rest of a mutation.
+    /// Adds counter resets. Each gets its own dot, because a row must describe the whole mutation that wrote to it.
     pub fn floors(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             self.push(vec![effect]);
         }
     }
 
-    /// Removals, many to a dot.
+    /// Adds removals, grouped so that many share one dot.
     pub fn chunked(&mut self, mut effects: Vec<Effect>) {
         while effects.len() > REMOVALS_MAX {
             let rest = effects.split_off(REMOVALS_MAX);
@@ -64,8 +64,8 @@ impl Mutations<'_> {
         }
     }
 
-    /// Removes everything known: members, siblings, fields and flags by name, counters by a floor, the register by an empty write.
-    /// What has ended goes too, so that nothing of it waits for the floor.
+    /// Removes every row of `object`: members, siblings, fields and flags by dot, counters with a reset baseline, and
+    /// the register with a tombstone. Expired rows are removed too, so that they need not wait for garbage collection.
     pub fn remove_all(&mut self, object: &Object) {
         let (mut effects, mut floors) = (Vec::new(), Vec::new());
         let mut register = false;
@@ -88,20 +88,21 @@ impl Mutations<'_> {
         }
     }
 
-    /// The same of these fields. Each is looked up: there may be as many as the hash has.
+    /// Removes these hash fields and their counters. Each field is looked up directly, because the list may be very
+    /// long.
     pub fn remove_fields(&mut self, object: &Object, fields: &[&Bytes]) {
         self.remove(fields.iter().map(|field| Path::new(Component::Field, (*field).clone())).collect(), object);
         let counts = fields.iter().flat_map(|field| object.counts_of(field));
         self.floors(counts.filter_map(|(path, row)| floor(path, row)).collect());
     }
 
-    /// A life that nobody else can have started.
+    /// Returns a TTL generation number that is unique to this write.
     pub fn new_life(&self) -> Life {
         Life(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1)
     }
 }
 
-/// What takes a counter row out of the sum.
+/// Returns the effect that resets a counter row, or `None` if the row contributes nothing to the sum.
 pub fn floor(path: &Path, row: &Row) -> Option<Effect> {
     let put = match row {
         Row::Counter { tally: Some(tally), floor } if tally_is_live(&Some(*tally), floor) => {

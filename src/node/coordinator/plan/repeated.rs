@@ -1,4 +1,4 @@
-//! What an operation is told that was done before.
+//! Reconstructs the reply to a retry of an operation that was already applied.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,18 @@ use crate::wire::message::LogRow;
 
 use super::siblings;
 
-/// What the mutations of an operation touched, as far as that is still known of one that is found done.
+/// The rows that an already applied operation changed, as far as the log or a hint still shows them.
 #[derive(Default)]
 pub struct Traces {
-    /// Each row, and whether something was put there.
+    /// Each changed row; the value is true if the operation wrote an entry there, and false if it only removed entries.
     rows: BTreeMap<Path, bool>,
     is_known: bool,
-    /// A try found nothing to do, and may have removed what others had.
+    /// True if an attempt had no effect. Its removals, if any, only repaired replicas.
     was_idle: bool,
 }
 
 impl Traces {
-    /// `known`: from whoever knew it, and with what has removed it since.
+    /// Collects the operation's rows from log rows, which may include other operations' removals, and from a hint.
     pub fn new(op_id: Option<OpId>, known: &[LogRow], hinted: Option<&Delta>) -> Self {
         let mut traces = Self::default();
         for entry in known.iter().filter(|entry| entry.op_id == op_id) {
@@ -35,7 +35,7 @@ impl Traces {
         traces
     }
 
-    /// One mutation.
+    /// Records the rows of one mutation.
     fn add<'a>(&mut self, rows: impl Iterator<Item = (&'a Path, bool)>) {
         let mut is_empty = true;
         for (path, put) in rows {
@@ -51,10 +51,10 @@ impl Traces {
     }
 }
 
-/// What a repeated operation is told, when it is found done. `None`: its answer is known no more, and none that is made up would be true.
+/// Returns the reply to a retry of an applied operation, or `None` if the original reply cannot be reconstructed.
 pub fn repeated(op: &Op, key: &Key, object: &Object, wall_ms: u64, traces: &Traces) -> Option<Reply> {
     let text = || object.text(None, wall_ms);
-    // It had found nothing to do.
+    // The first attempt had no effect.
     let was_idle = traces.is_known && traces.rows.is_empty();
     match op {
         Op::Set { condition, old, .. } if traces.is_known && !traces.put() && *condition != Condition::Always => {
@@ -77,13 +77,13 @@ pub fn repeated(op: &Op, key: &Key, object: &Object, wall_ms: u64, traces: &Trac
         _ => {}
     }
     Some(match effect_of(op, key, object, wall_ms) {
-        // A large key is deleted in steps, of which the last may find nothing.
+        // A large key is deleted in steps, and the last step may find nothing.
         Reply::Bool(true) if was_idle && !matches!(op, Op::Delete | Op::DeleteRest) => Reply::Bool(false),
         reply => reply,
     })
 }
 
-/// What an operation is told whose effect is found in place.
+/// Returns the reply that matches the current state of the key, in which the operation has taken effect.
 fn effect_of(op: &Op, key: &Key, object: &Object, wall_ms: u64) -> Reply {
     let number = |field: Option<&[u8]>, integer: bool| match object.number(field, integer, wall_ms) {
         Ok(sum) if integer => Reply::Integer(sum.to_integer().unwrap_or(i64::MAX)),
@@ -96,7 +96,7 @@ fn effect_of(op: &Op, key: &Key, object: &Object, wall_ms: u64) -> Reply {
         Op::Append { .. } => Reply::Integer(object.text(None, wall_ms).map_or(0, |text| text.len() as i64)),
         Op::SetAdd { .. } | Op::SetRemove { .. } | Op::HashSet { .. } | Op::HashRemove { .. } => Reply::Integer(0),
         Op::SetPick { .. } => Reply::Members(Vec::new()),
-        // Whoever goes on from there misses nothing: what was removed is.
+        // The page's entries are gone, so continuing from the same cursor skips nothing.
         Op::SetPageRemove { from, .. } => Reply::MemberPage { members: Vec::new(), next: Some(*from) },
         Op::HashPageRemove { from, .. } => Reply::PairPage { pairs: Vec::new(), next: Some(*from) },
         Op::GetDelete => Reply::Value(None),
