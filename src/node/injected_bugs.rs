@@ -67,7 +67,11 @@ pub enum InjectedBug {
 
 impl InjectedBug {
     /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 50] = [
+    pub const ALL: [InjectedBug; 54] = [
+        InjectedBug::ExpiredRequestsRun,
+        InjectedBug::GenerationsUnordered,
+        InjectedBug::BootstrappingOwnersCount,
+        InjectedBug::EmptyFallbacksIgnored,
         InjectedBug::PagesOfOne,
         InjectedBug::CountsNotTold,
         InjectedBug::MixedForgotten,

@@ -11,6 +11,7 @@ mod counter_example;
 mod design_examples;
 mod fencing;
 mod gc;
+mod guarantees;
 mod model;
 mod network;
 mod paged_delete;

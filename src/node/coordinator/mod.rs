@@ -306,7 +306,6 @@ impl Coordinator {
         self.finish(desk, running, Err(error))
     }
 
-
     /// Records that a message arrived from a peer, which makes the peer responsive again.
     pub fn heard(&mut self, node: NodeId, now_us: u64) {
         self.patience.heard(node, now_us);
@@ -575,7 +574,6 @@ impl Coordinator {
         self.wakes.clear();
         self.busy.clear();
     }
-
 
     fn ticket(&mut self) -> Ticket {
         let ticket = self.next;

@@ -18,7 +18,7 @@ use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::{Deadline, Row};
 use crate::node::planted::Planted;
 use crate::storage::StoreError;
-use crate::wire::message::{BESIDE_MAX, LogRow, Scope, Strays};
+use crate::wire::message::{BESIDE_MAX, GLANCE, LogRow, Scope, Strays};
 
 /// The state of an entry on this replica, when another node asks about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,11 +103,20 @@ impl Replica {
         if news.is_none() && !gone && !valued {
             return Ok(None);
         }
-        // Only the first rows of each component are read. If all of those have expired, the write may outlive the key's
-        // other entries, but it never expires too early.
         let rows = if delta.puts_a_value() { Vec::new() } else { self.read(turn, &delta.key, &Scope::Glance)? };
         let mut object = Object::new(delta.left_out(rows));
         object.end_by(as_of);
+        // The first rows may all belong to expired generations. Reporting the key as empty would then make the
+        // coordinator relocate the write to a new generation, on which no client would set a TTL.
+        if object.rows.len() >= GLANCE
+            && !object.is_visible(now.wall_ms)
+            && self.planted != Planted::GenerationsUnordered
+        {
+            let mut rows = self.read(turn, &delta.key, &Scope::Rest)?;
+            rows.extend(self.read_visible(turn, &delta.key, now.wall_ms, BESIDE_MAX + delta.mutations.len())?);
+            object = Object::new(delta.left_out(rows));
+            object.end_by(as_of);
+        }
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
         let ends = |entry: &Entry| object.deadline_of(entry.life, None).unwrap_or(u64::MAX);
         // List the coordinator's own entries last, oldest first: its recent writes may be misplaced for the same

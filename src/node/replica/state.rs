@@ -191,10 +191,11 @@ impl Replica {
     }
 
     /// Returns true if this replica may be missing acknowledged writes, because it started empty or lost the end of its
-    /// log. Its replies then do not count toward a read quorum while other owners can be asked.
+    /// log, and has not caught up with all other owners since. Its replies then count toward a sloppy quorum only as a
+    /// last resort, and toward a strict quorum only if every owner replies.
     pub fn is_bootstrapping(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
         let state = self.state(turn, partition)?;
-        Ok(state.novice || state.tail_lost && state.behind)
+        Ok(state.novice || state.tail_lost)
     }
 
     /// Marks the partitions selected by `is_shared` as possibly stale, because another of their owners has come back

@@ -1,0 +1,216 @@
+//! Scenarios for four guarantees: expired requests have no effect, a rate limiter's key expires, a strict read ignores an
+//! owner that lost its data, and a sloppy quorum stays available. The simulator checks the same rules at random.
+
+use std::sync::Arc;
+
+use tidewater::data::consistency::{Consistency, Level};
+use tidewater::data::decimal::Decimal;
+use tidewater::data::id::{NodeId, OpId};
+use tidewater::data::op::{Op, Reply, RequestError, Response};
+use tidewater::ring::layout::Layout;
+use tidewater::ring::view::View;
+use tidewater::wire::message::Body;
+
+use super::cluster::{Cluster, layout};
+use super::network::{Network, add, expire_at, increment, members, set};
+
+/// Five nodes, with the three owners of the key `k` first.
+fn five_nodes() -> (Arc<Layout>, Cluster, [NodeId; 5]) {
+    let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
+    let view = View::new(layout.clone());
+    let partition = view.partition_of(b"k");
+    let nodes: Vec<NodeId> = view.owners(partition).chain(view.stand_ins(partition)).collect();
+    let cluster = Cluster::new(&layout);
+    (layout, cluster, nodes.try_into().unwrap())
+}
+
+fn strict() -> Consistency {
+    Consistency { owners_only: true, ..Consistency::default() }
+}
+
+fn text(value: &str) -> Reply {
+    Reply::Value(Some(value.to_owned().into()))
+}
+
+/// Asserts that a request succeeded with a degraded receipt, and returns its reply.
+#[track_caller]
+fn degraded(response: Response) -> Reply {
+    assert!(response.result.is_ok() && response.receipt.is_degraded(), "{response:?}");
+    assert!(response.receipt.acks.len() >= usize::from(response.receipt.needed), "{response:?}");
+    response.result.unwrap()
+}
+
+fn hash_increment() -> Op {
+    Op::HashIncrement { field: "f".into(), by: Decimal::from_integer(1), integer: true }
+}
+
+fn hash_set() -> Op {
+    Op::HashSet { fields: vec![("f".into(), "v".into())], absent_only: false }
+}
+
+#[test]
+fn a_forwarded_write_that_arrives_after_its_deadline_has_no_effect() {
+    let mut network = Network::new();
+    network.run(0, set("a"), None).unwrap();
+    let ticket = network.start(1, Level::Quorum, Op::Append { value: "-late".into() });
+    let delayed = std::mem::take(&mut network.in_flight);
+    assert!(matches!(delayed[..], [ref one] if matches!(one.message.body, Body::Forward { .. })));
+    network.advance_ms(2_000);
+    network.turn(1, None);
+    assert!(matches!(network.answer(ticket), Err(RequestError::Timeout { mutation: true, .. })));
+
+    network.run(2, set("b"), None).unwrap();
+    network.in_flight = delayed;
+    network.deliver(|_| true);
+    network.assert_reads_everywhere(&Op::Get, &text("b"));
+}
+
+#[test]
+fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
+    let mut network = Network::new();
+    network.run(0, set("a"), None).unwrap();
+    let ticket = network.start(0, Level::Quorum, Op::Delete);
+    network.deliver(|envelope| envelope.to != 0);
+    network.advance_ms(2_001);
+    network.deliver(|_| true);
+    assert!(matches!(network.answer(ticket), Err(RequestError::Timeout { mutation: false, .. })));
+    network.assert_reads_everywhere(&Op::Get, &text("a"));
+}
+
+#[test]
+fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
+    let (_, mut cluster, [a, .., e]) = five_nodes();
+    cluster.ahead = Some((a, 60_000));
+    assert_eq!(cluster.run(e, set("v")).result, Ok(Reply::Bool(true)));
+    assert_eq!(cluster.run(e, Op::Get).result, Ok(text("v")));
+}
+
+#[test]
+fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
+    for addition in [increment(), hash_increment(), add("m"), hash_set()] {
+        let mut network = Network::new();
+        network.run(0, addition.clone(), None).unwrap();
+        // More windows than a bounded probe has rows.
+        for window in 0..80 {
+            assert_eq!(network.run(1, expire_at(network.now.wall_ms + 200), None), Ok(Reply::Bool(true)));
+            network.advance_ms(300);
+            assert_eq!(network.run(2, Op::Exists, None), Ok(Reply::Bool(false)), "{addition:?}, window {window}");
+            let tickets = [2, 1, 0].map(|at| network.start(at, Level::Quorum, addition.clone()));
+            network.deliver(|_| true);
+            let firsts = tickets.into_iter().filter(|ticket| network.answer(*ticket) == Ok(Reply::Integer(1)));
+            assert_eq!(firsts.count(), 1, "{addition:?}, window {window}");
+        }
+    }
+}
+
+#[test]
+fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
+    let (layout, mut cluster, [a, b, c, ..]) = five_nodes();
+    cluster.run(a, set("old")).result.unwrap();
+    cluster.lagging = Some(c);
+    cluster.run_with(a, strict(), set("new")).result.unwrap();
+    cluster.wipe(&layout, a);
+    cluster.cut_off(&layout, &[a, c]);
+
+    for node in [a, c] {
+        let error = cluster.run_with(node, strict(), Op::Get).result.unwrap_err();
+        assert!(matches!(error, RequestError::Unavailable { .. }), "{error:?}");
+        assert!(error.to_string().contains("still catching up"), "{error}");
+        assert!(cluster.run_with(node, strict(), Op::Delete).result.is_err());
+        assert_eq!(degraded(cluster.run(node, Op::Get)), text("old"));
+    }
+
+    cluster.heal(&layout);
+    for node in [a, b, c] {
+        let response = cluster.run_with(node, strict(), Op::Get);
+        assert!(!response.receipt.is_degraded(), "{response:?}");
+        assert_eq!(response.result, Ok(text("new")));
+    }
+}
+
+#[test]
+fn a_strict_read_succeeds_if_every_owner_replies() {
+    let (layout, mut cluster, [a, b, c, ..]) = five_nodes();
+    cluster.run(a, set("v")).result.unwrap();
+    cluster.lagging = Some(a);
+    cluster.wipe(&layout, a);
+    for node in [a, b, c] {
+        let response = cluster.run_with(node, Consistency { read: Level::All, ..strict() }, Op::Get);
+        assert_eq!((response.receipt.owners(), response.result), (3, Ok(text("v"))));
+    }
+}
+
+#[test]
+fn one_owner_and_a_fallback_node_serve_every_request() {
+    // A bridge looks like the second case: the failure detector reports the unreachable owners as up.
+    for is_detected in [true, false] {
+        let (layout, mut cluster, [a, b, c, d, e]) = five_nodes();
+        if is_detected {
+            cluster.cut_off(&layout, &[c, d, e]);
+        }
+        cluster.unreachable = vec![a, b];
+        for node in [c, d, e] {
+            assert_eq!(degraded(cluster.run(node, Op::SetMembers)), members(&[]));
+            let op_id = OpId::new(cluster.now.wall_ms, [node.0 as u8; 10]);
+            assert_eq!(degraded(cluster.run_with_id(node, add("m"), op_id)), Reply::Integer(1));
+            assert_eq!(degraded(cluster.run(node, Op::SetMembers)), members(&["m"]));
+            assert_eq!(degraded(cluster.run(node, Op::Delete)), Reply::Bool(true));
+            assert!(cluster.run_with(node, strict(), Op::SetMembers).result.is_err());
+        }
+    }
+}
+
+#[test]
+fn fallback_nodes_alone_accept_writes_but_never_report_absence() {
+    for is_detected in [true, false] {
+        let (layout, mut cluster, [a, b, c, d, e]) = five_nodes();
+        cluster.run(a, add("before")).result.unwrap();
+        if is_detected {
+            cluster.cut_off(&layout, &[d, e]);
+        }
+        cluster.unreachable = vec![a, b, c];
+        assert!(cluster.run(d, Op::SetMembers).result.is_err());
+        degraded(cluster.run_with_id(d, add("during"), OpId::new(cluster.now.wall_ms, [7; 10])));
+
+        let contains = |member: &'static str| Op::SetContains { members: vec![member.into()] };
+        assert_eq!(degraded(cluster.run(e, contains("during"))), Reply::Bools(vec![true]));
+        assert!(cluster.run(e, contains("before")).result.is_err());
+        assert!(cluster.run(e, Op::SetRemove { members: vec!["before".into()] }).result.is_err());
+
+        cluster.heal(&layout);
+        cluster.advance(5);
+        assert_eq!(cluster.run_with(a, strict(), Op::SetMembers).result, Ok(members(&["before", "during"])));
+    }
+}
+
+#[test]
+fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
+    let cases = [
+        (set("v"), Op::Get, text("v")),
+        (increment(), Op::Get, text("1")),
+        (add("m"), Op::SetMembers, members(&["m"])),
+        (hash_set(), Op::HashLength, Reply::Integer(1)),
+    ];
+    for (write, read, expected) in cases {
+        let (layout, mut cluster, [a, _, _, d, _]) = five_nodes();
+        // The first attempt reaches only its coordinator, and fails.
+        let op_id = OpId::new(cluster.now.wall_ms, [7; 10]);
+        cluster.unreachable = layout.members.iter().map(|member| member.id).filter(|node| *node != a).collect();
+        let mut first = cluster.submit_attempt(a, write.clone(), op_id, true);
+        while first.is_empty() {
+            first = cluster.tick();
+        }
+        assert!(first[0].result.is_err());
+
+        cluster.cut_off(&layout, &[a, d]);
+        let retry = cluster.retry(a, write.clone(), op_id);
+        assert!(retry.receipt.duplicate, "{retry:?}");
+        degraded(retry);
+
+        // The acknowledged write survives the loss of the only owner that has it.
+        cluster.wipe(&layout, a);
+        cluster.heal(&layout);
+        cluster.advance(10);
+        assert_eq!(cluster.run_with(d, strict(), read).result, Ok(expected), "{write:?}");
+    }
+}
