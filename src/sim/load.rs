@@ -1,9 +1,16 @@
-//! What clients want: operations of every type on few keys.
+//! The simulated workload: random operations of every data type on a few keys.
 //!
-//! A key's first letter says what is done to it, and so which checker judges it: `c` a counter that is never deleted, `d` one that
-//! is, `s` a set, `r` a register, `m` siblings, `h` a map of registers, `i` a map of counters, `f` a flag, `x` anything at all with
-//! expiry (only convergence is judged); `t` a counter that is set to 0, `u` a map of these; `e` a string that is given deadlines, `k` a string
-//! now and a set then; `l` a rate limiter.
+//! A key's first letter determines its operations, and therefore which checker verifies it:
+//!
+//! | Letter | Key |
+//! |---|---|
+//! | `c`, `d`, `t` | a counter that is never deleted; that is deleted; that is set to 0 |
+//! | `r`, `e` | a string; a string with expiry times |
+//! | `s`, `f`, `m` | a set; a flag; siblings |
+//! | `h`, `i`, `u` | a hash of strings; of counters; of counters that are set to 0 |
+//! | `k` | a key that alternates between a string and a set |
+//! | `l` | a rate limiter |
+//! | `x` | any operation, with expiry; only convergence is checked |
 
 use std::collections::BTreeMap;
 
@@ -17,7 +24,7 @@ use crate::data::path::PLACES;
 
 pub const KINDS: &[u8] = b"cdsrmhifx";
 
-/// What a client has read of siblings: the context it was given and the values.
+/// For each key, the context token and sibling values that a client last read.
 pub type SiblingsRead = BTreeMap<Key, (Bytes, Vec<Bytes>)>;
 
 pub fn consistency(random: &mut Random, replicas: u8, zones: usize) -> Consistency {
@@ -47,7 +54,8 @@ pub fn consistency(random: &mut Random, replicas: u8, zones: usize) -> Consisten
     }
 }
 
-/// A key of one of these kinds, and what to do with it. `number` makes written values unique.
+/// Draws a key of one of these kinds and an operation for it. For a sibling write, also returns the values that it
+/// replaces. `number` makes written values unique.
 pub fn draw(
     random: &mut Random,
     kinds: &[u8],
@@ -132,7 +140,7 @@ pub fn draw(
             _ => Op::HashIncrement { field: member(random), by: by(random), integer: true },
         },
         b'e' => {
-            // Most pass before the end; the others must not hold what is set later.
+            // Most expiry times pass during the run. The distant ones test that a later `SET` clears the expiry.
             let at_ms = wall_ms + if random.chance(600_000) { random.between(0, 2_000) } else { 86_400_000 };
             let set = |expiry| Op::Set { value: value(), expiry, condition: Condition::Always, old: false };
             match random.below(12) {
@@ -222,7 +230,7 @@ fn anything(
         20 => Op::HashRemove { fields: members },
         21 => Op::HashIncrement { field: members.into_iter().next().expect("at least one"), by, integer: false },
         22 => Op::SiblingsPut { value, context },
-        // As a large collection is taken away.
+        // The operations that delete a large collection in pages.
         23 => Op::SetPageRemove { from: random.below(PLACES), limit: random.between(1, 3) as u32 },
         24 => Op::HashPageRemove { from: random.below(PLACES), limit: random.between(1, 3) as u32 },
         25 => Op::DeleteRest,
@@ -238,7 +246,7 @@ pub(crate) fn follow_up(random: &mut Random, key: &Key, reply: &Reply, wall_ms: 
     })
 }
 
-/// Remembers what a client was told of siblings.
+/// Records the siblings in a reply, so that the client's next write can replace them.
 pub fn remember(read: &mut SiblingsRead, key: &Key, reply: &Reply) {
     if let Reply::Siblings { values, context } = reply {
         read.insert(key.clone(), (context.clone(), values.clone()));

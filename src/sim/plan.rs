@@ -1,9 +1,10 @@
-//! What one seed holds: the cluster, the weather, the load, and every fault with its moment, drawn before anything runs.
+//! The plan of one simulator run: the cluster, the network conditions, the workload and every timed fault. It is drawn
+//! from the seed before the run starts.
 
 use super::load::KINDS;
 use super::random::Random;
 
-/// The kinds of fault, each of which a seed may leave out.
+/// The kinds of fault that the simulator can inject. A plan may use only some of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     Kill,
@@ -53,7 +54,7 @@ impl Kind {
         Kind::OldDisk,
         Kind::ClockLeap,
     ];
-    /// Drawn apart from the others.
+    /// Faults that are drawn separately from the others, and less often.
     const RARE: [Kind; 5] = [Kind::DiskError, Kind::ReadError, Kind::FullDisk, Kind::OldDisk, Kind::ClockLeap];
 
     pub fn name(self) -> &'static str {
@@ -83,31 +84,33 @@ impl Kind {
     }
 }
 
-/// Which worlds are drawn. A range of seeds of the usual ones meets everything, some of it rarely; the others meet one thing all the time.
+/// A family of simulator plans. The default family covers everything, some of it rarely; each other family concentrates
+/// on one mechanism.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Aim {
-    /// Anything.
+    /// Any combination of faults and operations.
     #[default]
     Usual,
-    /// Owners that lack what no log has any more, and are written while they are sent all rows.
+    /// Owners fall behind the trimmed logs and receive writes during their full syncs.
     FullSyncs,
-    /// Stand-ins that acknowledge alone, are cut off, and hand over late.
+    /// Fallback nodes acknowledge writes alone, get cut off and deliver their hints late.
     Hints,
-    /// Removals on every key, and every bound on what is remembered of them as short as it can be.
+    /// Frequent removals, with the shortest log retention and deduplication window.
     Removals,
-    /// Disks put back as they were before something was deleted whose delete row has gone since, and is in the log still.
+    /// Disks are restored to a state before a delete whose tombstone has been collected but is still in the log.
     OldDisks,
-    /// Full syncs whose source loses its own disk meanwhile.
+    /// The source of a full sync loses its own disk during the sync.
     LostSources,
-    /// Keys that are counted on, tried again elsewhere, deleted and ended, all the time and by messages that are slow and get lost.
+    /// Counters are incremented, retried, deleted and expired over a slow and lossy network.
     Retries,
-    /// Members that are away beyond the horizon, one after the other.
+    /// Members exceed the maximum downtime, one after another.
     Absences,
-    /// Every node stands still at about the same time, again and again: one machine that is out of breath. Clients go elsewhere.
+    /// All nodes stall repeatedly at about the same time, as on one overloaded machine, and clients retry on other
+    /// nodes.
     Stalls,
-    /// Counters that are set to 0 again and again.
+    /// Counters are repeatedly set to 0.
     Resets,
-    /// Strings that are given deadlines, and take the place of sets.
+    /// Strings get expiry times and overwrite sets.
     Deadlines,
     /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
     Limiters,
@@ -151,7 +154,7 @@ impl Aim {
     }
 }
 
-/// One fault: what, where, for how long. Nodes are numbers from 0.
+/// One planned fault: its start time, kind, affected nodes (numbered from 0) and duration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
     pub at_us: u64,
@@ -159,68 +162,72 @@ pub struct Fault {
     pub node: usize,
     pub other: usize,
     pub for_us: u64,
-    /// A draw for whatever else the kind needs: a mask of nodes, a clock's step.
+    /// A random number for the fault's other parameters, such as the sides of a split or the size of a clock step.
     pub draw: u64,
 }
 
-/// What the network does to messages.
+/// The loss, duplication and delay that the simulated network applies to messages. Rates are in parts per million.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Weather {
+pub struct NetworkConditions {
     pub loss_ppm: u32,
-    /// This many are not taken for sending, and the sender knows it.
+    /// Rate at which a message is refused by a full send queue, with an error to its sender.
     pub full_ppm: u32,
     pub double_ppm: u32,
     pub delay_min_us: u64,
     pub delay_max_us: u64,
-    /// This many are delayed by up to `tail_us` more.
+    /// Rate at which a message gets an extra delay of up to `tail_us`.
     pub tail_ppm: u32,
     pub tail_us: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub const FAIR: Self =
         Self { loss_ppm: 0, full_ppm: 0, double_ppm: 0, delay_min_us: 100, delay_max_us: 600, tail_ppm: 0, tail_us: 0 };
 }
 
-/// A whole scenario.
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub use NetworkConditions as Weather;
+
+/// A complete simulator scenario: the cluster, its settings, the workload and the faults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub nodes: usize,
     pub replicas: u8,
     pub partitions: u16,
-    /// Members are in so many zones, in turn.
+    /// Number of zones. Members are assigned to them round-robin.
     pub zones: usize,
-    /// A node's process divides its partitions among as many lanes as this at most.
+    /// Maximum number of lanes among which a node divides its partitions.
     pub lanes_max: u16,
     pub clients: usize,
-    /// Kinds of keys (`load`).
+    /// The kinds of key that clients use, as the letters defined in `sim::load`.
     pub kinds: &'static [u8],
-    /// Keys of each kind.
+    /// Number of keys of each kind.
     pub keys: u64,
-    /// Of more entries a key is not deleted at once.
+    /// Maximum number of entries that a single request may delete.
     pub entries_max: usize,
-    /// A client rests this long at most between two calls.
+    /// Maximum pause of a client between two operations, in microseconds.
     pub rest_us: u64,
     pub hurt_us: u64,
-    pub weather: Weather,
-    /// How often a node syncs its disk without being asked.
+    pub weather: NetworkConditions,
+    /// Interval of each node's background fsync, in microseconds.
     pub sync_every_us: u64,
     pub skew_ms: u64,
-    /// All clocks are right, and stay so.
+    /// True if all wall clocks are exact for the whole run.
     pub one_time: bool,
     pub hint_bytes_max: u64,
-    /// How long a node keeps its log after every owner has it. Short, so that full syncs are met.
+    /// How long a log entry is kept after every owner has applied it. Short values provoke full syncs.
     pub log_keep_us: u64,
-    /// More entries are not kept for who is away. Few, so that this is met.
+    /// Maximum number of log entries kept for unreachable owners. Small values exercise that limit.
     pub log_entries_max: u64,
     pub page_bytes: usize,
-    /// How long an operation id is remembered. Short, so that forgetting is met.
+    /// How long an operation ID is remembered. Short values exercise its garbage collection.
     pub op_id_window_ms: u64,
-    /// Longer than any message is under way.
+    /// How long garbage collection waits for in-flight messages. It exceeds the longest network delay.
     pub settle_us: u64,
-    /// Who is away for longer is fenced; 0: nobody.
+    /// Maximum downtime before a member is fenced, in microseconds. 0 disables fencing.
     pub horizon_us: u64,
-    /// One turn in a million of these ends in a crash between the commit and the sending.
+    /// Rate, in parts per million, at which a node crashes between committing a batch and sending its messages.
     pub crash_at_turn_ppm: u32,
     pub faults: Vec<Fault>,
 }
@@ -248,14 +255,14 @@ impl Plan {
 
     fn draw_usual(random: &Random, hurt_us: u64) -> Self {
         let mut draw = random.fork("plan");
-        // Long enough, at times, that rows are dropped while others are written.
+        // Some runs are long enough for garbage collection to overlap with writes.
         let hurt_us = hurt_us * *random.fork("length").pick(&[1, 1, 1, 3]);
         let nodes = draw.between(3, 9).min(draw.between(3, 9)) as usize;
         let replicas = if draw.chance(850_000) { 3 } else { draw.between(2, 5).min(nodes as u64) as u8 };
         let everything = draw.chance(500_000);
         let common = Kind::ALL.into_iter().filter(|kind| !Kind::RARE.contains(kind));
         let on: Vec<Kind> = common.filter(|_| everything || draw.chance(400_000)).collect();
-        let harsh = Weather {
+        let harsh = NetworkConditions {
             loss_ppm: draw.below(60_000) as u32,
             full_ppm: {
                 let mut full = random.fork("full");
@@ -267,7 +274,7 @@ impl Plan {
             tail_ppm: draw.below(50_000) as u32,
             tail_us: draw.between(10_000, 3_000_000),
         };
-        let weather = if on.contains(&Kind::Weather) { harsh } else { Weather::FAIR };
+        let weather = if on.contains(&Kind::Weather) { harsh } else { NetworkConditions::FAIR };
         let gap_us = draw.between(200_000, 3_000_000);
         let mut faults = Vec::new();
         let mut at_us = draw.between(50_000, gap_us);
@@ -337,10 +344,11 @@ impl Plan {
         if random.fork("aim").chance(60_000) { plan.of_skewed_writers() } else { plan }
     }
 
-    /// Nothing fails but messages, clocks are far apart, and everybody writes the same few keys: the order of writes is all that is at
-    /// stake.
+    /// Turns the plan into a test of write ordering: message loss is the only fault, clocks are far apart, and all
+    /// clients write the same few keys.
     fn of_skewed_writers(self) -> Self {
-        let weather = Weather { loss_ppm: 150_000, delay_min_us: 100, delay_max_us: 2_000, ..Weather::FAIR };
+        let weather =
+            NetworkConditions { loss_ppm: 150_000, delay_min_us: 100, delay_max_us: 2_000, ..NetworkConditions::FAIR };
         Self {
             weather,
             faults: Vec::new(),
@@ -369,7 +377,7 @@ impl Plan {
         let kinds = [Kind::Isolate, Kind::Isolate, Kind::Cut, Kind::Split, Kind::Kill, Kind::Suspect, Kind::ClockLeap];
         let aimed = self.aimed(draw, 5_000, &kinds);
         let hint_bytes_max = *draw.pick(&[2_000, 1 << 20, 1 << 20]);
-        // With few owners it is a stand-in that coordinates, time and again.
+        // With few owners, fallback nodes often coordinate requests.
         let replicas = *draw.pick(&[1, 2, aimed.replicas]);
         Self { nodes: aimed.nodes.max(4), hint_bytes_max, replicas, ..aimed }
     }
@@ -390,14 +398,14 @@ impl Plan {
     fn of_old_disks(self, draw: &mut Random) -> Self {
         let aimed = Self { hurt_us: self.hurt_us.max(16_000_000), ..self }.aimed(draw, 1_000, &[Kind::OldDisk]);
         let mut faults = aimed.faults;
-        // One after the other: a newer copy takes the place of an older one.
+        // Space the faults out, because a newer backup overwrites an older one.
         faults.retain(|_| draw.chance(400_000));
         for fault in &mut faults {
             fault.for_us = draw.between(3_000_000, 6_000_000);
         }
         Self {
             faults,
-            weather: Weather { tail_ppm: 0, ..aimed.weather },
+            weather: NetworkConditions { tail_ppm: 0, ..aimed.weather },
             settle_us: 1_001_000,
             partitions: *draw.pick(&[1, 2]),
             kinds: b"rrx",
@@ -413,7 +421,7 @@ impl Plan {
     fn of_lost_sources(self, draw: &mut Random) -> Self {
         let aimed = Self { hurt_us: self.hurt_us.max(16_000_000), ..self }.aimed(draw, 50_000, &[Kind::Wipe]);
         let mut faults = Vec::new();
-        // There is something to lose.
+        // Start late, so that there is data to lose.
         let mut at_us = draw.between(4_000_000, 6_000_000);
         while at_us < aimed.hurt_us {
             let node = draw.below(aimed.nodes as u64) as usize;
@@ -432,7 +440,7 @@ impl Plan {
         let kinds = [Kind::Isolate, Kind::Cut, Kind::Cut, Kind::CutOneWay, Kind::Pause, Kind::Suspect, Kind::Kill];
         let delay_max_us = *draw.pick(&[5_000, 100_000]);
         let aimed = self.aimed(draw, delay_max_us, &kinds);
-        let weather = Weather { loss_ppm: *draw.pick(&[20_000, 100_000]), ..aimed.weather };
+        let weather = NetworkConditions { loss_ppm: *draw.pick(&[20_000, 100_000]), ..aimed.weather };
         Self { weather, kinds: b"dxx", keys: 1, partitions: 1, clients: *draw.pick(&[2, 6]), ..aimed }
     }
 
@@ -456,10 +464,10 @@ impl Plan {
         ];
         let delay_max_us = *draw.pick(&[1_000, 5_000, 100_000]);
         let aimed = self.aimed(draw, delay_max_us, &kinds);
-        // What comes last to a key is judged.
+        // The checker mainly verifies each key's last operations, so some plans use many keys.
         let (keys, clients) = (*draw.pick(&[2, 50]), *draw.pick(&[2, 6]));
-        let weather = Weather { loss_ppm: *draw.pick(&[20_000, 150_000]), ..aimed.weather };
-        // When something has ended must be certain.
+        let weather = NetworkConditions { loss_ppm: *draw.pick(&[20_000, 150_000]), ..aimed.weather };
+        // Use exact clocks, so that the checker knows when a value has expired.
         Self { kinds: *draw.pick(&[&b"e"[..], b"eek"]), keys, clients, weather, skew_ms: 0, one_time: true, ..aimed }
     }
 
@@ -469,7 +477,7 @@ impl Plan {
         if draw.chance(500_000) {
             aimed.faults.clear();
         }
-        let weather = Weather { delay_max_us, ..Weather::FAIR };
+        let weather = NetworkConditions { delay_max_us, ..NetworkConditions::FAIR };
         let (keys, skew_ms) = (*draw.pick(&[1, 4]), *draw.pick(&[0, 10]));
         Self { kinds: b"l", keys, replicas: 3, weather, skew_ms, hint_bytes_max: 1 << 20, ..aimed }
     }
@@ -501,7 +509,7 @@ impl Plan {
             entries_max: 20_000,
             rest_us: 100_000,
             hurt_us,
-            weather: Weather::FAIR,
+            weather: NetworkConditions::FAIR,
             skew_ms: 0,
             one_time: true,
             hint_bytes_max: 1 << 20,
@@ -518,14 +526,14 @@ impl Plan {
         let kinds = [Kind::Kill, Kind::Pause, Kind::Isolate];
         let aimed = Self { hurt_us: self.hurt_us.max(24_000_000), ..self }.aimed(draw, 1_000, &kinds);
         let mut faults = aimed.faults;
-        // One after the other: a majority stays.
+        // Space the faults out, so that a majority stays up.
         faults.retain(|_| draw.chance(200_000));
         for fault in &mut faults {
             fault.for_us = draw.between(8_000_000, 16_000_000);
         }
         Self {
             faults,
-            weather: Weather { tail_ppm: 0, ..aimed.weather },
+            weather: NetworkConditions { tail_ppm: 0, ..aimed.weather },
             settle_us: 1_001_000,
             partitions: *draw.pick(&[1, 2]),
             kinds: b"rdx",
@@ -543,7 +551,7 @@ impl Plan {
         let mut faults = Vec::new();
         let mut at_us = draw.between(100_000, 500_000);
         while at_us < hurt_us {
-            // For long enough that clients give up.
+            // Stall for long enough that clients time out.
             let held_us = draw.between(200_000, 900_000);
             for node in 0..aimed.nodes {
                 let mut at_us = at_us + draw.below(80_000);
@@ -553,7 +561,7 @@ impl Plan {
                     if draw.chance(600_000) {
                         break;
                     }
-                    // Again, just after it has begun with something of what had come.
+                    // Stall again just after the node has started on its backlog.
                     at_us += for_us + draw.between(200, 10_000);
                     for_us = draw.between(5_000, 80_000);
                 }
@@ -564,26 +572,26 @@ impl Plan {
         Self {
             hurt_us,
             faults,
-            weather: Weather { tail_ppm: 0, ..aimed.weather },
+            weather: NetworkConditions { tail_ppm: 0, ..aimed.weather },
             settle_us: 1_000_000 + delay_max_us,
             kinds: *draw.pick(&[&b"r"[..], b"rhsdx", b"x"]),
             keys: 1,
-            // Whose clock is behind is not told from who waits.
+            // Use exact clocks, because a slow clock is indistinguishable from a delayed request.
             skew_ms: 0,
             one_time: true,
             ..aimed
         }
     }
 
-    /// Busy clients, and faults of these kinds one after the other.
+    /// Returns the common base of the focused plans: busy clients and a sequence of faults of the given kinds.
     fn aimed(self, draw: &mut Random, delay_max_us: u64, kinds: &[Kind]) -> Self {
-        let weather = Weather {
+        let weather = NetworkConditions {
             loss_ppm: *draw.pick(&[0, 20_000]),
             delay_min_us: 100,
             delay_max_us,
             tail_ppm: *draw.pick(&[0, 20_000]),
             tail_us: 1_000_000,
-            ..Weather::FAIR
+            ..NetworkConditions::FAIR
         };
         let nodes = draw.between(3, 5) as usize;
         let mut faults = Vec::new();

@@ -5,7 +5,7 @@
 //! Faults are removed by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
 //! 2002); the other settings are reduced one at a time.
 
-use super::plan::{Plan, Weather};
+use super::plan::{NetworkConditions, Plan};
 use super::{SimOptions, Verdict, run_plan};
 
 /// The smallest failing plan found so far, with its verdict.
@@ -94,10 +94,10 @@ fn drop_faults(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) ->
 
 fn simplify(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bool) -> bool {
     let steps: [fn(&mut Plan); 11] = [
-        |plan| plan.weather = Weather { loss_ppm: 0, ..plan.weather },
-        |plan| plan.weather = Weather { full_ppm: 0, ..plan.weather },
-        |plan| plan.weather = Weather { double_ppm: 0, ..plan.weather },
-        |plan| plan.weather = Weather { tail_ppm: 0, ..plan.weather },
+        |plan| plan.weather = NetworkConditions { loss_ppm: 0, ..plan.weather },
+        |plan| plan.weather = NetworkConditions { full_ppm: 0, ..plan.weather },
+        |plan| plan.weather = NetworkConditions { double_ppm: 0, ..plan.weather },
+        |plan| plan.weather = NetworkConditions { tail_ppm: 0, ..plan.weather },
         |plan| plan.crash_at_turn_ppm = 0,
         |plan| plan.skew_ms = 0,
         |plan| plan.keys = 1,

@@ -1,4 +1,4 @@
-//! What must hold. One file for each promise; each says on top what it does and does not verify.
+//! The simulator's checkers, one file per guarantee. Each file begins with the rules that it does and does not verify.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub mod answers;
 pub(crate) mod availability;
 pub mod convergence;
 pub mod counters;
-pub mod endings;
+pub mod expiry;
 pub mod floors;
 pub(crate) mod late_writes;
 pub(crate) mod limiters;
@@ -31,7 +31,13 @@ pub mod scans;
 pub mod sets;
 pub mod siblings;
 
-/// A promise that was broken: which checker says so, when, and the particulars.
+// The former module name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub mod endings {
+    pub use super::expiry::*;
+}
+
+/// A broken guarantee: the checker that detected it, the simulated time and a description.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     pub checker: &'static str,
@@ -39,25 +45,25 @@ pub struct Violation {
     pub message: String,
 }
 
-/// Runs every checker of the final state.
+/// Runs every checker of the final state, and returns the name and message of the first that fails.
 pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
     let objects = objects(world);
     counters::check(world, &objects).map_err(|message| ("counters", message))?;
     sets::check(world, &objects).map_err(|message| ("sets", message))?;
     registers::check(world, &objects).map_err(|message| ("registers", message))?;
-    endings::check(world, &objects).map_err(|message| ("endings", message))?;
+    expiry::check(world, &objects).map_err(|message| ("endings", message))?;
     limiters::check(world, &objects).map_err(|message| ("limiters", message))?;
     siblings::check(world, &objects).map_err(|message| ("siblings", message))
 }
 
-/// Runs every checker of what clients were told while things were under way.
+/// Runs every checker of the replies that clients received during the run.
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
     late_writes::check(world).map_err(|message| ("late_writes", message))?;
     reads::check(world).map_err(|message| ("reads", message))
 }
 
-/// Who looks at what stands: a client's read, or whoever reads the disks in the end.
+/// One observation of the store's state that a checker validates: either a client's read or the final disk contents.
 pub struct Look<'a> {
     pub world: &'a World,
     read: Option<&'a Call>,
@@ -72,7 +78,7 @@ impl<'a> Look<'a> {
         Self { world, read: Some(read) }
     }
 
-    /// Must it have met what this did, or what came in its place?
+    /// Returns true if this observation must reflect the write, or a later write that replaced it.
     pub fn must_meet(&self, call: &Call) -> bool {
         match self.read {
             Some(read) => meets(self.world, read, call),
@@ -80,24 +86,27 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// May it have met any of it?
+    /// Returns true if the write started early enough for this observation to reflect it.
     pub fn may_meet(&self, call: &Call) -> bool {
         self.read.is_none_or(|read| call.begun_us <= read.ended_us)
     }
 
-    /// Is what a removal took from `victim` on gone wherever it looked? A removal names what it sees. What another had taken before, it does
-    /// not, and whoever missed that other has it still: of all that may have taken it the look must have met each.
+    /// Returns true if this observation must reflect every operation in `all` that may have removed `victim` before
+    /// `removal` ended.
+    ///
+    /// A removal lists only the dots that it observed. If another operation removed the victim first, a replica that
+    /// missed that operation still holds the victim.
     pub fn missed_none<'c>(&self, removal: &Call, victim: &Call, mut all: impl Iterator<Item = &'c Call>) -> bool {
         let may_have_taken = |other: &Call| other.ended_us >= victim.begun_us && other.begun_us <= removal.ended_us;
         self.read.is_none() || all.all(|other| !may_have_taken(other) || self.must_meet(other))
     }
 
-    /// Is it the last look, when all owners hold the same?
+    /// Returns true if this is the observation of the final, converged state.
     pub fn is_last(&self) -> bool {
         self.read.is_none()
     }
 
-    /// From when to when it looked, by a clock that is right.
+    /// Returns the true wall-clock times at which the observation started and ended, in milliseconds.
     pub fn wall_ms(&self) -> (u64, u64) {
         match self.read {
             Some(read) => (self.world.wall_at(read.begun_us), self.world.wall_at(read.ended_us)),
@@ -124,10 +133,10 @@ fn nodes_that_lost_data(world: &World, from_us: u64, to_us: u64) -> usize {
     losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len()
 }
 
-/// Must the removal have seen this addition, whole?
+/// Returns true if the removal is guaranteed to have observed every dot of the addition.
 pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
     let replicas = usize::from(world.plan.replicas);
-    // Stand-ins may have answered in the place of owners.
+    // Without `owners_only`, fallback nodes may have answered in place of owners.
     let heard_all = |receipt: &Receipt| receipt.missing.is_empty();
     let reads = match remove.request.consistency {
         Consistency { read: Level::All, owners_only, .. }
@@ -139,7 +148,7 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
         consistency if consistency.owners_only => usize::from(consistency.read.needed(world.plan.replicas)),
         _ => return false,
     };
-    // What found nothing to remove stands on another removal, which may be lost with the power later than this was answered.
+    // A removal that found nothing relies on an earlier removal, which a later power cut may still lose.
     let until_us = match &remove.receipt {
         Some(receipt) if receipt.unchanged => u64::MAX,
         _ => remove.ended_us,
@@ -149,13 +158,13 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
         && add.ended_us < remove.begun_us
         && add.owner_acks() + reads > replicas
         && world.ghost.is_single(add.op_id())
-        // A removal that was repeated is the earlier one's: judged when it was first tried, and so it is here.
+        // A deduplicated retry observed the state at its first attempt, not at this one.
         && remove.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
         && !world.ghost.is_lost(remove.op_id())
         && !world.ghost.forgot_between(add.begun_us, until_us)
 }
 
-/// The rows of every key, as its first owner holds them. All owners hold the same when this is asked.
+/// The rows of every key, read from its first owner after the replicas have converged.
 pub type Objects = BTreeMap<Key, Object>;
 
 pub fn objects(world: &World) -> Objects {
@@ -172,7 +181,7 @@ pub fn objects(world: &World) -> Objects {
     objects
 }
 
-/// A partition's rows on a node's disk, as bytes.
+/// Returns the encoded rows of a partition on a node's disk.
 pub fn rows(world: &World, node: usize, partition: Partition) -> BTreeMap<Bytes, Bytes> {
     rows_on(&world.nodes[node].disk, partition).expect("disks are whole when the final state is checked")
 }

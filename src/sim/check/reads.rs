@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::super::world::World;
-use super::{Look, endings, registers, sets, siblings};
+use super::{Look, expiry, registers, sets, siblings};
 use crate::data::op::{Op, Reply};
 
 pub fn check(world: &World) -> Result<(), String> {
@@ -88,14 +88,14 @@ fn members_and_flags(world: &World) -> Result<(), String> {
 }
 
 fn expiring_strings(world: &World) -> Result<(), String> {
-    for (kind, stories) in [b'e', b'k'].map(|kind| (kind, endings::stories(world, kind))) {
+    for (kind, stories) in [b'e', b'k'].map(|kind| (kind, expiry::stories(world, kind))) {
         for read in world.history.reads(kind) {
             let look = Look::of(world, read);
             let story = stories.get(&read.request.key).map_or(&[][..], |story| story);
             match &read.reply {
-                Some(Reply::Value(value)) => endings::may_be(&look, story, value.as_ref()),
+                Some(Reply::Value(value)) => expiry::may_be(&look, story, value.as_ref()),
                 Some(Reply::Members(members)) => {
-                    members.iter().try_for_each(|member| endings::may_be_beside(&look, story, member))
+                    members.iter().try_for_each(|member| expiry::may_be_beside(&look, story, member))
                 }
                 _ => Ok(()),
             }

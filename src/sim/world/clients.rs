@@ -1,17 +1,18 @@
-//! Clients: one call at a time each, tried again at other nodes, and remembered with how it ended.
+//! Simulated clients. Each runs one operation at a time, retries it on random nodes and records the outcome in the
+//! history.
 
 use super::events::Event;
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
-use crate::node::turn::Input;
+use crate::node::io::Input;
 use crate::sim::check::availability;
 use crate::sim::history::{Call, End};
 use crate::sim::load;
 
-/// How long whoever asks when all is well waits for an answer.
-const ASKED_US: u64 = 500_000;
+/// The timeout of the final requests that are sent after healing.
+const FINAL_TIMEOUT_US: u64 = 500_000;
 
 /// One attempt of a call, as its first node saw it.
 pub(super) struct Attempt {
@@ -72,9 +73,9 @@ impl World {
             timeout_us: *self.load.pick(&[100_000, 500_000, 2_000_000]),
             op_id: Some(OpId::new(wall_ms, random)),
             fresh: true,
-            // What the log alone remembers is for retries that come before it is dropped.
+            // An operation ID that is kept only in the log covers only retries that arrive before the log is trimmed.
             remember: self.load.chance(800_000) || self.plan.log_keep_us < 10_000_000,
-            // As under `TW.ID`.
+            // Imitate a client that supplies its own operation ID with `TW.ID`.
             alike: random[0] % 4 == 0,
             mixes: random[1] % 16 == 0,
         };
@@ -83,20 +84,20 @@ impl World {
             request.consistency = Consistency::default();
             request.timeout_us = 2_000_000;
         }
-        // As by Redis's protocol: the node makes the id, and nobody can try the same again.
+        // Imitate a Redis client: the node chooses the operation ID, so the request cannot be retried.
         let sole = !request.remember && !request.op.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
         self.clients[client].call = Some(number);
         self.send_try(number);
     }
 
-    /// A client of its own asks a node, once. Gives the number of the call.
+    /// Sends one request to a node from a new client, without retries. Returns the operation's index in the history.
     pub fn ask(&mut self, node: usize, key: Key, op: Op) -> usize {
         let (number, client) = (self.history.calls.len(), self.clients.len());
         let mut random = [0; 10];
         random[..8].copy_from_slice(&(number as u64).to_be_bytes());
         let request = Request {
-            timeout_us: ASKED_US,
+            timeout_us: FINAL_TIMEOUT_US,
             op_id: Some(OpId::new(self.true_ms(), random)),
             fresh: op.is_read(),
             mixes: true,
@@ -114,7 +115,7 @@ impl World {
         held.tries += 1;
         held.given_up = false;
         if !self.nodes[node].is_running() {
-            // Refused at once: it was never sent.
+            // The connection is refused, so this attempt is never sent.
             return self.try_again(call);
         }
         self.send_to(node, call);
@@ -126,7 +127,7 @@ impl World {
         let mut request = held.request.clone();
         request.alike &= !sole && !request.op.is_read();
         request.fresh &= !request.alike;
-        // What was sent before may have happened.
+        // Any later attempt is a retry of one that may have taken effect.
         held.request.fresh = false;
         request.timeout_us = held.request.timeout_us;
         let ticket = ((call as u64) << 8) | u64::from(tries);
@@ -136,13 +137,13 @@ impl World {
         let process = self.nodes[node].process;
         let at_us = self.nodes[node].paused_until.max(self.now_us + wait);
         let slow_us = if self.nodes[node].slow_until > self.now_us { 100_000 } else { 0 };
-        self.nodes[node].door.insert(ticket, at_us + timeout_us + SLACK_US + slow_us);
+        self.nodes[node].pending_requests.insert(ticket, at_us + timeout_us + SLACK_US + slow_us);
         let input = Input::Request { ticket, request, sole };
         self.after(wait, Event::Input { to: node, process, input });
         self.after(timeout_us + 100_000, Event::GiveUp { ticket });
     }
 
-    /// The call that waits for just this ticket.
+    /// Returns the operation whose current attempt has this ticket, if its client is still waiting.
     pub(super) fn waiting_for(&self, ticket: u64) -> Option<usize> {
         let call = (ticket >> 8) as usize;
         let held = &self.history.calls[call];

@@ -55,7 +55,7 @@ pub(super) enum Event {
         down_us: u64,
     },
     /// A failing disk starts working again, and its node restarts if the failure stopped it.
-    Mend {
+    RepairDisk {
         node: usize,
         down_us: u64,
     },

@@ -6,7 +6,7 @@ use crate::node::coordinator::HEARS_US;
 use crate::node::io::Input;
 use crate::node::shard::Shard;
 use crate::sim::disk::Broken;
-use crate::sim::plan::{Fault, Kind, Weather};
+use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::storage::Storage;
 
 impl World {
@@ -33,7 +33,7 @@ impl World {
             Kind::Restart => {
                 if self.nodes[node].is_running() {
                     let may_lack = self.nodes[node].shards().any(Shard::may_lack_its_tail);
-                    let is_whole = !may_lack && !self.nodes[node].amnesia;
+                    let is_whole = !may_lack && !self.nodes[node].lost_own_writes;
                     self.stop(node);
                     // A node whose store has failed cannot record a clean shutdown.
                     if self.nodes[node].disk.sync().is_ok() {
@@ -55,12 +55,12 @@ impl World {
                     let until = self.now_us + for_us;
                     let held = &mut self.nodes[node];
                     held.paused_until = held.paused_until.max(until);
-                    for due in held.door.values_mut() {
+                    for due in held.pending_requests.values_mut() {
                         *due += for_us + HEARS_US;
                     }
                     let process = held.process;
                     self.after(for_us, Event::Resume { node, process });
-                    self.tell_about(node);
+                    self.announce_liveness(node);
                     for at in 0..count {
                         self.after(for_us + 100_000, Event::Notice { at, of: node, forced: None });
                     }
@@ -94,7 +94,7 @@ impl World {
             Kind::DiskError | Kind::ReadError => {
                 let reads = kind == Kind::ReadError;
                 self.nodes[node].disk.set_broken(if reads { Broken::Reads } else { Broken::Everything });
-                self.after(for_us, Event::Mend { node, down_us });
+                self.after(for_us, Event::RepairDisk { node, down_us });
             }
             Kind::FullDisk => self.nodes[node].low_until = self.now_us + for_us,
             Kind::OldDisk => {
@@ -107,7 +107,7 @@ impl World {
                 self.after(for_us, Event::SetClock { node, skew_ms });
             }
             Kind::Weather => {
-                self.weather = if draw % 2 == 0 { self.plan.weather } else { Weather::FAIR };
+                self.weather = if draw % 2 == 0 { self.plan.weather } else { NetworkConditions::FAIR };
             }
             Kind::LinkReset => {
                 let (one, two) = (self.nodes[node].id, self.nodes[other].id);

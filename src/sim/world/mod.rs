@@ -1,7 +1,7 @@
-//! The world: nodes, their disks and clocks, the network between them, clients, and one heap of events.
+//! The simulated world: nodes with their disks and clocks, the network, the clients, and one event queue.
 //!
-//! One thread, one seed. Each node runs the real [`Shard`]; what a host does with threads and sockets is done here with events:
-//! inputs gather, a turn handles them over one overlay, commits once, and only then speaks.
+//! Each node runs real [`Shard`]s. Events replace the host's threads and sockets: inputs queue up, a batch handles
+//! them, the batch is committed, and only then are its messages sent.
 
 mod clients;
 mod events;
@@ -18,17 +18,17 @@ use std::sync::Arc;
 use super::check::answers::Tickets;
 use super::check::{Violation, convergence};
 use super::disk::{Broken, SimDisk};
-use super::ghost::Ghost;
 use super::history::History;
 use super::load::SiblingsRead;
-use super::plan::{Plan, Weather};
+use super::oracle::Oracle;
+use super::plan::{NetworkConditions, Plan};
 use super::random::Random;
 use super::trace::Trace;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId, hash64};
 use crate::data::op::{Key, Op};
 use crate::data::row::{Register, Row};
-use crate::node::planted::Planted;
-use crate::node::turn::Input;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Input;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::view::View;
 use crate::storage::Storage;
@@ -42,81 +42,84 @@ pub use scans::{Scan, Scans};
 const WALL_START_MS: u64 = 1_700_000_000_000;
 const TRIES_MAX: u32 = 4;
 const COLLECT_REST_US: u64 = 1_000_000;
-/// What expires sooner may be gone before a scrub comes to it.
+/// A row that expires sooner than this is not chosen for corruption, because it may be gone before the scrub reaches
+/// it.
 const LATER_MS: u64 = 600_000;
 const HOUR_MS: i64 = 3_600_000;
-/// What a clock left alone gains or loses at most.
+/// Maximum drift of a node's wall clock, in parts per million.
 const DRIFT_MAX_PPM: u64 = 500;
-/// Inputs that one turn takes at most.
+/// Maximum number of inputs in one batch.
 const INPUTS_MAX: usize = 32;
-/// An answer may be this much later than its deadline: the time a turn takes to come.
+/// How late a reply may be after its request's deadline, to allow for the delay before a batch runs.
 const SLACK_US: u64 = 20_000;
 
+/// One simulated node: its disk, its clocks, its view of the cluster and, while it runs, its lanes.
 pub struct Node {
     pub id: NodeId,
     pub disk: SimDisk,
-    /// The disk's, from empty until emptied.
+    /// The store ID of the disk. It changes when the disk is wiped.
     pub store: StoreId,
-    /// None: no process runs.
+    /// The node's lanes. Empty while its process is not running.
     lanes: Vec<Lane>,
-    /// What a process begins to count under.
+    /// The incarnation (writer ID) with which the node's lanes start.
     incarnation: Incarnation,
-    /// A lane has found that writes of its own are gone: they are not counted on.
-    amnesia: bool,
-    /// The mark of a clean shutdown lies on the disk.
+    /// True if a lane found that the disk lost some of its own writes, so the incarnation must not be resumed.
+    lost_own_writes: bool,
+    /// True if the disk records a clean shutdown.
     clean: bool,
-    /// Number of the process: what was meant for an earlier one is not for this.
+    /// Counts the node's starts. Events addressed to an earlier process are dropped.
     process: u64,
     paused_until: u64,
-    /// What this node believes of the others.
+    /// For each member, whether this node believes that it is up.
     up: Vec<bool>,
-    /// What it knows of what their data lie in.
+    /// For each member, the store ID that this node last learned.
     stores: Vec<StoreId>,
     skew_ms: i64,
-    /// Its clock is fast by so many millionths, or slow.
+    /// How fast (positive) or slow the node's wall clock runs, in parts per million.
     drift_ppm: i64,
     mono_offset_us: u64,
     slow_until: u64,
-    /// Of its questions for what it lacks, and of the answers, how many came twice.
+    /// Number of this node's log pulls, and of their replies, that the network duplicated.
     pub pulls_doubled: u64,
-    /// Its disk has little room left.
+    /// Simulated time until which the disk is nearly full.
     low_until: u64,
-    /// Its store failed: it refuses everything until it is restarted.
+    /// True if the store has failed. The node then refuses all requests until it restarts.
     failed: bool,
-    /// Requests to answer: ticket and the moment at which it must be.
-    door: BTreeMap<u64, u64>,
+    /// The client requests that this node must answer, by ticket, each with the time by which it must.
+    pending_requests: BTreeMap<u64, u64>,
 }
 
+/// The complete state of one simulator run.
 pub struct World {
     pub plan: Plan,
     pub now_us: u64,
     pub nodes: Vec<Node>,
-    /// Of the layout that all share; who is up differs from node to node.
+    /// A view of the shared layout. Each node adds its own liveness information to it.
     base: View,
     pub history: History,
-    pub ghost: Ghost,
+    pub ghost: Oracle,
     pub coverage: BTreeMap<String, u64>,
     pub trace: Trace,
     pub violation: Option<Violation>,
-    planted: Planted,
+    planted: InjectedBug,
     tickets: Tickets,
-    /// Since when each node asks for the floor of a partition, with the asking's number.
-    asking: BTreeMap<(usize, Partition), (Ticket, u64)>,
-    /// Owners of a partition were compared last.
+    /// The ID and start time of each node's latest GC round for each partition.
+    gc_rounds: BTreeMap<(usize, Partition), (Ticket, u64)>,
+    /// When the replicas of each partition were last compared.
     compared_us: BTreeMap<Partition, u64>,
     heap: BinaryHeap<Item>,
     number: u64,
-    weather: Weather,
-    /// `cut[from][to]`: until when nothing passes.
+    weather: NetworkConditions,
+    /// `cut[from][to]` is the simulated time until which messages in that direction are dropped.
     cut: Vec<Vec<u64>>,
     clients: Vec<Client>,
-    /// Requests that have come in at a node.
+    /// The tickets of the client requests that have reached a node.
     arrived: BTreeSet<u64>,
     /// The attempts that reached a coordinator, by ticket.
     attempts: BTreeMap<u64, Attempt>,
-    /// No new calls, no new faults.
+    /// True once the fault phase is over. No new operations or faults start after that.
     healed: bool,
-    /// A disk holds what its node never wrote: what is said of disks is not judged any more.
+    /// True once a row has been corrupted on purpose, which disables the checks that read disks after each batch.
     damaged: bool,
     ties: Random,
     net: Random,
@@ -136,7 +139,7 @@ struct Client {
 }
 
 impl World {
-    pub fn new(seed: u64, plan: Plan, trace: Trace, planted: Planted) -> Self {
+    pub fn new(seed: u64, plan: Plan, trace: Trace, planted: InjectedBug) -> Self {
         let random = Random::new(seed);
         let mut chaos = random.fork("chaos");
         let mut identity = random.fork("identity");
@@ -152,7 +155,7 @@ impl World {
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
                 incarnation: Incarnation(identity.draw()),
-                amnesia: false,
+                lost_own_writes: false,
                 clean: false,
                 process: 0,
                 paused_until: 0,
@@ -169,12 +172,12 @@ impl World {
                 pulls_doubled: 0,
                 low_until: 0,
                 failed: false,
-                door: BTreeMap::new(),
+                pending_requests: BTreeMap::new(),
             })
             .collect();
         let nodes: Vec<Node> = nodes;
         for node in &nodes {
-            node.disk.hides_errors.set(planted == Planted::ReadErrorsHidden);
+            node.disk.hides_errors.set(planted == InjectedBug::ReadErrorsHidden);
         }
         let clients = (0..plan.clients).map(|_| Client::default()).collect();
         let mut world = Self {
@@ -182,13 +185,13 @@ impl World {
             nodes,
             base,
             history: History::default(),
-            ghost: Ghost::default(),
+            ghost: Oracle::default(),
             coverage: BTreeMap::new(),
             trace,
             violation: None,
             planted,
             tickets: Tickets::default(),
-            asking: BTreeMap::new(),
+            gc_rounds: BTreeMap::new(),
             compared_us: BTreeMap::new(),
             heap: BinaryHeap::new(),
             number: 0,
@@ -222,7 +225,7 @@ impl World {
         world
     }
 
-    /// Runs until `until_us` or a violation.
+    /// Processes events until simulated time `until_us` or the first violation.
     pub fn run_until(&mut self, until_us: u64) {
         while self.violation.is_none() && self.heap.peek().is_some_and(|item| item.at_us <= until_us) {
             let item = self.heap.pop().expect("peeked just above");
@@ -232,11 +235,11 @@ impl World {
         self.now_us = self.now_us.max(until_us);
     }
 
-    /// Everything up, every cut gone, fair weather, no new calls.
+    /// Ends the fault phase: restarts all nodes, repairs disks and links, and stops the workload.
     pub fn heal(&mut self) {
-        self.trace.line(|| format!("{:>10} -- all heals --", self.now_us));
+        self.trace.line(|| format!("{:>10} -- healing --", self.now_us));
         self.healed = true;
-        self.weather = Weather::FAIR;
+        self.weather = NetworkConditions::FAIR;
         for row in &mut self.cut {
             row.fill(0);
         }
@@ -263,7 +266,7 @@ impl World {
         }
     }
 
-    /// Every node is asked to compare all that it holds.
+    /// Starts a scrub on every node.
     pub fn scrub(&mut self) {
         for to in 0..self.nodes.len() {
             let process = self.nodes[to].process;
@@ -271,13 +274,13 @@ impl World {
         }
     }
 
-    /// Is a node still comparing?
+    /// Returns true if any node is still running a scrub.
     pub fn is_scrubbing(&self) -> bool {
         self.nodes.iter().flat_map(Node::statuses).any(|status| status.scrub.running)
     }
 
-    /// A row of one owner is not any more what it was, and nobody noticed. Gives whose. `None`: there is nothing to damage, or there
-    /// are so few owners that nobody could tell who is wrong.
+    /// Silently corrupts one row on a random node and returns that node. Returns `None` if the node has no suitable
+    /// row, or if there are too few replicas to identify the corrupt one.
     pub fn damage(&mut self) -> Option<usize> {
         if self.plan.replicas < 3 {
             return None;
@@ -304,7 +307,7 @@ impl World {
         Some(victim)
     }
 
-    /// Is any call still waited for?
+    /// Returns true if any client still has an operation to finish.
     pub fn is_calling(&self) -> bool {
         self.clients.iter().any(|client| client.call.is_some() || client.follow_up.is_some())
     }
@@ -324,12 +327,12 @@ impl World {
         self.true_ms().saturating_add_signed(node.skew_ms + drift_ms)
     }
 
-    /// The true time.
+    /// Returns the current wall-clock time without any node's skew, in milliseconds.
     pub fn true_ms(&self) -> u64 {
         self.wall_at(self.now_us)
     }
 
-    /// The true time at a moment of this world.
+    /// Converts a simulated time to the true wall-clock time, in milliseconds.
     pub fn wall_at(&self, at_us: u64) -> u64 {
         WALL_START_MS + at_us / 1_000
     }
@@ -342,7 +345,7 @@ impl World {
         self.base.partition_of(&key.bytes)
     }
 
-    /// The layout as a node sees it.
+    /// Returns the cluster view of one node: the layout with that node's beliefs about liveness and store IDs.
     pub fn view_of(&self, node: usize) -> Arc<View> {
         let node = &self.nodes[node];
         let members = node.stores.iter().zip(&self.nodes);
@@ -350,7 +353,7 @@ impl World {
         Arc::new(members.fold(view, |view, (store, member)| view.with_store(member.id, *store)))
     }
 
-    /// Collects what the nodes have counted.
+    /// Adds every node's counters to the coverage. Call it once at the end of a run.
     pub fn finish(&mut self) {
         for at in 0..self.nodes.len() {
             self.collect_counts(at);
@@ -368,13 +371,13 @@ impl World {
             Event::Deliver { to, process, from, store, message } => {
                 let emptied = self.nodes[from].store != store;
                 let sender = self.nodes[from].id;
-                // What a fenced process had sent ends with its link, which is gone before it comes back.
+                // Messages from a fenced store are lost with its connection, which closes before the node rejoins.
                 if emptied && self.nodes[to].has_fenced(sender, store) {
                     return;
                 }
                 let node = &mut self.nodes[to];
-                // A link ends with a process. That some of what was under way comes through all the same is harsher than the truth,
-                // and a request so resurrected would be judged anew by nobody's fault: those end with the link.
+                // A real connection ends with its process. To be stricter, a few messages still reach the next process,
+                // except forwarded requests: executing one again would be a violation that no real node could cause.
                 let forward = matches!(message.body, Body::Forward { .. });
                 if !node.is_running() || node.process != process && (forward || !self.net.chance(50_000)) {
                     return;
@@ -423,7 +426,7 @@ impl World {
             Event::Start { node } => {
                 if !self.nodes[node].is_running() {
                     self.start(node);
-                    self.tell_about(node);
+                    self.announce_liveness(node);
                 }
             }
             Event::Notice { at, of, forced } => self.notice(at, of, forced),
@@ -438,14 +441,14 @@ impl World {
                     self.kill(node, false, down_us);
                 }
             }
-            Event::Mend { node, down_us } => {
+            Event::RepairDisk { node, down_us } => {
                 self.nodes[node].disk.set_broken(Broken::Nothing);
                 if !self.healed && self.nodes[node].failed {
                     self.kill(node, false, down_us);
                 }
             }
             Event::Restore { node, down_us } => {
-                // Within the budget: everybody else is there.
+                // Restore a disk only while all nodes are healthy, to stay within the tolerated failures.
                 if !self.healed && self.nodes.iter().all(|node| node.is_running() && !node.failed) {
                     self.kill(node, false, down_us);
                     self.restore(node);

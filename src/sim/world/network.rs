@@ -1,8 +1,9 @@
-//! Messages under way, and who believes whom to be up.
+//! The simulated network and failure detector: delays, drops and duplicates messages, and updates each node's view of
+//! which peers are up.
 
 use super::World;
 use super::events::Event;
-use crate::node::turn::Input;
+use crate::node::io::Input;
 use crate::wire::message::{Body, PeerMessage, Refusal};
 
 impl World {
@@ -11,7 +12,7 @@ impl World {
             self.violate("network", format!("node {from} sends to itself: {message:?}"));
             return;
         }
-        self.judge_sent(from, &message);
+        self.check_sent(from, &message);
         if self.cut[from][to] > self.now_us {
             self.count("sim_messages_cut", 1);
             return;
@@ -31,8 +32,8 @@ impl World {
             return;
         }
         let (process, store) = (self.nodes[to].process, self.nodes[from].store);
-        // Harsher than a link is, which brings all once. A request sent on that was refused must not be done by its copy: whoever asked has been
-        // told that it was not, and nobody would be at fault.
+        // A real connection never duplicates, so this is stricter than reality. Forwarded requests are exempt: a
+        // duplicate could execute a request that the client was informed had been refused.
         let may_double = !matches!(message.body, Body::Forward { .. });
         if self.net.chance(weather.double_ppm) && may_double {
             self.count("sim_messages_doubled", 1);
@@ -60,8 +61,8 @@ impl World {
         other.is_running() && other.paused_until <= self.now_us && passes
     }
 
-    /// Everybody learns, sooner or later, that something about a node has changed.
-    pub(super) fn tell_about(&mut self, of: usize) {
+    /// Makes every other node learn this node's current liveness after a random delay.
+    pub(super) fn announce_liveness(&mut self, of: usize) {
         for at in (0..self.nodes.len()).filter(|at| *at != of) {
             let wait = self.chaos.between(10_000, 2_000_000);
             self.after(wait, Event::Notice { at, of, forced: None });

@@ -1,4 +1,5 @@
-//! A node: started, run turn by turn as a host does it, failed, killed, and robbed of what its disk held.
+//! The life cycle of a simulated node: starting, running batches as the host does, store failures, crashes and data
+//! loss.
 
 use super::events::Event;
 use super::lanes::Lane;
@@ -6,18 +7,18 @@ use super::{COLLECT_REST_US, INPUTS_MAX, World};
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, StoreId};
 use crate::data::op::{RequestError, Response};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::{Input, Outbox, ShardOptions};
 use crate::node::replica::Turn;
 use crate::node::shard::Shard;
-use crate::node::turn::{Input, Outbox, ShardOptions};
 use crate::sim::check::answers::Facts;
 use crate::sim::check::receipts;
 use crate::sim::disk::Broken;
-use crate::sim::ghost::Knowledge;
+use crate::sim::oracle::Knowledge;
 use crate::storage::{Storage, StoreError};
 use crate::wire::message::{Body, PeerMessage, Refusal};
 
-/// So few that objects are forgotten and read again.
+/// Size of the object cache. It is small, so that evictions are frequent.
 const OBJECTS_BYTES: u64 = 8 << 10;
 
 impl World {
@@ -26,7 +27,7 @@ impl World {
             .map(|of| of == at || self.now_us == 0 || self.is_reachable(at, of) || self.chaos.chance(100_000))
             .collect();
         let clean = std::mem::take(&mut self.nodes[at].clean);
-        if !clean && self.now_us > 0 && self.planted != Planted::IncarnationResumed {
+        if !clean && self.now_us > 0 && self.planted != InjectedBug::IncarnationResumed {
             self.nodes[at].incarnation = Incarnation(self.identity.draw());
             self.count("sim_incarnations_minted", 1);
         }
@@ -52,13 +53,13 @@ impl World {
         options.planted = self.planted;
         let node = &mut self.nodes[at];
         node.process += 1;
-        node.amnesia = false;
+        node.lost_own_writes = false;
         node.paused_until = 0;
         node.failed = false;
         node.disk.set_broken(Broken::Nothing);
-        node.door.clear();
+        node.pending_requests.clear();
         let process = node.process;
-        // Somebody may have changed how many there are.
+        // The number of lanes may change across restarts.
         options.lanes = self.lanes.between(1, self.plan.lanes_max.into()) as u16;
         for lane in 0..options.lanes {
             let mut turn = Turn::new(&node.disk as &dyn Storage);
@@ -77,7 +78,7 @@ impl World {
 
     pub(super) fn turn_all(&mut self, at: usize) {
         for lane in 0..self.nodes[at].lanes.len() {
-            // The turn of one may end the process of all.
+            // One lane's batch may crash the whole process.
             if lane < self.nodes[at].lanes.len() {
                 self.turn(at, lane);
             }
@@ -119,7 +120,7 @@ impl World {
         self.after(wait, Event::Turn { node: at, lane, process });
     }
 
-    /// One turn of a lane, as a host does it.
+    /// Runs one batch of a lane as the host does: handle inputs, commit, then send.
     pub(super) fn turn(&mut self, at: usize, lane: usize) {
         if self.nodes[at].paused_until > self.now_us {
             return;
@@ -154,7 +155,7 @@ impl World {
         self.note_admitted(&inputs);
         let node = &mut self.nodes[at];
         let broken = node.disk.set_broken(Broken::Nothing);
-        let facts = Facts::gather(&node.disk, &inputs).expect("the disk works for now");
+        let facts = Facts::gather(&node.disk, &inputs).expect("injected errors are disabled");
         node.disk.set_broken(broken);
         let Lane { shard, incarnation, .. } = &mut node.lanes[lane];
         let incarnation = *incarnation;
@@ -179,16 +180,16 @@ impl World {
         shard.finish(&mut turn, &mut out);
         let batch = turn.into_batch();
         let crash = !self.healed && self.chaos.chance(self.plan.crash_at_turn_ppm);
-        if crash && self.planted == Planted::RepliesBeforeCommit {
-            self.speak(at, out);
+        if crash && self.planted == InjectedBug::RepliesBeforeCommit {
+            self.flush_outbox(at, out);
             return self.kill(at, false, 10_000);
         }
         if !batch.is_empty() || out.sync {
             if let Err(error) = node.disk.commit(&batch, out.sync) {
-                // It may have been written all the same.
+                // A commit that reports an error may still have been written.
                 if self.chaos.chance(500_000) {
                     self.nodes[at].disk.set_broken(Broken::Nothing);
-                    self.nodes[at].disk.commit(&batch, false).expect("the disk works for now");
+                    self.nodes[at].disk.commit(&batch, false).expect("injected errors are disabled");
                     self.ghost.now_us = self.now_us;
                     if let Err(message) = self.ghost.committed(at, incarnation, &batch, false) {
                         self.violate("dots", message);
@@ -202,7 +203,7 @@ impl World {
                 self.violate("dots", message);
             }
         }
-        self.judge_turn((at, lane), incarnation, &facts, &batch, &out);
+        self.check_batch((at, lane), incarnation, &facts, &batch, &out);
         if crash {
             self.count("crash_between_commit_and_send", 1);
             let down_us = self.chaos.between(10_000, 3_000_000);
@@ -211,10 +212,10 @@ impl World {
         }
         let node = &mut self.nodes[at];
         let held = &mut node.lanes[lane];
-        if held.shard.take_amnesia() {
+        if held.shard.take_data_loss_flag() {
             held.incarnation = Incarnation(self.identity.draw());
             held.shard.reincarnate(held.incarnation);
-            node.amnesia = true;
+            node.lost_own_writes = true;
             self.count("amnesia", 1);
         }
         let mono_offset_us = self.nodes[at].mono_offset_us;
@@ -229,10 +230,10 @@ impl World {
             self.want_turn(at, lane);
         }
         let fenced_out = self.nodes[at].lanes[lane].shard.fenced_out().is_some();
-        self.speak(at, out);
-        self.check_door(at);
+        self.flush_outbox(at, out);
+        self.check_deadlines(at);
         if fenced_out {
-            // A person reads the log, and does as it says.
+            // Act as the operator would: wipe the fenced node and restart it.
             self.count("members_fenced_out", 1);
             let down_us = self.chaos.between(10_000, 2_000_000);
             self.kill(at, false, down_us);
@@ -240,7 +241,7 @@ impl World {
         }
     }
 
-    /// The store failed: as a lane does it, nothing of the turn is said, and everybody who waits is told.
+    /// Handles a store failure as the host does: discards the batch's messages and fails all waiting requests.
     pub(super) fn fail(&mut self, at: usize, error: &StoreError) {
         self.count("stores_failed", 1);
         self.trace.line(|| format!("{:>10} {at} fails: {error}", self.now_us));
@@ -253,10 +254,11 @@ impl World {
         }
         self.nodes[at].failed = true;
         let answered: Vec<u64> = out.replies.iter().map(|(ticket, _)| *ticket).collect();
-        let others = self.nodes[at].door.keys().filter(|ticket| !answered.contains(ticket));
+        let others = self.nodes[at].pending_requests.keys().filter(|ticket| !answered.contains(ticket));
         let response = || Response { result: Err(failed(true)), receipt: Default::default() };
         let others: Vec<(u64, Response)> = others.map(|ticket| (*ticket, response())).collect();
-        // Those are answered that have come in; what is still under way to the node is refused when it comes.
+        // Fail the requests that the node has started. Those still queued or in flight are refused when they are
+        // processed.
         let waiting: Vec<u64> = self.nodes[at]
             .lanes
             .iter()
@@ -268,13 +270,13 @@ impl World {
             .collect();
         let arrived = |ticket: &u64| self.arrived.contains(ticket) && !waiting.contains(ticket);
         out.replies.extend(others.into_iter().filter(|(ticket, _)| arrived(ticket)));
-        self.speak(at, out);
+        self.flush_outbox(at, out);
         for lane in 0..self.nodes[at].lanes.len() {
             self.want_turn(at, lane);
         }
     }
 
-    /// What a node without a store, or without room (`busy`), says.
+    /// Refuses an input because the store has failed or, if `busy` gives a reason, because the disk is nearly full.
     pub(super) fn refuse(&mut self, at: usize, input: Input, busy: Option<&str>) {
         let name = format!("n{at}");
         let failed = || RequestError::StoreFailed { node: name.clone(), cause: "fenced".into(), mutation: false };
@@ -282,7 +284,7 @@ impl World {
             Input::Request { ticket, .. } => {
                 let error = busy.map_or_else(failed, |busy| RequestError::Overloaded(busy.to_string()));
                 let response = Response { result: Err(error), receipt: Default::default() };
-                self.speak(at, Outbox { replies: vec![(ticket, response)], ..Outbox::default() });
+                self.flush_outbox(at, Outbox { replies: vec![(ticket, response)], ..Outbox::default() });
             }
             Input::Message { from, message } => {
                 let refusal = match busy {
@@ -297,7 +299,7 @@ impl World {
         }
     }
 
-    pub(super) fn speak(&mut self, at: usize, out: Outbox) {
+    pub(super) fn flush_outbox(&mut self, at: usize, out: Outbox) {
         for (to, _, message) in out.sends {
             let Some(to) = self.number_of(to) else { continue };
             self.send(at, to, message);
@@ -306,8 +308,11 @@ impl World {
             self.take_page(at, ticket, answer);
         }
         for (ticket, response) in out.replies {
-            if self.nodes[at].door.remove(&ticket).is_none() {
-                self.violate("deadlines", format!("node {at} answered {ticket:x}, which nobody waits for: twice?"));
+            if self.nodes[at].pending_requests.remove(&ticket).is_none() {
+                self.violate(
+                    "deadlines",
+                    format!("node {at} answered {ticket:x}, which is unknown or already answered"),
+                );
                 return;
             }
             self.trace.mark(&[self.now_us, 3, at as u64, ticket, u64::from(response.result.is_ok())]);
@@ -322,9 +327,9 @@ impl World {
         }
     }
 
-    pub(super) fn check_door(&mut self, at: usize) {
+    pub(super) fn check_deadlines(&mut self, at: usize) {
         let now_us = self.now_us;
-        if let Some((ticket, due)) = self.nodes[at].door.iter().find(|(_, due)| **due < now_us) {
+        if let Some((ticket, due)) = self.nodes[at].pending_requests.iter().find(|(_, due)| **due < now_us) {
             let message = format!("node {at} has not answered call {} that was due at {due}", ticket >> 8);
             self.violate("deadlines", message);
         }
@@ -341,7 +346,7 @@ impl World {
         self.after(down_us, Event::Start { node: at });
     }
 
-    /// What a node's lanes have counted.
+    /// Adds the counters of a node's lanes to the coverage.
     pub(super) fn collect_counts(&mut self, at: usize) {
         for status in self.nodes[at].statuses() {
             for (name, count) in status.stats.iter() {
@@ -358,8 +363,8 @@ impl World {
         self.nodes[at].lanes.clear();
         self.trace.mark(&[self.now_us, 4, at as u64]);
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
-        self.nodes[at].door.clear();
-        self.tell_about(at);
+        self.nodes[at].pending_requests.clear();
+        self.announce_liveness(at);
         let id = self.nodes[at].id;
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             if self.chaos.chance(500_000) {
@@ -395,7 +400,7 @@ impl World {
         if let Some(lost) = self.nodes[at].disk.restore() {
             self.ghost.forgot(at, Some(lost), self.now_us);
             self.count("sim_disks_restored", 1);
-            self.trace.line(|| format!("{:>10} {at} has an old disk, {lost} batches ago", self.now_us));
+            self.trace.line(|| format!("{:>10} {at} is restored from a backup, losing {lost} batches", self.now_us));
             self.note_lost(at, &before);
         }
     }
@@ -403,7 +408,7 @@ impl World {
     pub(super) fn note_lost(&mut self, at: usize, before: &Knowledge) {
         let disk = &self.nodes[at].disk;
         let broken = disk.set_broken(Broken::Nothing);
-        self.ghost.reads_anew(at, disk, self.plan.partitions).expect("the disk works for now");
+        self.ghost.reads_anew(at, disk, self.plan.partitions).expect("injected errors are disabled");
         disk.set_broken(broken);
         let after: Vec<Knowledge> = (0..self.nodes.len()).map(|node| self.knowledge(node)).collect();
         let lost = self.ghost.note_lost(before, &after);
@@ -413,7 +418,7 @@ impl World {
     pub(super) fn knowledge(&self, at: usize) -> Knowledge {
         let disk = &self.nodes[at].disk;
         let broken = disk.set_broken(Broken::Nothing);
-        let knowledge = Knowledge::read(disk, self.plan.partitions).expect("the disk works for now");
+        let knowledge = Knowledge::read(disk, self.plan.partitions).expect("injected errors are disabled");
         disk.set_broken(broken);
         knowledge
     }

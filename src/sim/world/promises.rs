@@ -13,7 +13,7 @@ const COMPARE_US: u64 = 20_000;
 
 impl World {
     /// Checks a batch that has been committed and whose messages are about to be sent.
-    pub(super) fn judge_turn(
+    pub(super) fn check_batch(
         &mut self,
         (at, lane): (usize, usize),
         incarnation: Incarnation,
@@ -30,7 +30,7 @@ impl World {
         if let Err(message) = floors::reopened(self, at, incarnation, batch) {
             self.violate("floors", message);
         }
-        self.judge_cut(at, lane);
+        self.check_gc_round(at, lane);
         for partition in std::mem::take(&mut self.ghost.sure) {
             if let Err(message) = rows::seen(self, at, partition).and_then(|()| rows::alike(self, at, partition)) {
                 self.violate("rows", message);
@@ -43,12 +43,12 @@ impl World {
                 continue;
             };
             if last.replace(partition) != Some(partition) {
-                self.judge_rows(at, partition);
+                self.check_rows(at, partition);
             }
         }
     }
 
-    fn judge_cut(&mut self, at: usize, lane: usize) {
+    fn check_gc_round(&mut self, at: usize, lane: usize) {
         let held = &mut self.nodes[at].lanes[lane];
         let Some((partition, cut)) = held.shard.collecting() else { return };
         if held.cut == Some((partition, cut.began)) {
@@ -56,14 +56,14 @@ impl World {
         }
         let cut = cut.clone();
         held.cut = Some((partition, cut.began));
-        let since_us = self.asking.get(&(at, partition)).map_or(self.now_us, |(_, since_us)| *since_us);
+        let since_us = self.gc_rounds.get(&(at, partition)).map_or(self.now_us, |(_, since_us)| *since_us);
         self.count("sim_cuts_judged", 1);
         if let Err(message) = floors::cut(self, at, partition, &cut, since_us) {
             self.violate("floors", message);
         }
     }
 
-    fn judge_rows(&mut self, at: usize, partition: Partition) {
+    fn check_rows(&mut self, at: usize, partition: Partition) {
         let now_us = self.now_us;
         let compared_us = self.compared_us.entry(partition).or_insert(0);
         if *compared_us + COMPARE_US > now_us {
@@ -76,12 +76,12 @@ impl World {
     }
 
     /// Checks a message that a node is sending, and records the start of each GC round.
-    pub(super) fn judge_sent(&mut self, from: usize, message: &PeerMessage) {
+    pub(super) fn check_sent(&mut self, from: usize, message: &PeerMessage) {
         let PeerMessage { partition, body } = message;
         if let Body::Ask { number, .. } = body {
-            let asking = self.asking.entry((from, *partition)).or_insert((*number, self.now_us));
-            if asking.0 != *number {
-                *asking = (*number, self.now_us);
+            let gc_rounds = self.gc_rounds.entry((from, *partition)).or_insert((*number, self.now_us));
+            if gc_rounds.0 != *number {
+                *gc_rounds = (*number, self.now_us);
             }
         }
         if let Body::Replicate { delta, .. } = body
