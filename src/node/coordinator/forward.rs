@@ -1,5 +1,10 @@
 //! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
+use super::admit::check_op_id;
+use super::errors::in_doubt;
+use super::node_set::NodeSet;
+use super::request::{InFlightRequest, Stage};
+use super::{Coordinator, CoordinatorContext, expiry, plan, push_answer, relocate};
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::{Op, Outcome, Request, RequestError, Response};
@@ -8,43 +13,43 @@ use crate::node::planted::Planted;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
-use super::few::NodeSet;
-use super::running::{Running, Stage};
-use super::{Coordinator, Desk, check_op_id, expiry, in_doubt, moving, plan, push_answer};
-
 /// The minimum time to wait for an owner's reply before the request goes to the next owner.
 pub(super) const RETRY_US: u64 = 300_000;
 
 impl Coordinator {
     /// Returns the owner to which a client's request is forwarded, or `None` if this node coordinates it.
-    pub(super) fn route(&self, desk: &mut Desk, running: &Running) -> Result<Option<NodeId>, StoreError> {
-        let me = desk.options.me;
-        let Some(first) = self.next_owner(desk, running, &NodeSet::default()).filter(|first| *first != me) else {
+    pub(super) fn route(
+        &self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+    ) -> Result<Option<NodeId>, StoreError> {
+        let me = cx.options.me;
+        let Some(first) = self.next_owner(cx, running, &NodeSet::default()).filter(|first| *first != me) else {
             return Ok(None);
         };
-        let forwards = !desk.view.is_owner(running.partition, me)
+        let forwards = !cx.view.is_owner(running.partition, me)
             || plan::prefers_first_owner(&running.request)
-            || adds_to_key_with_ttl(desk, running)?;
+            || adds_to_key_with_ttl(cx, running)?;
         Ok(forwards.then_some(first))
     }
 
     pub(super) fn forward(
         &mut self,
-        desk: &mut Desk,
-        mut running: Box<Running>,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
         to: NodeId,
         tried: NodeSet,
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
-        request.timeout_us = running.deadline_us.saturating_sub(desk.now.mono_us);
+        request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
         // An earlier owner may have applied the request.
         request.fresh &= tried.is_empty();
         let wait_us = RETRY_US.max(request.timeout_us / 3).min(request.timeout_us);
-        let ticket = expiry::ticket(self.ticket(), desk.now.wall_ms + wait_us / 1_000);
-        self.send(desk, to, running.partition, Body::Forward { ticket, request });
-        desk.stats.add("forwards_total", 1);
-        running.asked_us = desk.now.mono_us;
-        running.wake_us = desk.now.mono_us + wait_us;
+        let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
+        self.send(cx, to, running.partition, Body::Forward { ticket, request });
+        cx.stats.add("forwards_total", 1);
+        running.asked_us = cx.now.mono_us;
+        running.wake_us = cx.now.mono_us + wait_us;
         running.stage = Stage::Forwarded { to, tried };
         self.park(ticket, running);
         Ok(())
@@ -53,62 +58,67 @@ impl Coordinator {
     /// Continues after an owner did not reply (`silent`) or refused: tries the next owner, or coordinates locally.
     pub(super) fn forward_on(
         &mut self,
-        desk: &mut Desk,
-        mut running: Box<Running>,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
         silent: bool,
     ) -> Result<(), StoreError> {
         let Stage::Forwarded { to, mut tried } = std::mem::replace(&mut running.stage, Stage::Starting) else {
             return Ok(());
         };
         if running.is_cancelled_read() {
-            return self.finish(desk, running, Err(RequestError::given_up()));
+            return self.finish(cx, running, Err(RequestError::given_up()));
         }
         tried.insert(to);
         if silent {
-            running.silent = Some(to);
+            running.unanswered_forward = Some(to);
         }
         running.request.fresh = false;
-        let me = desk.options.me;
+        let me = cx.options.me;
         // Another unanswered attempt would use up the time that this node needs to coordinate the request itself.
-        let is_last_chance = silent && running.remaining_us(desk) < 2 * RETRY_US;
-        if is_last_chance || desk.view.is_owner(running.partition, me) {
-            return self.begin(desk, running);
+        let is_last_chance = silent && running.remaining_us(cx) < 2 * RETRY_US;
+        if is_last_chance || cx.view.is_owner(running.partition, me) {
+            return self.begin(cx, running);
         }
-        match self.next_owner(desk, &running, &tried) {
-            Some(next) => self.forward(desk, running, next, tried),
-            None => self.begin(desk, running),
+        match self.next_owner(cx, &running, &tried) {
+            Some(next) => self.forward(cx, running, next, tried),
+            None => self.begin(cx, running),
         }
     }
 
     /// Returns the first untried owner that is up, preferring a responsive one. A `LocalQuorum` request prefers an
     /// owner in this zone, unless the operation needs one coordinator per key.
-    pub(super) fn next_owner(&self, desk: &mut Desk, running: &Running, tried: &NodeSet) -> Option<NodeId> {
-        let owners = desk.view.owners(running.partition);
-        let mut up = owners.filter(|node| desk.view.is_up(*node) && !tried.contains(*node));
+    pub(super) fn next_owner(
+        &self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+        tried: &NodeSet,
+    ) -> Option<NodeId> {
+        let owners = cx.view.owners(running.partition);
+        let mut up = owners.filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
         let Request { op, consistency, .. } = &running.request;
         let level = if op.is_read() { consistency.read } else { consistency.write };
         if level == Level::LocalQuorum && !plan::prefers_first_owner(&running.request) {
-            let zone = desk.view.zone_of(desk.options.me);
-            let is_near = |node: &NodeId| desk.view.zone_of(*node) == zone;
-            let answers = |node: &NodeId| !self.patience.is_silent(*node, desk.now.mono_us);
+            let zone = cx.view.zone_of(cx.options.me);
+            let is_near = |node: &NodeId| cx.view.zone_of(*node) == zone;
+            let answers = |node: &NodeId| !self.peers.is_silent(*node, cx.now.mono_us);
             if let Some(near) = up.clone().find(|node| is_near(node) && answers(node)) {
                 return Some(near);
             }
         }
         let first = up.next()?;
-        if !self.patience.is_silent(first, desk.now.mono_us) {
+        if !self.peers.is_silent(first, cx.now.mono_us) {
             return Some(first);
         }
-        let other = up.find(|node| !self.patience.is_silent(*node, desk.now.mono_us));
-        desk.stats.add("silent_passed_over_total", u64::from(other.is_some()));
+        let other = up.find(|node| !self.peers.is_silent(*node, cx.now.mono_us));
+        cx.stats.add("silent_passed_over_total", u64::from(other.is_some()));
         // If every owner has been unresponsive for long, this node coordinates: it then tries all owners at once.
-        let is_unreachable = self.patience.is_silent_for(first, desk.now.mono_us, desk.options.stand_in_after_us);
+        let is_unreachable = self.peers.is_silent_for(first, cx.now.mono_us, cx.options.stand_in_after_us);
         other.or((!is_unreachable).then_some(first))
     }
 
     pub fn handle_forward_reply(
         &mut self,
-        desk: &mut Desk,
+        cx: &mut CoordinatorContext,
         from: NodeId,
         ticket: Ticket,
         response: Response,
@@ -131,14 +141,14 @@ impl Coordinator {
         // it.
         let again = again
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
-                && check_op_id(desk.options, &running.request, desk.now.wall_ms).is_ok();
-        if again && desk.now.mono_us < running.deadline_us {
+                && check_op_id(cx.options, &running.request, cx.now.wall_ms).is_ok();
+        if again && cx.now.mono_us < running.deadline_us {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
-            return self.forward_on(desk, running, unknown);
+            return self.forward_on(cx, running, unknown);
         }
-        let result = response.result.map_err(|error| in_doubt(desk.view, &running, error));
+        let result = response.result.map_err(|error| in_doubt(cx.view, &running, error));
         let response = Response { result, receipt: response.receipt };
-        push_answer(desk.out, running.origin, running.partition, response);
+        push_answer(cx.out, running.origin, running.partition, response);
         Ok(())
     }
 }
@@ -148,12 +158,12 @@ impl Coordinator {
 /// Such a request may start the key's next TTL generation. The first reachable owner already coordinates every TTL change,
 /// so it must coordinate these additions too: the client that starts a generation is then the client that sees an empty
 /// key (`docs/design/ttl.md`). `LocalQuorum` is exempt, because that level promises not to wait for another zone.
-fn adds_to_key_with_ttl(desk: &mut Desk, running: &Running) -> Result<bool, StoreError> {
+fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, op, consistency, .. } = &running.request;
-    Ok(moving::may_stray(op)
+    Ok(relocate::may_be_misplaced(op)
         && !matches!(op, Op::Set { .. })
         && consistency.write != Level::LocalQuorum
-        && desk.options.planted != Planted::GenerationsUnordered
-        && desk.replica.state(desk.turn, running.partition)?.ends
-        && desk.replica.mask(desk.turn, key)?.has_any(&[Component::Deadline]))
+        && cx.options.planted != Planted::GenerationsUnordered
+        && cx.replica.state(cx.turn, running.partition)?.ends
+        && cx.replica.mask(cx.turn, key)?.has_any(&[Component::Deadline]))
 }

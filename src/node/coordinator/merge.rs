@@ -7,26 +7,30 @@ use crate::data::id::{Dot, NodeId};
 use crate::data::mutation::{Delta, Effect, apply};
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Row, merge};
+use crate::data::row;
+use crate::data::row::Row;
 use crate::wire::message::{GLANCE, RepairRow, Scope};
+
+#[doc(hidden)]
+pub use ReplicaRows as Held;
 
 /// One owner's reply to a read: its rows in the requested scope, and its causal context for the partition.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct ReplicaRows {
     pub rows: BTreeMap<Path, Row>,
     pub context: Context,
 }
 
-impl Held {
+impl ReplicaRows {
     pub fn new(rows: Vec<(Path, Row)>, context: Context) -> Self {
         Self { rows: rows.into_iter().collect(), context }
     }
 }
 
 /// Merges the owners' rows, then applies the hinted mutations that no owner has seen.
-pub fn join(held: &[(NodeId, Held)], hinted: &[Delta], scope: &Scope) -> Object {
+pub fn join(held: &[(NodeId, ReplicaRows)], hinted: &[Delta], scope: &Scope) -> Object {
     let mut parts = held.iter().map(|(_, held)| held.clone());
-    let mut sum = parts.next().unwrap_or(Held { rows: BTreeMap::new(), context: Context::default() });
+    let mut sum = parts.next().unwrap_or(ReplicaRows { rows: BTreeMap::new(), context: Context::default() });
     for part in parts {
         let mut rows = BTreeMap::new();
         let paths: Vec<Path> = sum.rows.keys().chain(part.rows.keys()).cloned().collect();
@@ -36,7 +40,7 @@ pub fn join(held: &[(NodeId, Held)], hinted: &[Delta], scope: &Scope) -> Object 
             }
             let mine = sum.rows.get(&path).cloned();
             let theirs = part.rows.get(&path).cloned();
-            if let Some(row) = merge(mine, &sum.context, theirs, &part.context) {
+            if let Some(row) = row::merge(mine, &sum.context, theirs, &part.context) {
                 rows.insert(path, row);
             }
         }
@@ -61,7 +65,7 @@ pub fn join(held: &[(NodeId, Held)], hinted: &[Delta], scope: &Scope) -> Object 
 }
 
 /// Returns the rows that read repair must send to an owner. Read repair only adds; anti-entropy delivers removals.
-pub fn repair(held: &Held, merged: &Object) -> Vec<RepairRow> {
+pub fn repair(held: &ReplicaRows, merged: &Object) -> Vec<RepairRow> {
     let adds = |path: &Path, row: &Row| match held.rows.get(path) {
         None => true,
         Some(had) if had == row => false,
@@ -80,7 +84,7 @@ pub fn repair(held: &Held, merged: &Object) -> Vec<RepairRow> {
 
 /// Returns removals, sorted by path, for the entries that one owner still stores although another knows that they were
 /// removed.
-pub fn surplus(held: &[(NodeId, Held)], merged: &Object) -> Vec<Effect> {
+pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
     let mut gone: BTreeMap<&Path, Vec<Dot>> = BTreeMap::new();
     for (path, row) in held.iter().flat_map(|(_, held)| &held.rows) {
         let kept = merged.rows.get(path).map(Row::removable).unwrap_or_default();
@@ -127,7 +131,7 @@ pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
 
 /// Truncates the replies to a bounded probe to the range that all of them cover. Returns true if any reply was cut
 /// short.
-pub fn cut_to_common(held: &mut [(NodeId, Held)]) -> bool {
+pub fn cut_to_common(held: &mut [(NodeId, ReplicaRows)]) -> bool {
     let mut is_short = false;
     for component in glanced() {
         let end = held

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use super::node_set::NodeMap;
 use crate::data::consistency::{Ack, Consistency, Level};
 use crate::data::id::NodeId;
-
-use super::few::NodeMap;
 
 /// The owners of a partition, each with its zone.
 pub type Owners = SmallVec<[(NodeId, u16); 4]>;
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stand_in_fills_its_owners_place_once() {
+    fn a_fallback_node_fills_its_owners_place_once() {
         let quorum = Quorum::write(&write(Level::Quorum), owners(), 0);
         assert!(!quorum.met(&acks(&[(1, None, 0, false)])));
         assert!(quorum.met(&acks(&[(1, None, 0, false), (9, Some(2), 0, false)])));
@@ -252,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_have_stand_ins_of_their_own_zone_first() {
+    fn owners_get_fallback_nodes_in_their_own_zone_first() {
         let quorum = |zone| Quorum::write(&write(Level::LocalQuorum), owners(), zone);
         let pairs = |zone, away: &[u64], free: &[(u64, u16)]| {
             let free = free.iter().map(|(node, zone)| (NodeId(*node), *zone));

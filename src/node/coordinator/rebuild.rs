@@ -1,14 +1,14 @@
 //! Rebuilds a delta from stored state, so that a fallback node can keep it as a hint.
 //!
 //! A retried write that was already applied creates no new delta: the coordinator sends the owners the stored rows
-//! instead ([`Standing`]). A fallback node stores only deltas. Without this conversion such a retry could not reach its
+//! instead ([`ExistingState`]). A fallback node stores only deltas. Without this conversion such a retry could not reach its
 //! consistency level while owners are unreachable.
 //!
 //! The conversion relies on the same rule as read repair: a row describes the whole of every mutation that wrote to it.
 
 use std::collections::BTreeMap;
 
-use super::running::Standing;
+use super::request::ExistingState;
 use crate::data::clock::Hlc;
 use crate::data::id::{Dot, OpId};
 use crate::data::mutation::{Delta, Effect, Mutation};
@@ -22,7 +22,7 @@ use crate::wire::message::LogRow;
 const REMOVED_DOTS_MAX: usize = 1 << 16;
 
 /// Returns a delta with the same effect as `state`, or `None` if no delta can express that state.
-pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &Standing) -> Option<Delta> {
+pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> Option<Delta> {
     let mut mutations = BTreeMap::new();
     let mut made = Hlc(0);
     let logged = state.entries.iter().flat_map(|entry| &entry.rows);

@@ -50,7 +50,7 @@ pub(crate) fn check(
         has_enough(consistency.read) && reachable.iter().any(|node| view.is_owner(partition, world.nodes[*node].id));
     let can_succeed = match call.op() {
         op if op.is_read() => can_read,
-        op => has_enough(consistency.write) && (can_read || !plan::gathers(op)),
+        op => has_enough(consistency.write) && (can_read || !plan::needs_pre_read(op)),
     };
     if can_succeed {
         return Err(format!("node {at} reaches {reachable:?} and still failed {call:?} with {error:?}"));

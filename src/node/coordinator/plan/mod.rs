@@ -3,10 +3,10 @@
 //! A removal removes exactly the entries that were read. An addition supersedes the entries that it read in its own
 //! row. An addition to a key without live entries starts a new TTL generation if the old one has a TTL.
 
-mod asks;
-mod lives;
+mod duplicate_reply;
+mod generation;
 mod mutations;
-mod repeated;
+mod read_scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,16 +22,19 @@ use crate::data::row::{Life, Put, Row, tally_is_live};
 use crate::node::planted::Planted;
 use crate::node::replica::Mint;
 
-pub(crate) use asks::relies_on_absence;
-pub use asks::{
-    Reach, further, gathers, hides_some, is_blind, judges_kinds, own_components, prefers_first_owner, scope,
-};
-pub use lives::{Joins, basis, beside};
+pub use duplicate_reply::{Traces, repeated};
+pub use generation::{TargetGeneration, basis, beside};
 pub use mutations::floor;
-pub use repeated::{Traces, repeated};
+pub(crate) use read_scope::relies_on_absence;
+pub use read_scope::{
+    Reach, further, hides_some, is_blind, judges_kinds, needs_pre_read, own_components, prefers_first_owner, scope,
+};
 
-use lives::{collection_life, deadline, endless_life, set_deadline};
+use generation::{deadline, endless_life, generation_for_addition, set_deadline};
 use mutations::Mutations;
+
+#[doc(hidden)]
+pub use {TargetGeneration as Joins, needs_pre_read as gathers};
 
 /// The inputs for planning one write.
 pub struct Facts<'a> {
@@ -44,7 +47,7 @@ pub struct Facts<'a> {
     /// TTL.
     pub beside: Option<&'a Entry>,
     /// The TTL generation to write to, if the write is being relocated.
-    pub joins: Option<Joins>,
+    pub joins: Option<TargetGeneration>,
     /// True if the coordinator is an owner of the key.
     pub owner: bool,
     /// True if the coordinator may have missed a TTL on the value that a `Set` replaces.
@@ -178,7 +181,7 @@ pub fn plan(op: &Op, facts: &Facts, mint: &mut Mint) -> Result<(Vec<Mutation>, R
         Op::Increment { by, integer } => increment(&mut out, facts, None, *by, *integer)?,
         Op::HashIncrement { field, by, integer } => increment(&mut out, facts, Some(field), *by, *integer)?,
         Op::SetAdd { members } => {
-            let life = collection_life(&mut out, facts, None);
+            let life = generation_for_addition(&mut out, facts, None);
             let mut added = 0;
             for member in distinct(members) {
                 added += i64::from(!object.has_member(member, wall_ms));
@@ -217,7 +220,7 @@ pub fn plan(op: &Op, facts: &Facts, mint: &mut Mint) -> Result<(Vec<Mutation>, R
             let was = object.flag(wall_ms);
             let path = Path::new(Component::Flag, Bytes::new());
             if *on {
-                let life = collection_life(&mut out, facts, None);
+                let life = generation_for_addition(&mut out, facts, None);
                 out.put(path, object, Put::Birth { life });
             } else {
                 out.remove(vec![path], object);
@@ -288,7 +291,7 @@ fn increment(
     let life = match stands.filter(|_| facts.joins.is_none()) {
         Some(life) => life,
         // Two attempts of one increment can be deduplicated only within one generation.
-        None => collection_life(out, facts, facts.op_id),
+        None => generation_for_addition(out, facts, facts.op_id),
     };
     // A fallback coordinator has handed off its earlier increments. A new running total would overwrite them.
     let apart = (!facts.counts_on && facts.planted != Planted::StandInsCountAnew).then(|| out.mint.op_id(wall_ms));
@@ -320,7 +323,7 @@ fn increment(
 
 fn hash_set(out: &mut Mutations, facts: &Facts, fields: &[(Bytes, Bytes)], absent_only: bool) -> Reply {
     let Facts { object, wall_ms, .. } = *facts;
-    let life = collection_life(out, facts, None);
+    let life = generation_for_addition(out, facts, None);
     let mut added = 0;
     // If a field is listed several times, its last value wins.
     let last: BTreeMap<&Bytes, &Bytes> = fields.iter().map(|(field, value)| (field, value)).collect();
@@ -346,7 +349,7 @@ fn siblings_put(out: &mut Mutations, facts: &Facts, value: &Bytes, replaced: Vec
     if count > siblings_max {
         return Err(RequestError::TooManySiblings { count, limit: siblings_max });
     }
-    let life = collection_life(out, facts, None);
+    let life = generation_for_addition(out, facts, None);
     let dot = out.mint.dot();
     let put = Some(Put::Sibling { life, payload: value.clone() });
     // Add the new sibling first: a replica with only this mutation shows an extra sibling, never a missing one.

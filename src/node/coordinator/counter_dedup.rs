@@ -10,6 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::merge::ReplicaRows;
+use super::request::{InFlightRequest, Stage};
+use super::{Coordinator, CoordinatorContext};
 use crate::data::id::{Dot, NodeId, OpId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
@@ -20,15 +23,11 @@ use crate::node::replica::RECENT_US;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
-use super::merge::Held;
-use super::running::{Running, Stage};
-use super::{Coordinator, Desk};
-
 /// The maximum number of operation IDs that one read asks an owner about.
 const OPERATIONS_MAX: usize = 4_096;
 
 /// The state of a read that may count retried increments twice, while the owners are asked about them.
-pub(super) struct Naming {
+pub(super) struct CounterDedup {
     object: Object,
     owner: bool,
     doubts: BTreeMap<OpId, Path>,
@@ -39,31 +38,31 @@ pub(super) struct Naming {
 
 impl Coordinator {
     /// Answers a read, after asking the owners about any increment that the merged rows may count twice.
-    pub(super) fn name(
+    pub(super) fn dedup_and_answer(
         &mut self,
-        desk: &mut Desk,
-        mut running: Box<Running>,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
         mut object: Object,
         owner: bool,
-        held: &[(NodeId, Held)],
+        held: &[(NodeId, ReplicaRows)],
         hinted: &[Delta],
     ) -> Result<(), StoreError> {
         let partition = running.partition;
         let doubts: BTreeMap<OpId, Path> = object.counted_beside().into_iter().collect();
-        if doubts.is_empty() || desk.options.planted == Planted::TalliesNotAsked {
-            return self.answer(desk, running, object, owner);
+        if doubts.is_empty() || cx.options.planted == Planted::TalliesNotAsked {
+            return self.answer(cx, running, object, owner);
         }
         let merges = held.len() + hinted.len() > 1;
         let is_held =
             |node: NodeId, path: &Path| held.iter().any(|(of, held)| *of == node && held.rows.contains_key(path));
-        let wall_ms = desk.now.wall_ms;
+        let wall_ms = cx.now.wall_ms;
         let is_old = |op_id: &OpId| op_id.wall_ms().saturating_add(RECENT_US / 1_000) < wall_ms;
         let mut unheard = BTreeSet::new();
         for (op_id, path) in &doubts {
             if owner {
-                match desk.replica.known_op(desk.turn, partition, *op_id)? {
+                match cx.replica.known_op(cx.turn, partition, *op_id)? {
                     Some(known) if known.tally => object.tallied(path, known.dot),
-                    None if is_old(op_id) && !is_held(desk.options.me, path) => drop(unheard.insert(*op_id)),
+                    None if is_old(op_id) && !is_held(cx.options.me, path) => drop(unheard.insert(*op_id)),
                     _ => {}
                 }
             }
@@ -75,66 +74,66 @@ impl Coordinator {
                 }
             }
         }
-        let mut naming = Box::new(Naming { object, owner, doubts, awaited: BTreeMap::new(), unheard });
-        for node in desk.view.owners(partition).filter(|node| *node != desk.options.me) {
-            let seen = match desk.exchange.seen_by(node, partition).filter(|_| owner) {
+        let mut dedup = Box::new(CounterDedup { object, owner, doubts, awaited: BTreeMap::new(), unheard });
+        for node in cx.view.owners(partition).filter(|node| *node != cx.options.me) {
+            let seen = match cx.exchange.seen_by(node, partition).filter(|_| owner) {
                 // An owner records a duplicate as an ordinary mutation, so this node knows of it once it has all of
                 // that owner's dots.
-                Some(theirs) => desk.replica.state(desk.turn, partition)?.seen.covers(theirs).then_some(theirs),
+                Some(theirs) => cx.replica.state(cx.turn, partition)?.seen.covers(theirs).then_some(theirs),
                 None => None,
             };
             let knows = |path: &Path| {
-                let dots = || naming.object.rows.get(path).map(Row::dots).unwrap_or_default();
+                let dots = || dedup.object.rows.get(path).map(Row::dots).unwrap_or_default();
                 is_held(node, path) || seen.is_some_and(|theirs| dots().iter().all(|dot| theirs.contains(*dot)))
             };
-            let unknown = naming.doubts.iter().filter(|(_, path)| !knows(path)).map(|(op_id, _)| *op_id);
+            let unknown = dedup.doubts.iter().filter(|(_, path)| !knows(path)).map(|(op_id, _)| *op_id);
             let mut unknown: Vec<OpId> = unknown.collect();
-            if !merges || !desk.view.is_up(node) {
-                naming.unheard.extend(unknown);
+            if !merges || !cx.view.is_up(node) {
+                dedup.unheard.extend(unknown);
                 continue;
             }
-            naming.unheard.extend(unknown.drain(unknown.len().min(OPERATIONS_MAX)..));
+            dedup.unheard.extend(unknown.drain(unknown.len().min(OPERATIONS_MAX)..));
             // An owner may have forgotten these IDs, so a negative reply proves nothing.
-            naming.unheard.extend(unknown.iter().filter(|op_id| is_old(op_id)));
+            dedup.unheard.extend(unknown.iter().filter(|op_id| is_old(op_id)));
             if !unknown.is_empty() {
-                naming.awaited.insert(node, unknown);
+                dedup.awaited.insert(node, unknown);
             }
         }
-        if naming.awaited.is_empty() {
-            return self.named(desk, running, *naming);
+        if dedup.awaited.is_empty() {
+            return self.finish_dedup(cx, running, *dedup);
         }
-        desk.stats.add("increments_doubted_total", 1);
+        cx.stats.add("increments_doubted_total", 1);
         let ticket = self.ticket();
-        for (node, op_ids) in naming.awaited.clone() {
-            self.send(desk, node, partition, Body::AskTallied { ticket, op_ids });
+        for (node, op_ids) in dedup.awaited.clone() {
+            self.send(cx, node, partition, Body::AskTallied { ticket, op_ids });
         }
         // Wait for slow owners too. Duplicates exist only until the owners converge, so few reads pay for this.
-        let left_us = running.deadline_us.saturating_sub(desk.now.mono_us);
-        running.asked_us = desk.now.mono_us;
-        running.wake_us = desk.now.mono_us + left_us / 2;
-        running.stage = Stage::Naming(naming);
+        let left_us = running.deadline_us.saturating_sub(cx.now.mono_us);
+        running.asked_us = cx.now.mono_us;
+        running.wake_us = cx.now.mono_us + left_us / 2;
+        running.stage = Stage::Deduplicating(dedup);
         self.park(ticket, running);
         Ok(())
     }
 
     pub fn handle_tallied(
         &mut self,
-        desk: &mut Desk,
+        cx: &mut CoordinatorContext,
         from: NodeId,
         ticket: Ticket,
         dots: Option<Vec<(OpId, Dot)>>,
     ) -> Result<(), StoreError> {
         let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
         match std::mem::replace(&mut running.stage, Stage::Starting) {
-            Stage::Naming(mut naming) if naming.awaited.contains_key(&from) => {
-                let Some(dots) = dots else { return self.not_named(desk, ticket, running, naming, from) };
+            Stage::Deduplicating(mut dedup) if dedup.awaited.contains_key(&from) => {
+                let Some(dots) = dots else { return self.skip_dedup_owner(cx, ticket, running, dedup, from) };
                 for (op_id, dot) in dots {
-                    if let Some(path) = naming.doubts.get(&op_id) {
-                        naming.object.tallied(path, dot);
+                    if let Some(path) = dedup.doubts.get(&op_id) {
+                        dedup.object.tallied(path, dot);
                     }
                 }
-                naming.awaited.remove(&from);
-                self.name_on(desk, ticket, running, naming)
+                dedup.awaited.remove(&from);
+                self.continue_dedup(cx, ticket, running, dedup)
             }
             stage => {
                 running.stage = stage;
@@ -145,50 +144,50 @@ impl Coordinator {
     }
 
     /// Stops waiting for an owner that refused the query or whose link broke.
-    pub(super) fn not_named(
+    pub(super) fn skip_dedup_owner(
         &mut self,
-        desk: &mut Desk,
+        cx: &mut CoordinatorContext,
         ticket: Ticket,
-        running: Box<Running>,
-        mut naming: Box<Naming>,
+        running: Box<InFlightRequest>,
+        mut dedup: Box<CounterDedup>,
         node: NodeId,
     ) -> Result<(), StoreError> {
-        naming.unheard.extend(naming.awaited.remove(&node).unwrap_or_default());
-        self.name_on(desk, ticket, running, naming)
+        dedup.unheard.extend(dedup.awaited.remove(&node).unwrap_or_default());
+        self.continue_dedup(cx, ticket, running, dedup)
     }
 
-    fn name_on(
+    fn continue_dedup(
         &mut self,
-        desk: &mut Desk,
+        cx: &mut CoordinatorContext,
         ticket: Ticket,
-        mut running: Box<Running>,
-        naming: Box<Naming>,
+        mut running: Box<InFlightRequest>,
+        dedup: Box<CounterDedup>,
     ) -> Result<(), StoreError> {
-        if naming.awaited.is_empty() {
-            return self.named(desk, running, *naming);
+        if dedup.awaited.is_empty() {
+            return self.finish_dedup(cx, running, *dedup);
         }
-        running.stage = Stage::Naming(naming);
+        running.stage = Stage::Deduplicating(dedup);
         self.park(ticket, running);
         Ok(())
     }
 
     /// Answers the read with the duplicates found so far, and counts the unresolved ones in the receipt.
-    pub(super) fn named(
+    pub(super) fn finish_dedup(
         &mut self,
-        desk: &mut Desk,
-        mut running: Box<Running>,
-        naming: Naming,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        dedup: CounterDedup,
     ) -> Result<(), StoreError> {
-        let Naming { object, owner, doubts, awaited, mut unheard } = naming;
+        let CounterDedup { object, owner, doubts, awaited, mut unheard } = dedup;
         unheard.extend(awaited.into_values().flatten());
         let beside: BTreeSet<OpId> = object.counted_beside().into_iter().map(|(op_id, _)| op_id).collect();
         let doubted = doubts.keys().filter(|op_id| unheard.contains(op_id) && beside.contains(op_id)).count();
         running.receipt.doubted = u32::try_from(doubted).unwrap_or(u32::MAX);
-        self.answer(desk, running, object, owner)
+        self.answer(cx, running, object, owner)
     }
 }
 
-impl Naming {
+impl CounterDedup {
     pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         self.awaited.keys().copied()
     }

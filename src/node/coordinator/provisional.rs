@@ -14,21 +14,21 @@ use crate::wire::message::Strays;
 
 /// Capacity of each cache of recently reported or relocated dots. An entry is needed only while a write anchored to
 /// that dot is in flight.
-const LATELY_MAX: usize = 4_096;
+const CACHE_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
-pub struct Leaning {
+pub struct ProvisionalWrites {
     /// The anchor of each provisional write in flight.
     beside: BTreeMap<(Partition, Dot), Entry>,
     /// The dots that this node has relocated; a running total does not show that. For an increment, the value is the
     /// dot counter of the last increment that remains in the old total.
-    strayed: Lately<Option<u64>>,
+    strayed: FifoCache<Option<u64>>,
     /// Other coordinators' dots that this node has reported as possibly misplaced. The value is true if their
     /// generation has no other live entry here.
-    told: Lately<bool>,
+    told: FifoCache<bool>,
 }
 
-impl Leaning {
+impl ProvisionalWrites {
     /// If `beside` is a provisional write in flight, returns that write's own anchor.
     pub fn first(&self, partition: Partition, beside: &Entry) -> Option<&Entry> {
         self.beside.get(&(partition, beside.dot))
@@ -83,12 +83,12 @@ impl Leaning {
 
 /// A map that keeps a bounded number of entries and evicts the oldest.
 #[derive(Default)]
-struct Lately<T> {
+struct FifoCache<T> {
     known: BTreeMap<(Partition, Dot), T>,
     order: VecDeque<(Partition, Dot)>,
 }
 
-impl<T> Lately<T> {
+impl<T> FifoCache<T> {
     /// Inserts a value unless the key is already present.
     fn insert(&mut self, at: (Partition, Dot), value: T) {
         if self.known.contains_key(&at) {
@@ -96,7 +96,7 @@ impl<T> Lately<T> {
         }
         self.known.insert(at, value);
         self.order.push_back(at);
-        if self.order.len() > LATELY_MAX
+        if self.order.len() > CACHE_ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.known.remove(&oldest);

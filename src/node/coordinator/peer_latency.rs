@@ -20,7 +20,7 @@ pub(super) const SILENT_US: u64 = 50_000;
 const SILENT_LAPSE_US: u64 = 1_000_000;
 
 #[derive(Default)]
-pub(super) struct Patience {
+pub(super) struct PeerLatency {
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -30,17 +30,17 @@ struct Peer {
     high_us: u64,
     heard_us: u64,
     /// The send time of the oldest missed request, if no message has arrived from the peer since.
-    owes_since_us: Option<u64>,
+    missing_since_us: Option<u64>,
     /// The time of the peer's most recent miss.
     missed_us: u64,
 }
 
-impl Patience {
+impl PeerLatency {
     /// Records that a message of any kind arrived from the peer.
     pub(super) fn heard(&mut self, node: NodeId, now_us: u64) {
         let peer = self.peer(node);
         peer.heard_us = now_us;
-        peer.owes_since_us = None;
+        peer.missing_since_us = None;
     }
 
     /// Updates the peer's latency estimate with a reply that took `took_us`.
@@ -58,20 +58,20 @@ impl Patience {
     pub(super) fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
         let peer = self.peer(node);
         if peer.heard_us <= asked_us {
-            peer.owes_since_us.get_or_insert(asked_us);
+            peer.missing_since_us.get_or_insert(asked_us);
             peer.missed_us = now_us;
         }
     }
 
     pub(super) fn is_silent(&self, node: NodeId, now_us: u64) -> bool {
         let Some(peer) = self.peers.get(&node) else { return false };
-        let Some(owes_since_us) = peer.owes_since_us else { return false };
-        now_us.saturating_sub(owes_since_us) >= SILENT_US && now_us.saturating_sub(peer.missed_us) < SILENT_LAPSE_US
+        let Some(missing_since_us) = peer.missing_since_us else { return false };
+        now_us.saturating_sub(missing_since_us) >= SILENT_US && now_us.saturating_sub(peer.missed_us) < SILENT_LAPSE_US
     }
 
     /// Returns true if the peer is unresponsive and has sent nothing for at least `for_us` since a request that it missed.
     pub(super) fn is_silent_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
-        let since_us = self.peers.get(&node).and_then(|peer| peer.owes_since_us);
+        let since_us = self.peers.get(&node).and_then(|peer| peer.missing_since_us);
         self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)
     }
 
@@ -82,7 +82,7 @@ impl Patience {
     }
 
     fn peer(&mut self, node: NodeId) -> &mut Peer {
-        let first = || Peer { high_us: HIGH_FIRST_US, heard_us: 0, owes_since_us: None, missed_us: 0 };
+        let first = || Peer { high_us: HIGH_FIRST_US, heard_us: 0, missing_since_us: None, missed_us: 0 };
         self.peers.entry(node).or_insert_with(first)
     }
 }
@@ -92,35 +92,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_owes_an_answer_is_silent_after_a_while_until_its_next_word() {
+    fn a_peer_that_misses_a_reply_is_unresponsive_until_its_next_message() {
         let node = NodeId(7);
-        let mut patience = Patience::default();
-        patience.heard(node, 1_000);
-        patience.missed(node, 2_000, 12_000);
-        patience.missed(node, 30_000, 40_000);
-        assert!(!patience.is_silent(node, 2_000 + SILENT_US - 1));
-        assert!(patience.is_silent(node, 2_000 + SILENT_US), "counted from the first question that it owes");
-        assert!(!patience.is_silent(node, 40_000 + SILENT_LAPSE_US), "it gets another chance");
-        patience.missed(node, 41_000 + SILENT_LAPSE_US, 61_000 + SILENT_LAPSE_US);
-        assert!(patience.is_silent(node, 61_000 + SILENT_LAPSE_US), "which it has not taken");
-        patience.heard(node, 90_000 + SILENT_LAPSE_US);
-        assert!(!patience.is_silent(node, 90_000 + SILENT_LAPSE_US));
-        patience.missed(node, 80_000 + SILENT_LAPSE_US, 95_000 + SILENT_LAPSE_US);
-        assert!(!patience.is_silent(node, 200_000 + SILENT_LAPSE_US), "it has said something since");
-        assert!(!patience.is_silent(NodeId(8), 200_000), "nobody has asked it anything");
+        let mut peers = PeerLatency::default();
+        peers.heard(node, 1_000);
+        peers.missed(node, 2_000, 12_000);
+        peers.missed(node, 30_000, 40_000);
+        assert!(!peers.is_silent(node, 2_000 + SILENT_US - 1));
+        assert!(peers.is_silent(node, 2_000 + SILENT_US), "counted from the first question that it owes");
+        assert!(!peers.is_silent(node, 40_000 + SILENT_LAPSE_US), "it gets another chance");
+        peers.missed(node, 41_000 + SILENT_LAPSE_US, 61_000 + SILENT_LAPSE_US);
+        assert!(peers.is_silent(node, 61_000 + SILENT_LAPSE_US), "which it has not taken");
+        peers.heard(node, 90_000 + SILENT_LAPSE_US);
+        assert!(!peers.is_silent(node, 90_000 + SILENT_LAPSE_US));
+        peers.missed(node, 80_000 + SILENT_LAPSE_US, 95_000 + SILENT_LAPSE_US);
+        assert!(!peers.is_silent(node, 200_000 + SILENT_LAPSE_US), "it has said something since");
+        assert!(!peers.is_silent(NodeId(8), 200_000), "nobody has asked it anything");
     }
 
     #[test]
     fn a_hedge_follows_the_slowest_within_its_bounds() {
         let (quick, slow) = (NodeId(1), NodeId(2));
-        let mut patience = Patience::default();
+        let mut peers = PeerLatency::default();
         for _ in 0..10_000 {
-            patience.answered(quick, 300);
-            patience.answered(slow, 5_000_000);
+            peers.answered(quick, 300);
+            peers.answered(slow, 5_000_000);
         }
-        assert_eq!(patience.hedge_us([quick]), HEDGE_MIN_US);
-        assert_eq!(patience.hedge_us([quick, slow]), HEDGE_MAX_US);
-        assert_eq!(patience.hedge_us([]), HEDGE_MAX_US);
-        assert_eq!(patience.hedge_us([NodeId(3)]), HIGH_FIRST_US);
+        assert_eq!(peers.hedge_us([quick]), HEDGE_MIN_US);
+        assert_eq!(peers.hedge_us([quick, slow]), HEDGE_MAX_US);
+        assert_eq!(peers.hedge_us([]), HEDGE_MAX_US);
+        assert_eq!(peers.hedge_us([NodeId(3)]), HIGH_FIRST_US);
     }
 }

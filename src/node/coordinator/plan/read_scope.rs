@@ -9,9 +9,10 @@ use crate::data::path::{Component, PLACES, Path};
 use crate::wire::message::{Collection, GLANCE, PAGE_PLACES, Scope};
 
 /// The part of a key that a request reads next. A random pick from a large set reads only one range of the set.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Reach {
     /// The first rows, which may be the whole key.
+    #[default]
     Beginning,
     /// A range that starts at a random position.
     Somewhere,
@@ -114,7 +115,7 @@ fn page(of: Collection, from: u64, limit: u32) -> Scope {
 
 /// Returns true if a write must first read the key at its read level. Conditional writes and removals must. Additions
 /// and plain overwrites need only the coordinator's own copy.
-pub fn gathers(op: &Op) -> bool {
+pub fn needs_pre_read(op: &Op) -> bool {
     match op {
         Op::Set { expiry, condition, old, .. } => *condition != Condition::Always || *old || *expiry == SetExpiry::Keep,
         Op::HashSet { absent_only, .. } => *absent_only,
@@ -138,7 +139,7 @@ pub fn gathers(op: &Op) -> bool {
 /// can establish absence: a fallback node holds just the writes that were handed to it.
 pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool {
     match op {
-        _ if !op.is_read() && !gathers(op) => false,
+        _ if !op.is_read() && !needs_pre_read(op) => false,
         Op::SetContains { members } | Op::SetRemove { members } => {
             !members.iter().all(|member| object.has_member(member, wall_ms))
         }
@@ -160,7 +161,7 @@ pub fn judges_kinds(op: &Op) -> bool {
 
 /// Returns true for a `SET` whose effect does not depend on the previous string value.
 pub fn is_blind(op: &Op) -> bool {
-    matches!(op, Op::Set { .. }) && !gathers(op)
+    matches!(op, Op::Set { .. }) && !needs_pre_read(op)
 }
 
 /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
@@ -176,7 +177,7 @@ pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
             | Op::DeleteRest
             | Op::FlagSet { .. }
     );
-    gathers(op) && !removes_by_name || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
+    needs_pre_read(op) && !removes_by_name || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
 }
 
 /// Returns the components of a key that an operation works on; `None` means all components.

@@ -16,7 +16,7 @@ use crate::wire::message::{Count, Counted};
 
 #[derive(Default)]
 pub struct Counts {
-    tellers: SmallVec<[Incarnation; 4]>,
+    reporters: SmallVec<[Incarnation; 4]>,
     counts: Vec<Count>,
     /// True if an owner had more entries than fit into its report.
     more: bool,
@@ -25,13 +25,13 @@ pub struct Counts {
 impl Counts {
     /// Records an owner's report. Only the first report of each owner counts; a later one may include newer increments.
     pub fn hear(&mut self, told: Counted) {
-        if self.tellers.contains(&told.incarnation) {
+        if self.reporters.contains(&told.incarnation) {
             return;
         }
         self.counts.retain(|count| count.dot.incarnation != told.incarnation);
-        let tellers = &self.tellers;
-        self.counts.extend(told.counts.into_iter().filter(|count| !tellers.contains(&count.dot.incarnation)));
-        self.tellers.push(told.incarnation);
+        let reporters = &self.reporters;
+        self.counts.extend(told.counts.into_iter().filter(|count| !reporters.contains(&count.dot.incarnation)));
+        self.reporters.push(told.incarnation);
         self.more |= told.more;
     }
 
@@ -47,8 +47,8 @@ impl Counts {
     /// Returns true if a reported increment may be newer than the value, and the owner that made it has not reported
     /// yet. An increment made after receiving the value has a later timestamp. `again` is true if the value was
     /// re-timestamped, which makes that comparison useless.
-    pub fn is_hearsay(&self, again: bool) -> bool {
-        self.counts.iter().any(|count| (count.later || again) && !self.tellers.contains(&count.dot.incarnation))
+    pub fn has_unconfirmed_counts(&self, again: bool) -> bool {
+        self.counts.iter().any(|count| (count.later || again) && !self.reporters.contains(&count.dot.incarnation))
     }
 
     /// Returns the effects that remove all reported entries, and clears the list.
@@ -99,20 +99,20 @@ mod tests {
     }
 
     #[test]
-    fn what_an_owner_has_counted_it_says_itself() {
+    fn an_owner_is_the_authority_on_its_own_increments() {
         let mut counts = Counts::default();
         counts.hear(told(1, vec![count(2, 9, true), count(3, 4, false)]));
-        assert!(counts.is_hearsay(false));
+        assert!(counts.has_unconfirmed_counts(false));
         counts.hear(told(2, vec![count(2, 7, false), count(1, 5, true), count(3, 6, false)]));
-        assert!(!counts.is_hearsay(false), "the third had counted before the value was made");
-        assert!(counts.is_hearsay(true), "but perhaps not before it was made for the first time");
+        assert!(!counts.has_unconfirmed_counts(false), "the third had counted before the value was made");
+        assert!(counts.has_unconfirmed_counts(true), "but perhaps not before it was made for the first time");
         counts.hear(told(2, vec![count(2, 8, false)]));
         assert_eq!(counts.take(), [count(2, 7, false).floor, count(3, 6, false).floor]);
-        assert!(counts.is_empty() && !counts.is_hearsay(true));
+        assert!(counts.is_empty() && !counts.has_unconfirmed_counts(true));
     }
 
     #[test]
-    fn who_has_counted_nothing_before_says_so_as_well() {
+    fn an_empty_report_overrides_other_owners_reports() {
         let mut counts = Counts::default();
         counts.hear(told(1, vec![count(2, 9, true)]));
         counts.hear(told(2, Vec::new()));

@@ -16,7 +16,7 @@ use super::{Facts, Mutations};
 
 /// The TTL generation to which a misplaced write is relocated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Joins {
+pub enum TargetGeneration {
     Life(Life),
     /// A new generation for this write.
     New,
@@ -24,7 +24,7 @@ pub enum Joins {
 
 /// The number of empty generations of a key that may wait for their expiry before one is reused. Reuse is not free: it
 /// leaves a row that every read of the key examines.
-const FREE_LIVES_MAX: usize = 3;
+const EMPTY_GENERATIONS_MAX: usize = 3;
 
 /// Chooses the generation for a string value without a TTL: generation 0 while that has no expiry row, otherwise a new
 /// or an empty generation.
@@ -45,7 +45,7 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) 
     let is_free = |(life, at_ms): &(Life, Option<u64>)| {
         others.rows.is_empty() && at_ms.is_some_and(|at_ms| at_ms > wall_ms && Some(*life) != replaced)
     };
-    match object.deadlines().filter(is_free).nth(FREE_LIVES_MAX) {
+    match object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX) {
         None => out.new_life(),
         Some((life, _)) => {
             let path = Path::deadline(life);
@@ -61,15 +61,15 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) 
 /// Chooses the generation for an addition: that of the key's live entries, so that the addition expires with them. Any
 /// other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
 /// `EXPIRE` finds it. If `named` is given, every attempt of that operation derives the same new generation.
-pub fn collection_life(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Life {
+pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Life {
     let Facts { object, joins, .. } = *facts;
     match joins {
-        Some(Joins::Life(life)) => return life,
-        Some(Joins::New) => return begin_life(out, object, out.new_life()),
+        Some(TargetGeneration::Life(life)) => return life,
+        Some(TargetGeneration::New) => return start_generation(out, object, out.new_life()),
         // The owners may know that generation 0 has expired, so a fallback coordinator starts a new one. An increment
         // stays in generation 0: another attempt may be there, and a deletion removes both only if they share a row.
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
-            return begin_life(out, object, out.new_life());
+            return start_generation(out, object, out.new_life());
         }
         None if object.deadlines().next().is_none() => return Life(0),
         None => {}
@@ -84,8 +84,8 @@ pub fn collection_life(out: &mut Mutations, facts: &Facts, named: Option<OpId>) 
                 // Another attempt may have started the generation, and a TTL may have been set on it since. Leave its
                 // expiry row alone.
                 Some(life) if !facts.fresh => life,
-                Some(life) => begin_life(out, object, life),
-                None => begin_life(out, object, out.new_life()),
+                Some(life) => start_generation(out, object, life),
+                None => start_generation(out, object, out.new_life()),
             }
         }
     }
@@ -118,7 +118,7 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     Basis { deadline: stamp_of(life), beside: beside().filter(|entry| entry.life == life).map(Box::new), added }
 }
 
-fn begin_life(out: &mut Mutations, object: &Object, life: Life) -> Life {
+fn start_generation(out: &mut Mutations, object: &Object, life: Life) -> Life {
     let stamp = out.mint.stamp;
     out.put(Path::deadline(life), object, Put::Deadline { stamp, at_ms: None });
     life

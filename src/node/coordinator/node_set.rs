@@ -137,7 +137,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_tree_does(steps in proptest::collection::vec((0..9_u64, 0..3_u8, any::<u8>()), 0..40)) {
+        fn behaves_like_a_btree_map(steps in proptest::collection::vec((0..9_u64, 0..3_u8, any::<u8>()), 0..40)) {
             let (mut few, mut tree) = (NodeMap::default(), BTreeMap::new());
             for (node, step, value) in steps {
                 let node = NodeId(node);

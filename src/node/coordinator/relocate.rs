@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::plan::{Facts, Joins, floor, plan};
+use super::plan;
+use super::plan::{Facts, TargetGeneration};
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
@@ -17,7 +18,7 @@ use crate::wire::message::{BESIDE_MAX, Strays};
 /// A decision to relocate a write, with the generation to move it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
-    pub joins: Joins,
+    pub joins: TargetGeneration,
     /// True if the write's current generation has expired.
     pub ended: bool,
     /// True if the write's current generation has a TTL, or may have one that only the reporting owner knows.
@@ -29,7 +30,7 @@ pub struct Move {
 ///
 /// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has seen or pre-removed
 /// a dot, and `leans` whether a dot belongs to a provisional write.
-pub fn strayed(
+pub fn decide(
     strays: &Strays,
     delta: &Delta,
     here: &Object,
@@ -69,7 +70,11 @@ pub fn strayed(
         let missed = ended || unknown || strays.gone || valued || !knows(entry.dot);
         let ends_ms = |life| here.deadline_of(life, None);
         let apart = strays.apart || ends_ms(life) != ends_ms(entry.life);
-        return (missed && apart && life != entry.life).then_some(Move { joins: Joins::Life(entry.life), ended, ends });
+        return (missed && apart && life != entry.life).then_some(Move {
+            joins: TargetGeneration::Life(entry.life),
+            ended,
+            ends,
+        });
     }
     // The coordinator's later writes are no evidence about the state before this write.
     let last = delta.mutations.last().map(|mutation| mutation.dot);
@@ -78,7 +83,7 @@ pub fn strayed(
     let joins = || {
         let news = stands_beside.visible_entries(wall_ms).filter(|entry| !strays.seen.contains(entry.dot));
         let lives = news.map(|entry| entry.life).filter(|other| *other != life);
-        lives.max().map_or(Joins::New, Joins::Life)
+        lives.max().map_or(TargetGeneration::New, TargetGeneration::Life)
     };
     if ended {
         return Some(Move { joins: joins(), ended, ends });
@@ -102,11 +107,11 @@ pub fn strayed(
         Some(_) if strays.beside.len() >= BESIDE_MAX && !strays.beside.iter().any(|entry| leans(entry.dot)) => false,
         Some(_) => witnesses.all(|dot| strays.seen.contains(dot)),
     };
-    missed.then(|| Move { joins: if alone { Joins::New } else { joins() }, ended, ends })
+    missed.then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }
 
 /// Returns true if the operation writes without a pre-read, so that it may join the wrong TTL generation.
-pub fn may_stray(op: &Op) -> bool {
+pub fn may_be_misplaced(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
         Op::SetAdd { .. } | Op::HashSet { .. } | Op::Increment { .. } | Op::HashIncrement { .. } => true,
@@ -117,7 +122,7 @@ pub fn may_stray(op: &Op) -> bool {
 
 /// Returns true if this node has added later increments to the running total that contains `delta`. After a relocation,
 /// that total would no longer show whether it contains the increment.
-pub fn is_counted_on(delta: &Delta, here: &Object) -> bool {
+pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     effects().any(|(dot, effect)| {
         let held = match here.rows.get(&effect.path) {
@@ -130,7 +135,7 @@ pub fn is_counted_on(delta: &Delta, here: &Object) -> bool {
 
 /// If `delta` adds to a running total, returns the dot counter of that total's previous increment. `here` holds the
 /// rows before `delta`.
-pub fn stands_on(delta: &Delta, here: &Object) -> Option<u64> {
+pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
     let mut effects = delta.mutations.iter().flat_map(|one| &one.effects);
     let counted = effects.find(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))?;
     match here.rows.get(&counted.path) {
@@ -146,7 +151,7 @@ pub fn stands_on(delta: &Delta, here: &Object) -> Option<u64> {
 /// are not repeated. The function strips the misplaced entries from `delta`, which keeps only its removals.
 /// `facts.object` includes the rows of `delta`. If `ended` is true, the old generation has expired and does not count
 /// toward the reply.
-pub fn moved(
+pub fn rewrite(
     op: &Op,
     facts: &Facts,
     delta: &mut Delta,
@@ -155,20 +160,20 @@ pub fn moved(
 ) -> Option<(Vec<Mutation>, Reply)> {
     let life = delta.life()?;
     let rows = &facts.object.rows;
-    let mut standing: Vec<(Dot, Effect)> = Vec::new();
+    let mut existing: Vec<(Dot, Effect)> = Vec::new();
     for mutation in &mut delta.mutations {
         for effect in &mut mutation.effects {
             let Some(put) = effect.put.take_if(|put| put.joined(&effect.path) == Some(life)) else { continue };
             if rows.get(&effect.path).is_some_and(|row| row.holds(mutation.dot)) {
                 let path = effect.path.clone();
-                standing.push((mutation.dot, Effect { path, removes: Vec::new(), put: Some(put) }));
+                existing.push((mutation.dot, Effect { path, removes: Vec::new(), put: Some(put) }));
             }
         }
     }
-    let paths: BTreeSet<&Path> = standing.iter().map(|(_, effect)| &effect.path).collect();
+    let paths: BTreeSet<&Path> = existing.iter().map(|(_, effect)| &effect.path).collect();
     let stands = |component, name: &Bytes| paths.contains(&Path::new(component, name.clone()));
     let op = match op {
-        _ if standing.is_empty() => return None,
+        _ if existing.is_empty() => return None,
         Op::Set { value, .. } => {
             Op::Set { value: value.clone(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
         }
@@ -189,7 +194,7 @@ pub fn moved(
     }
     // An operation's last dot shows whether the operation is an increment, so the removals come first, one dot each.
     let (mut list, mut again) = (Vec::new(), Vec::new());
-    for (dot, Effect { path, put, .. }) in standing {
+    for (dot, Effect { path, put, .. }) in existing {
         let back = match put {
             Some(Put::Birth { .. } | Put::Field { .. }) => {
                 again.push((path, dot));
@@ -201,13 +206,13 @@ pub fn moved(
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.dot == dot && held.holds_only(dot.counter) =>
                 {
-                    floor(&path, row)
+                    plan::floor(&path, row)
                 }
                 // The total's other increments have already been relocated.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.added == dot.counter && delta.basis.as_ref().is_some_and(|basis| basis.added.is_none()) =>
                 {
-                    floor(&path, row)
+                    plan::floor(&path, row)
                 }
                 (
                     Some(Row::Counter { tally: Some(held), .. }),
@@ -233,7 +238,7 @@ pub fn moved(
         let deadline = Deadline { dot, stamp: mint.stamp, at_ms: Some(0) };
         others.push((Path::deadline(life), Row::Deadline(deadline)));
     }
-    let (mut puts, reply) = plan(&op, &Facts { object: &Object::new(others), ..*facts }, mint).ok()?;
+    let (mut puts, reply) = plan::plan(&op, &Facts { object: &Object::new(others), ..*facts }, mint).ok()?;
     for (path, dot) in again {
         let effects = puts.iter_mut().flat_map(|mutation| &mut mutation.effects);
         effects.filter(|effect| effect.path == path).for_each(|effect| effect.removes.push(dot));

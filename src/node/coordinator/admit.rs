@@ -1,0 +1,181 @@
+//! Admits a request: validates it, drops duplicates, and starts it here or forwards it.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::node_set::NodeSet;
+use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
+use super::{Coordinator, CoordinatorContext, Origin, expiry};
+use crate::data::consistency::Receipt;
+use crate::data::id::{NodeId, OpId};
+use crate::data::op::{Op, Request, RequestError};
+use crate::node::turn::ShardOptions;
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+
+/// The number of recently forwarded writes that a lane remembers, to drop duplicates.
+const FORWARDS_REMEMBERED: usize = 8192;
+
+/// A request whose operation ID is older than this is treated as a retry, even if it claims to be a first attempt: it
+/// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
+/// retry interval. Half of the request's timeout is used if that is less.
+const FRESH_MAX_MS: u64 = 200;
+
+/// The maximum count of a random pick with repetition, so that a one-member set cannot produce a huge reply.
+const PICKS_MAX: u32 = 1_000_000;
+
+/// A bounded set of the writes that were recently forwarded to this node. A link should deliver each message once; this
+/// set makes sure that a duplicate does not run an answered request again.
+#[derive(Default)]
+pub(super) struct ForwardDedup {
+    known: BTreeSet<(NodeId, Ticket, OpId)>,
+    order: VecDeque<(NodeId, Ticket, OpId)>,
+}
+
+impl ForwardDedup {
+    /// Records a forwarded write. Returns false if it is a duplicate.
+    fn first(&mut self, from: NodeId, ticket: Ticket, op_id: OpId) -> bool {
+        let one = (from, ticket, op_id);
+        if !self.known.insert(one) {
+            return false;
+        }
+        self.order.push_back(one);
+        if self.order.len() > FORWARDS_REMEMBERED
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.known.remove(&oldest);
+        }
+        true
+    }
+}
+
+impl Coordinator {
+    /// Starts a request. The request is either answered in this batch or left in flight.
+    pub fn handle_request(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        origin: Origin,
+        request: Request,
+    ) -> Result<(), StoreError> {
+        if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
+            && !self.forwards.first(node, ticket, op_id)
+        {
+            return Ok(());
+        }
+        cx.replica.began_ms.get_or_insert(cx.now.wall_ms);
+        let partition = cx.view.partition_of(&request.key.bytes);
+        let started_us = cx.now.mono_us;
+        let remaining_us = match origin {
+            Origin::Peer { ticket, .. } => expiry::remaining_us(ticket, cx.now.wall_ms),
+            _ => None,
+        };
+        let mut running = Box::new(InFlightRequest {
+            origin,
+            partition,
+            started_us,
+            // Garbage collection assumes that no request lives longer than `settle_us`.
+            deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
+            abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| started_us + remaining_us),
+            wake_us: 0,
+            asked_us: started_us,
+            receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
+            holds_key_lock: false,
+            skip_local_apply: false,
+            unanswered_forward: None,
+            cancelled: false,
+            timestamping: Timestamping::default(),
+            paging: Paging::default(),
+            probe: Probe::default(),
+            provisional: Provisional::default(),
+            counter_reset: CounterReset::default(),
+            stage: Stage::Starting,
+            request,
+        });
+        // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
+        // overloaded node would search for earlier attempts of every queued request, and fall further behind.
+        let fresh_ms = FRESH_MAX_MS.min(running.request.timeout_us / 2_000);
+        running.request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
+            || running.request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
+        // Only the node that received the request from the client counts it.
+        if matches!(origin, Origin::Door { .. }) {
+            cx.stats.add(if running.request.op.is_read() { "reads_total" } else { "writes_total" }, 1);
+        }
+        if let Err(error) = self.admit(cx, &running.request) {
+            return self.finish(cx, running, Err(error));
+        }
+        if running.is_forwarded() && running.has_expired(cx) {
+            return self.reject_expired(cx, running);
+        }
+        if !running.is_forwarded()
+            && let Some(to) = self.route(cx, &running)?
+        {
+            return self.forward(cx, running, to, NodeSet::default());
+        }
+        running.stage = Stage::Starting;
+        self.begin(cx, running)
+    }
+
+    fn admit(&self, cx: &CoordinatorContext, request: &Request) -> Result<(), RequestError> {
+        let options = cx.options;
+        let size = request.key.bytes.len() as u64;
+        if size > options.key_size_max {
+            return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
+        }
+        let size = largest_value(&request.op);
+        if size > options.value_size_max {
+            return Err(RequestError::ValueTooLarge { size, limit: options.value_size_max });
+        }
+        if let Op::SetPick { count, repeat: true, .. } = request.op
+            && count > PICKS_MAX
+        {
+            let bytes = options.message_bytes_max as u64;
+            return Err(RequestError::CollectionTooLarge { entries: PICKS_MAX.into(), bytes });
+        }
+        request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
+        request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
+        check_op_id(options, request, cx.now.wall_ms)?;
+        if self.running.len() >= options.requests_max {
+            return Err(RequestError::Overloaded(format!("{} requests are under way", self.running.len())));
+        }
+        Ok(())
+    }
+
+    /// Ends an expired request that has written nothing.
+    pub(super) fn reject_expired(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        let error = if running.is_forwarded() {
+            // If the two clocks disagree, the forwarding node is still waiting. This error makes it try elsewhere.
+            RequestError::Overloaded("the forwarded request expired before it could run".into())
+        } else {
+            RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false }
+        };
+        cx.stats.add("expired_requests_total", 1);
+        self.finish(cx, running, Err(error))
+    }
+}
+
+/// Rejects an operation ID that is outside the deduplication window, because no replica remembers its outcome.
+pub(super) fn check_op_id(options: &ShardOptions, request: &Request, wall_ms: u64) -> Result<(), RequestError> {
+    match request.op_id.filter(|_| request.remember) {
+        // An ID from the far future is rejected too; it would be stored until its time came.
+        Some(op_id) if op_id.wall_ms().abs_diff(wall_ms) > options.op_id_window_ms => {
+            Err(RequestError::OpIdExpired { window_ms: options.op_id_window_ms })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn largest_value(op: &Op) -> u64 {
+    let size = match op {
+        Op::Set { value, .. } | Op::Append { value } | Op::SiblingsPut { value, .. } => value.len(),
+        Op::SetAdd { members } => members.iter().map(|member| member.len()).max().unwrap_or(0),
+        Op::HashSet { fields, .. } => {
+            fields.iter().map(|(field, value)| field.len().max(value.len())).max().unwrap_or(0)
+        }
+        Op::HashIncrement { field, .. } => field.len(),
+        _ => 0,
+    };
+    size as u64
+}

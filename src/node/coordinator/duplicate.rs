@@ -1,0 +1,104 @@
+//! Answers the retry of an operation that was already applied, without applying it again.
+
+use std::sync::Arc;
+
+use super::errors::refused;
+use super::read::with_expiry;
+use super::request::{ExistingState, InFlightRequest, Payload};
+use super::write::is_syncing;
+use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, plan};
+use crate::data::clock::Hlc;
+use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::object::Object;
+use crate::data::op::RequestError;
+use crate::data::row::Row;
+use crate::storage::StoreError;
+use crate::wire::message::{LogRow, Refusal};
+
+impl Coordinator {
+    /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
+    /// replicated at the requested level. If the log no longer has the operation, `surplus` holds removals for entries
+    /// that some replicas still store although they are removed.
+    #[allow(clippy::too_many_arguments)]
+    pub(super) fn answer_duplicate(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        object: Object,
+        owner: bool,
+        known: Vec<LogRow>,
+        hinted: Option<Delta>,
+        surplus: Vec<Effect>,
+    ) -> Result<(), StoreError> {
+        cx.stats.add("duplicates_total", 1);
+        running.receipt.duplicate = true;
+        let request = &running.request;
+        let hinted = hinted.filter(|_| known.is_empty());
+        let traces = plan::Traces::new(request.op_id, &known, hinted.as_ref());
+        let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
+        let told = plan::repeated(&request.op, &request.key, &with_expiry, cx.now.wall_ms, &traces);
+        // Apply the check that every owner applies: a write into an expired generation would never be visible.
+        let late = match &hinted {
+            _ if !owner => false,
+            Some(delta) => cx.replica.strays(cx.turn, cx.now, delta)?.is_some_and(|strays| strays.ended),
+            None => cx.replica.came_too_late(cx.turn, cx.now, &known)?,
+        };
+        // This node reported the write as misplaced, and has not seen its coordinator relocate it.
+        let mut put = known.iter().filter(|entry| entry.puts && entry.op_id == running.request.op_id).peekable();
+        let is_lost =
+            owner && put.peek().is_some() && put.all(|entry| self.leaning.is_lost(running.partition, entry.dot));
+        if late || is_lost {
+            let error = refused(cx, cx.options.me, Refusal::Ended(Box::default()));
+            return self.finish(cx, running, Err(error));
+        }
+        let brought = hinted.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
+        let logged = known.iter().flat_map(LogRow::dots);
+        let stands = object.rows.values().filter(|_| known.is_empty() && hinted.is_none()).flat_map(Row::dots);
+        running.skip_local_apply = owner && is_syncing(cx, running.partition, brought.chain(logged).chain(stands))?;
+        let takes = owner && !running.skip_local_apply;
+        let payload = match hinted {
+            // Only a fallback node has the write so far.
+            Some(delta) => {
+                if takes {
+                    cx.replica.take(cx.turn, cx.now, &delta, false)?;
+                } else if !owner {
+                    let away = cx.view.owners(running.partition);
+                    if !cx.hints.keep(cx.turn, running.partition, away, &delta, cx.options.hint_bytes_max)? {
+                        let error = RequestError::Overloaded("no room for another hint".into());
+                        return self.finish(cx, running, Err(error));
+                    }
+                }
+                Payload::Delta(Arc::new(delta))
+            }
+            // The log may have been trimmed before every owner had the write, so replicate the current rows.
+            None if known.is_empty() => {
+                let note = match surplus {
+                    surplus if surplus.is_empty() => None,
+                    effects => {
+                        Some(cx.replica.draw(cx.turn, cx.now, &running.request.key, None, false, Hlc(0), |mint| {
+                            vec![Mutation { dot: mint.dot(), effects }]
+                        })?)
+                    }
+                };
+                let Some(payload) = self.existing(cx, &running, object, owner, note)? else {
+                    let error = RequestError::Overloaded("no room for another hint".into());
+                    return self.finish(cx, running, Err(error));
+                };
+                payload
+            }
+            None => {
+                if takes {
+                    cx.replica.take_log_rows(cx.turn, cx.now, running.partition, known.clone())?;
+                }
+                Payload::ExistingState(ExistingState { entries: known, ..ExistingState::default() })
+            }
+        };
+        self.release_key(cx, &mut running)?;
+        let Some(reply) = told else {
+            let missing = vec!["what it was answered when it was done".to_string()];
+            return self.finish(cx, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }));
+        };
+        // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
+        self.replicate(cx, running, payload, reply, ROUNDS_MAX)
+    }
+}

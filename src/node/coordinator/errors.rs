@@ -1,0 +1,138 @@
+//! Builds the errors that a client receives when a request fails.
+
+use super::node_set::NodeMap;
+use super::request::InFlightRequest;
+use super::{Coordinator, CoordinatorContext};
+use crate::data::consistency::Ack;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Outcome, RequestError};
+use crate::ring::view::View;
+use crate::wire::message::Refusal;
+
+impl Coordinator {
+    pub(super) fn unavailable(
+        &self,
+        cx: &CoordinatorContext,
+        partition: Partition,
+        needed: u8,
+        expected_acks: &NodeMap<Ack>,
+    ) -> RequestError {
+        let missing = cx
+            .view
+            .owners(partition)
+            .filter(|owner| !expected_acks.contains(*owner))
+            .map(|owner| cx.view.name_of(owner).to_string())
+            .collect();
+        RequestError::Unavailable { needed, reachable: expected_acks.len() as u8, missing }
+    }
+}
+
+/// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
+/// owner may have applied it.
+pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
+    match running.unanswered_forward {
+        Some(node) if !running.request.op.is_read() && error.outcome() == Outcome::NotApplied => {
+            RequestError::Timeout { needed: 1, got: 0, missing: vec![view.name_of(node).to_string()], mutation: true }
+        }
+        _ => error,
+    }
+}
+
+pub(super) fn timeout(
+    cx: &CoordinatorContext,
+    running: &InFlightRequest,
+    needed: u8,
+    acks: &NodeMap<Ack>,
+    mutation: bool,
+) -> RequestError {
+    let missing = cx
+        .view
+        .owners(running.partition)
+        .filter(|owner| !acks.contains(*owner))
+        .map(|owner| cx.view.name_of(owner).to_string())
+        .collect();
+    RequestError::Timeout { needed, got: acks.len() as u8, missing, mutation }
+}
+
+pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -> RequestError {
+    match refusal {
+        Refusal::ClockAhead { bound_ms } => RequestError::ClockAhead { bound_ms },
+        Refusal::HintsFull => RequestError::Timeout {
+            needed: 0,
+            got: 0,
+            missing: vec![format!("{} (no room for hints)", cx.view.name_of(from))],
+            mutation: true,
+        },
+        Refusal::Syncing => RequestError::Timeout {
+            needed: 0,
+            got: 0,
+            missing: vec![format!("{} (taking in the whole partition)", cx.view.name_of(from))],
+            mutation: true,
+        },
+        Refusal::Ended(_) => RequestError::Timeout {
+            needed: 0,
+            got: 0,
+            missing: vec![format!("{} (it knows that the key had reached its deadline)", cx.view.name_of(from))],
+            mutation: true,
+        },
+        Refusal::StoreFailed { cause } => {
+            RequestError::StoreFailed { node: cx.view.name_of(from).to_string(), cause, mutation: true }
+        }
+        Refusal::Busy { cause } => RequestError::Timeout {
+            needed: 0,
+            got: 0,
+            missing: vec![format!("{} ({cause})", cx.view.name_of(from))],
+            mutation: true,
+        },
+        Refusal::TooLarge { bytes_max } => RequestError::Timeout {
+            needed: 0,
+            got: 0,
+            missing: vec![format!("{} (over {bytes_max} bytes at once)", cx.view.name_of(from))],
+            mutation: true,
+        },
+        Refusal::NotOwner { layout } => RequestError::Protocol(format!(
+            "{} runs layout {layout} and does not own the key; this node runs {}",
+            cx.view.name_of(from),
+            cx.view.layout.version
+        )),
+    }
+}
+
+/// The error for a key with too many entries; nothing was written.
+pub(super) fn too_many_entries(cx: &CoordinatorContext) -> RequestError {
+    RequestError::CollectionTooLarge { entries: cx.options.entries_max as u64, bytes: 0 }
+}
+
+/// Combines a quorum failure with a replica's refusal: the error gives that replica's reason and lists the other
+/// missing replicas.
+pub(super) fn refused_among(short: RequestError, refused: RequestError) -> RequestError {
+    match (short, refused) {
+        (
+            RequestError::Timeout { needed, got, missing: silent, mutation },
+            RequestError::Timeout { missing: mut told, .. },
+        ) => {
+            let is_told = |name: &String| told.iter().any(|told| told.starts_with(&format!("{name} (")));
+            let others: Vec<String> = silent.into_iter().filter(|name| !is_told(name)).collect();
+            told.extend(others);
+            RequestError::Timeout { needed, got, missing: told, mutation }
+        }
+        (_, refused) => refused,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_error_gives_the_refusal_and_the_other_missing_replicas() {
+        let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
+        let short = || RequestError::Timeout { needed: 3, got: 1, missing: names(&["n1", "n10"]), mutation: true };
+        let full = names(&["n10 (no room for hints)"]);
+        let full = RequestError::Timeout { needed: 0, got: 0, missing: full, mutation: true };
+        let told = "1 of 3 replicas answered in time; missing: n10 (no room for hints), n1";
+        assert_eq!(refused_among(short(), full).to_string(), told);
+        let ahead = RequestError::ClockAhead { bound_ms: 500 };
+        assert_eq!(refused_among(short(), ahead.clone()), ahead);
+    }
+}

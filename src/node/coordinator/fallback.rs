@@ -1,0 +1,190 @@
+//! Chooses fallback nodes for the owners that cannot take a write, and sends them hints.
+
+use std::sync::Arc;
+
+use super::node_set::NodeMap;
+use super::quorum::{Quorum, StandIns};
+use super::request::{InFlightRequest, Payload, Replicating, Stage};
+use super::write::is_too_large;
+use super::{Coordinator, CoordinatorContext, ack, owners, rebuild};
+use crate::data::consistency::{Ack, Level};
+use crate::data::id::{NodeId, Partition};
+use crate::data::mutation::Delta;
+use crate::data::op::RequestError;
+use crate::storage::StoreError;
+use crate::wire::message::{Body, Role, Ticket};
+
+/// Pairs each owner that is down with a fallback node. A coordinator that is not an owner comes first, because it
+/// stores the write in any case.
+pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Partition, quorum: &Quorum) -> StandIns {
+    let me = cx.options.me;
+    let is_away = |node| node != me && !cx.view.is_up(node);
+    let first = (!cx.view.is_owner(partition, me)).then_some(me);
+    let others = cx.view.stand_ins(partition).filter(|node| *node != me && cx.view.is_up(*node));
+    quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, cx.view.zone_of(node))))
+}
+
+/// Returns the delta that a fallback node keeps for this write, if a fallback node can help.
+fn hint_for(cx: &CoordinatorContext, running: &InFlightRequest, replicating: &Replicating) -> Option<Arc<Delta>> {
+    let state = match &replicating.payload {
+        Payload::Delta(delta) => return Some(delta.clone()),
+        Payload::ExistingState(state) => state,
+    };
+    // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the hint.
+    if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
+        return None;
+    }
+    let delta = rebuild::as_hint(&running.request.key, running.request.op_id, state)?;
+    (!is_too_large(&delta, cx.options.message_bytes_max)).then(|| Arc::new(delta))
+}
+
+impl Coordinator {
+    /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
+    pub(super) fn check_reachable(
+        &self,
+        cx: &CoordinatorContext,
+        running: &InFlightRequest,
+    ) -> Result<(), RequestError> {
+        let partition = running.partition;
+        let me = cx.options.me;
+        let consistency = &running.request.consistency;
+        let is_there = |owner: NodeId| owner == me || cx.view.is_up(owner);
+        // All owners together satisfy any level, unless the request also asks for zones or fsyncs.
+        let asks_more = consistency.zones > 1 || consistency.durable.is_some();
+        if !asks_more && cx.view.owners(partition).all(is_there) {
+            return Ok(());
+        }
+        let quorum = Quorum::write(consistency, owners(cx.view, partition), running.zone(cx));
+        let there = cx.view.owners(partition).filter(|owner| is_there(*owner));
+        let mut expected_acks: NodeMap<Ack> = there.map(|owner| (owner, ack(cx, owner, None, true))).collect();
+        let counts_stand_ins = !consistency.owners_only || consistency.write == Level::Any;
+        if counts_stand_ins {
+            let stand_ins = fallbacks_for_down_owners(cx, partition, &quorum);
+            expected_acks.extend(stand_ins.into_iter().map(|(owner, node)| (node, ack(cx, node, Some(owner), true))));
+        }
+        if quorum.met(&expected_acks) {
+            Ok(())
+        } else {
+            Err(self.unavailable(cx, partition, quorum.needed(), &expected_acks))
+        }
+    }
+
+    /// Lists the nodes that may serve as fallback nodes, with their zones, in the order in which to try them: this node if
+    /// it is not an owner, then the responsive nodes in preference order, then the unresponsive ones.
+    pub(super) fn fallback_candidates(
+        &self,
+        cx: &CoordinatorContext,
+        partition: Partition,
+        is_free: impl Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, u16)> {
+        let me = cx.options.me;
+        let free = cx.view.stand_ins(partition).filter(|node| (*node == me || cx.view.is_up(*node)) && is_free(*node));
+        let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, cx.view.zone_of(node))).collect();
+        free.sort_by_key(|(node, _)| (*node != me, self.peers.is_silent(*node, cx.now.mono_us)));
+        free
+    }
+
+    /// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
+    pub(super) fn ask_fallbacks(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        replicating: &mut Replicating,
+        owners: &[NodeId],
+    ) -> Result<(), StoreError> {
+        if owners.is_empty() {
+            return Ok(());
+        }
+        let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
+        let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
+        let is_free = |node| {
+            !replicating.pending.contains(node)
+                && !replicating.acks.contains(node)
+                && !replicating.refusers.contains(node)
+        };
+        let free = self.fallback_candidates(cx, partition, is_free);
+        let stand_ins = replicating.quorum.stand_ins(is_open, free.into_iter());
+        replicating.replaced.extend(owners.iter().copied());
+        if stand_ins.is_empty() {
+            return Ok(());
+        }
+        let Some(delta) = hint_for(cx, running, replicating) else { return Ok(()) };
+        for (owner, node) in stand_ins {
+            cx.stats.add("stand_ins_asked_total", 1);
+            if node != me {
+                let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
+                self.send(cx, node, partition, body);
+                replicating.pending.insert(node, Some(owner));
+                continue;
+            }
+            // A coordinator that is not an owner has kept a new delta for every owner from the start.
+            let is_kept = matches!(replicating.payload, Payload::Delta(_))
+                || cx.hints.keep(cx.turn, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
+            if is_kept {
+                cx.out.sync |= sync;
+                replicating.acks.insert(me, ack(cx, me, Some(owner), sync));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
+    /// nodes that are unresponsive.
+    pub(super) fn replace_slow_nodes(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        mut replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
+        let now_us = cx.now.mono_us;
+        let pending = replicating.pending.clone();
+        let is_silent = |node| self.peers.is_silent(node, now_us);
+        let is_covered = |owner| {
+            replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
+                || pending.iter().any(|(node, place)| *place == Some(owner) && !is_silent(node))
+        };
+        let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
+        let slow: Vec<NodeId> = places.filter(|owner| !is_covered(*owner)).collect();
+        for owner in &slow {
+            replicating.replaced.remove(*owner);
+        }
+        self.ask_fallbacks(cx, ticket, &running, &mut replicating, &slow)?;
+        if replicating.quorum.met(&replicating.acks) {
+            return self.acknowledged(cx, ticket, running, replicating);
+        }
+        running.wake_us = running.deadline_us;
+        if replicating.pending.len() > pending.len() && !running.request.consistency.owners_only {
+            running.asked_us = now_us;
+            running.wake_us = running.wake_us.min(now_us + running.fallback_after_us(cx));
+        }
+        running.stage = Stage::Replicating(replicating);
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    /// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
+    pub(super) fn replace_unresponsive_owners(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        replicating: &mut Replicating,
+    ) -> Result<(), StoreError> {
+        let is_silent = |node: NodeId| self.peers.is_silent(node, cx.now.mono_us);
+        let asked = replicating.pending.iter();
+        let silent: Vec<NodeId> =
+            asked.filter(|(node, place)| place.is_none() && is_silent(*node)).map(|(node, _)| node).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        let mut expected_acks = replicating.acks.clone();
+        let others = replicating.pending.iter().filter(|(node, _)| !silent.contains(node));
+        expected_acks.extend(others.map(|(node, place)| (node, ack(cx, node, *place, replicating.sync))));
+        if !replicating.quorum.met(&expected_acks) {
+            self.ask_fallbacks(cx, ticket, running, replicating, &silent)?;
+        }
+        Ok(())
+    }
+}

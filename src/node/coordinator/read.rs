@@ -1,0 +1,352 @@
+//! Merges the replies of the read phase, then answers a read or passes a write on to be built.
+
+use std::borrow::Cow;
+
+use super::errors::too_many_entries;
+use super::gather::has_too_many_entries;
+use super::merge::ReplicaRows;
+use super::plan::Reach;
+use super::read_phase::{LocalRead, ReadPhase};
+use super::request::{InFlightRequest, ProbeState};
+use super::restart::Restart;
+use super::{Coordinator, CoordinatorContext, merge, own_visible, plan};
+use crate::data::clock::AsOf;
+use crate::data::context::Context;
+use crate::data::id::NodeId;
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::{Op, Reply, RequestError};
+use crate::data::path::Component;
+use crate::node::repair::Lack;
+use crate::node::replica::objects::Mask;
+use crate::node::replica::read;
+use crate::storage::StoreError;
+use crate::wire::message::Scope;
+
+/// Returns the part of the key that a random pick or a bounded probe must still read, if there is one. `is_short` is
+/// true if the probe was cut short.
+fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool, as_of: AsOf) -> Option<Reach> {
+    object.rows.append(&mut running.paging.sampled_rows.rows);
+    let more = running.paging.next_cursor.is_some() || is_short;
+    let reach =
+        plan::further(&running.request.op, running.paging.reach, &with_expiry(object, as_of), more, as_of.wall_ms)?;
+    if matches!(reach, Reach::Around { .. }) {
+        running.paging.sampled_rows = std::mem::take(object);
+    }
+    Some(reach)
+}
+
+impl Coordinator {
+    pub(super) fn decide(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        reads: Box<ReadPhase>,
+    ) -> Result<(), StoreError> {
+        let me = cx.options.me;
+        if self.needs_full_reread(cx, running.partition, &reads)? {
+            self.send_full_reread(cx, running, reads);
+            return Ok(());
+        }
+        let ReadPhase {
+            mut scope, local, same, mut replies, hinted, acks, op_known, mixed, asked: asked_others, ..
+        } = *reads;
+        running.receipt.acks = acks.values().cloned().collect();
+        // A pre-read that fallback nodes made up may have missed an acknowledged write.
+        running.timestamping.retry_read_is_quorum &= !running.receipt.is_degraded();
+        let as_of = cx.as_of(running.partition)?;
+        let owner = local.is_some();
+        let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());
+        if let Some(LocalRead { held: mut local, plain, version, resets, .. }) = local {
+            let state = cx.replica.state(cx.turn, running.partition)?;
+            if state.forgotten != resets {
+                // The partition was reset since the local read, so the local rows no longer match the causal context.
+                return self.restart(cx, running, Restart::PartitionReset);
+            }
+            let alone = same.is_empty() && replies.is_empty() && hinted.is_empty();
+            // If all replies agree, a read returns the agreed rows. A row that arrived here since may be one that the
+            // other owners know to be removed.
+            let agreed = running.request.op.is_read() && replies.is_empty() && hinted.is_empty();
+            if let Some(rows) = plain {
+                if agreed {
+                    let text = read::text(&rows, as_of)?;
+                    return self.finish(cx, running, Ok(Reply::Value(text)));
+                }
+                local.rows = read::unpack_all(&rows)?.into_iter().collect();
+            }
+            let mut asked = Object { rows: std::mem::take(&mut local.rows) };
+            // The local rows may have changed since the other replicas were asked, even if none has replied.
+            let overtaken = !agreed
+                && !asked_others.is_empty()
+                && !cx.replica.is_unchanged(cx.turn, &running.request.key, version)?;
+            let mut now = if overtaken {
+                let end = scope.end(asked.rows.iter());
+                scope.up_to(end);
+                Object::new(cx.replica.read(cx.turn, &running.request.key, &scope)?)
+            } else {
+                std::mem::take(&mut asked)
+            };
+            // If no increment can be counted twice, the replies need not be distinguished.
+            if agreed && now.counted_beside().is_empty() {
+                if matches!(running.probe.state, ProbeState::Reading(_)) {
+                    return self.finish_probe(cx, running, now, as_of);
+                }
+                running.paging.next_cursor = scope.end(now.rows.iter());
+                let is_short = scope == Scope::Glance && merge::is_short(&now.rows);
+                if let Some(reach) = next_reach(&mut running, &mut now, is_short, as_of) {
+                    return self.restart(cx, running, Restart::ReadMore(reach));
+                }
+                return self.answer(cx, running, now, owner);
+            }
+            // These owners hold the rows that were read here at the start, and the local causal context covers theirs.
+            let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
+            replies.extend(same.iter().map(|node| (node, ReplicaRows { rows: equal(), context: Context::default() })));
+            if !alone {
+                local.context = cx.replica.state(cx.turn, running.partition)?.knowledge();
+            }
+            local.rows = now.rows;
+            held.push((me, local));
+        }
+        held.extend(replies);
+        // A merged page ends where the shortest reply ends.
+        running.paging.next_cursor = held.iter().filter_map(|(_, held)| scope.end(held.rows.iter())).min();
+        if running.paging.next_cursor.is_some() {
+            scope.up_to(running.paging.next_cursor);
+            held.iter_mut().for_each(|(_, held)| held.rows.retain(|path, _| scope.covers(path)));
+        }
+        // Likewise, a row beyond another replica's probe must not count as removed there.
+        let is_short = scope == Scope::Glance && merge::cut_to_common(&mut held);
+        running.paging.truncated = is_short;
+        let mut object = if held.len() == 1 && hinted.is_empty() {
+            Object { rows: held[0].1.rows.clone() }
+        } else {
+            merge::join(&held, &hinted, &scope)
+        };
+        if matches!(running.probe.state, ProbeState::Reading(_)) {
+            return self.finish_probe(cx, running, object, as_of);
+        }
+        // An operation that was already applied needs no further rows.
+        if op_known.is_none()
+            && let Some(reach) = next_reach(&mut running, &mut object, is_short, as_of)
+        {
+            return self.restart(cx, running, Restart::ReadMore(reach));
+        }
+        if held.len() > 1 && scope != Scope::Glance {
+            self.schedule_read_repair(cx, &mut running, owner, &held, &object);
+        }
+        let needs_owner = held.is_empty() && plan::relies_on_absence(&running.request.op, &object, as_of.wall_ms);
+        if running.request.op.is_read() {
+            if needs_owner {
+                return self.fail_without_owner(cx, running);
+            }
+            // A probe returns no counter value, so it needs no deduplication.
+            if scope == Scope::Glance {
+                return self.answer(cx, running, object, owner);
+            }
+            return self.dedup_and_answer(cx, running, object, owner, &held, &hinted);
+        }
+        if let Err(error) = self.check_reachable(cx, &running) {
+            return self.finish(cx, running, Err(error));
+        }
+        let mut effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
+        let mixed = mixed || effects.any(|effect| Mask::of(effect.path.component).is_mixed());
+        if let Some(op_id) = running.request.op_id {
+            // Even a request that claims to be a first attempt may have been forwarded twice.
+            let mut known = op_known;
+            if cx.replica.knows_recent(op_id) || !running.request.fresh {
+                let here = cx.replica.op_rows(cx.turn, running.partition, op_id)?;
+                if let Some(rows) = here {
+                    known.get_or_insert_default().extend(rows);
+                }
+            }
+            // Of several hints for the operation, the one from the latest round has the most mutations.
+            let rounds = |delta: &Delta| delta.mutations.len();
+            let hinted = hinted
+                .into_iter()
+                .filter(|delta| delta.op_id == Some(op_id))
+                .reduce(|one, other| if rounds(&other) > rounds(&one) { other } else { one });
+            if known.is_some() || hinted.is_some() {
+                let known = known.unwrap_or_default();
+                let is_told = !known.is_empty() || hinted.is_some();
+                let surplus = if is_told { Vec::new() } else { merge::surplus(&held, &object) };
+                return self.answer_duplicate(cx, running, object, owner, known, hinted, surplus);
+            }
+        }
+        if needs_owner {
+            return self.fail_without_owner(cx, running);
+        }
+        if matches!(running.request.op, Op::Delete) && scope == Scope::Rest {
+            // No earlier attempt exists, and the entries to delete are too many to read.
+            return self.finish(cx, running, Err(too_many_entries(cx)));
+        }
+        if plan::judges_kinds(&running.request.op) && matches!(running.probe.state, ProbeState::Local) {
+            // A replica without rows of another type may have missed their creation; a replica with them, their
+            // removal.
+            if mixed || owner && cx.replica.mask(cx.turn, &running.request.key)?.is_mixed() {
+                return self.restart(cx, running, Restart::CheckType);
+            }
+        }
+        let is_sure = running.request.fresh && running.receipt.disagreed.is_empty();
+        let surplus = if is_sure { Vec::new() } else { merge::surplus(&held, &object) };
+        let others = self.others(cx, &running, &with_expiry(&object, as_of), owner)?;
+        self.mutate(cx, running, object, others, owner, surplus)
+    }
+
+    /// Fails a request that only fallback nodes answered, and whose result would claim that data is absent.
+    fn fail_without_owner(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        let error = self.unavailable(cx, running.partition, 1, &Default::default());
+        self.finish(cx, running, Err(error))
+    }
+
+    /// Replies to a read from the merged rows, after checking the key's type.
+    pub(super) fn answer(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: Box<InFlightRequest>,
+        mut object: Object,
+        owner: bool,
+    ) -> Result<(), StoreError> {
+        let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
+        object.end_by(as_of);
+        let mut others = self.others(cx, &running, &object, owner)?;
+        others.end_by(as_of);
+        // Live entries may be on a later page.
+        let mine = running.paging.next_cursor.is_some() || own_visible(&running.request.op, &object, wall_ms);
+        if let Err(error) = plan::check_kind(&running.request.op, mine, &others, wall_ms) {
+            return self.refuse_type(cx, running, error);
+        }
+        let reply =
+            plan::answer(&running.request.op, &running.request.key, &object, running.paging.next_cursor, wall_ms);
+        self.finish(cx, running, Ok(reply))
+    }
+
+    /// Schedules read repair for the owners whose replies lacked part of the merged rows. A coordinator that is not an
+    /// owner schedules none, because it cannot see their progress. Anti-entropy repairs the local replica.
+    pub(super) fn schedule_read_repair(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: &mut InFlightRequest,
+        owner: bool,
+        held: &[(NodeId, ReplicaRows)],
+        object: &Object,
+    ) {
+        let me = cx.options.me;
+        let due_us = cx.now.mono_us + 2 * cx.options.exchange_interval_us;
+        for (node, part) in held {
+            if part.rows != object.rows {
+                running.receipt.disagreed.push(*node);
+            }
+            if *node == me || !owner {
+                continue;
+            }
+            let rows: Vec<_> = merge::repair(part, object).into_iter().map(|row| (row.path, row.row.dots())).collect();
+            if rows.is_empty() {
+                continue;
+            }
+            let lack = Lack { node: *node, key: running.request.key.clone(), rows };
+            if cx.repairs.remember(due_us, lack) {
+                running.receipt.repaired.push(*node);
+            } else {
+                cx.stats.add("read_repairs_left_total", 1);
+            }
+        }
+    }
+
+    /// Fails a request with a type error, but first probes the other replicas: this node may have missed a deletion.
+    pub(super) fn refuse_type(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: Box<InFlightRequest>,
+        error: RequestError,
+    ) -> Result<(), StoreError> {
+        if !matches!(running.probe.state, ProbeState::Local) {
+            return self.finish(cx, running, Err(error));
+        }
+        self.restart(cx, running, Restart::CheckType)
+    }
+
+    /// Records the result of the probe for other data types, and restarts the request with it.
+    fn finish_probe(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: Box<InFlightRequest>,
+        object: Object,
+        as_of: AsOf,
+    ) -> Result<(), StoreError> {
+        let at_a_glance = matches!(running.probe.state, ProbeState::Reading(Scope::Glance));
+        let state = match at_a_glance && plan::hides_some(&with_expiry(&object, as_of), as_of.wall_ms) {
+            true => ProbeState::Reading(Scope::Everything),
+            false => ProbeState::Done(object),
+        };
+        self.restart(cx, running, Restart::Probed(state))
+    }
+
+    /// Returns the key's rows of the data types that the operation does not work on, as far as the operation needs
+    /// them.
+    pub(super) fn others(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+        object: &Object,
+        owner: bool,
+    ) -> Result<Object, StoreError> {
+        let request = &running.request;
+        let Some(own) = plan::own_components(&request.op) else { return Ok(Object::default()) };
+        let replaces = matches!(request.op, Op::Set { .. });
+        let mut gathered = Object::default();
+        if let ProbeState::Done(object) = &running.probe.state {
+            let others = object.rows.iter().filter(|(path, _)| !own.contains(&path.component));
+            gathered = Object::new(others.map(|(path, row)| (path.clone(), row.clone())));
+            let mut with_expiry = gathered.clone();
+            with_expiry.end_by(cx.as_of(running.partition)?);
+            // If the probe found nothing live, the local rows of other types need not be replaced.
+            if !replaces || !with_expiry.is_visible(cx.now.wall_ms) {
+                return Ok(gathered);
+            }
+        }
+        if !owner {
+            return Ok(gathered);
+        }
+        if !replaces && own_visible(&request.op, object, cx.now.wall_ms) {
+            return Ok(Object::default());
+        }
+        let mask = cx.replica.mask(cx.turn, &request.key)?;
+        let foreign: Vec<Component> = Component::ALL
+            .into_iter()
+            .filter(|component| !own.contains(component) && *component != Component::Deadline)
+            .collect();
+        if !mask.has_any(&foreign) {
+            return Ok(gathered);
+        }
+        let scope = if replaces { Scope::Everything } else { Scope::Glance };
+        let mut rows = if replaces && has_too_many_entries(cx, &request.key)? {
+            cx.replica.read_visible(cx.turn, &request.key, cx.now.wall_ms, cx.options.entries_max + 1)?
+        } else {
+            cx.replica.read(cx.turn, &request.key, &scope)?
+        };
+        rows.retain(|(path, _)| !own.contains(&path.component));
+        for (path, row) in rows {
+            // The removal must cover the dots that either side knows.
+            let row = match gathered.rows.remove(&path) {
+                Some(other) => row.joined(other),
+                None => row,
+            };
+            gathered.rows.insert(path, row);
+        }
+        Ok(gathered)
+    }
+}
+
+/// Returns the object with expiries adjusted to `as_of`. This copies the object only if the clock is behind the GC
+/// watermark.
+pub(super) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
+    let mut with_expiry = Cow::Borrowed(object);
+    if as_of.is_behind() {
+        with_expiry.to_mut().end_by(as_of);
+    }
+    with_expiry
+}

@@ -1,0 +1,235 @@
+//! The replies that a read phase has collected, and the rules for when they satisfy the consistency level.
+
+use super::merge::ReplicaRows;
+use super::node_set::{NodeMap, NodeSet};
+use super::quorum::Quorum;
+use super::{CoordinatorContext, ack};
+use crate::data::consistency::Ack;
+use crate::data::id::NodeId;
+use crate::data::mutation::Delta;
+use crate::node::replica::packed::{Packed, digest};
+use crate::wire::message::{LogRow, Scope};
+
+pub struct ReadPhase {
+    pub quorum: Quorum,
+    /// Set for the pre-read of a sloppy write that does not depend on the rows. Once no more replies are expected, replies
+    /// from enough nodes for the write level are sufficient, so the pre-read never fails a write that could succeed.
+    pub write_quorum: Option<Quorum>,
+    /// True if only in-sync owners count toward the quorum.
+    pub strict: bool,
+    /// False only under an injected bug: fallback nodes without hints never count.
+    pub counts_empty: bool,
+    /// True if the coordinator is not an owner and holds hints for the key.
+    pub has_own_hints: bool,
+    /// Nodes that were asked and are no longer expected to reply. A late reply still counts.
+    pub overdue: NodeSet,
+    /// The times at which an unresponsive node, and any node, becomes overdue.
+    pub overdue_at: OverdueTimes,
+    pub scope: Scope,
+    /// The rows of the local replica; `None` if the coordinator is not an owner.
+    pub local: Option<LocalRead>,
+    /// The owners that replied that their rows match the local digest.
+    pub same: NodeSet,
+    pub replies: NodeMap<ReplicaRows>,
+    pub hinted: Vec<Delta>,
+    pub acks: NodeMap<Ack>,
+    /// Owners that replied but have not caught up after losing data. See [`ReadPhase::settle`] for when they count.
+    pub bootstrapping: NodeMap<Ack>,
+    /// Each node that was asked and, for a fallback node, the owner that it replaces.
+    pub asked: NodeMap<Option<NodeId>>,
+    pub failed: NodeSet,
+    /// Fallback nodes that replied without hints for the key. See [`ReadPhase::settle`] for when they count.
+    pub empty: NodeMap<Ack>,
+    /// The nodes that were already unresponsive when asked. The search for an earlier attempt does not wait for them.
+    pub silent: NodeSet,
+    /// The log rows of an earlier attempt of this operation, if a replica knows of one.
+    pub op_known: Option<Vec<LogRow>>,
+    /// True if an owner reported that the key may hold a type other than a string.
+    pub mixed: bool,
+    pub hedged: bool,
+    /// True if the write does not depend on this read, and the read's level could not guarantee to find an earlier
+    /// attempt anyway. The write then proceeds even if the read gets no quorum.
+    pub best_effort: bool,
+    /// True if every owner that is up is asked for an earlier attempt. The search waits for a slow owner only until the
+    /// hedge delay. If the levels do not intersect, the operation may therefore be applied twice.
+    pub find_prior_attempt: bool,
+    pub reread: Reread,
+}
+
+/// The local replica's rows at the time when the other replicas were asked.
+pub struct LocalRead {
+    /// The rows; the causal context is added at the merge.
+    pub held: ReplicaRows,
+    /// The rows of a plain string, still encoded. They replace `held` and are decoded only if a merge needs them.
+    pub plain: Option<Packed>,
+    /// The digest of the rows, if the cache had one.
+    pub digest: Option<u128>,
+    /// The partition's row version at the time of the read.
+    pub version: u64,
+    /// How often the partition had been reset at the time of the read.
+    pub resets: u64,
+}
+
+/// The state of the second, full read of the owners that first replied only with a matching digest.
+pub enum Reread {
+    NotSent,
+    /// No digest is offered from now on. If an owner in `waiting` does not reply again, its first reply is used.
+    Sent {
+        waiting: NodeSet,
+    },
+}
+
+impl Reread {
+    /// Returns true if an owner's second reply is outstanding.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self, Reread::Sent { waiting } if !waiting.is_empty())
+    }
+
+    /// Returns true if the second reply of `node` is outstanding.
+    pub fn waits_for(&self, node: NodeId) -> bool {
+        matches!(self, Reread::Sent { waiting } if waiting.contains(node))
+    }
+
+    /// Stops waiting for `node`. Returns true if its second reply was outstanding.
+    pub fn remove(&mut self, node: NodeId) -> bool {
+        match self {
+            Reread::Sent { waiting } => waiting.remove(node),
+            Reread::NotSent => false,
+        }
+    }
+}
+
+/// When a read phase stops expecting replies from the nodes that it has asked.
+#[derive(Clone, Copy, Default)]
+pub struct OverdueTimes {
+    /// A node that has sent nothing at all for this long is overdue.
+    pub silence_us: u64,
+    /// The time at which to look for such nodes.
+    pub silent_nodes_us: u64,
+    /// The time at which every node that has not replied is overdue.
+    pub all_nodes_us: u64,
+}
+
+impl ReadPhase {
+    /// Records the reply of an owner.
+    pub(super) fn hear(&mut self, from: NodeId, ack: Ack, novice: bool) {
+        let heard = if novice { &mut self.bootstrapping } else { &mut self.acks };
+        heard.insert(from, ack);
+        self.trust_complete_replies();
+    }
+
+    /// Counts owners that are catching up as ordinary owners once every owner has replied. Any write that one of them
+    /// lost is then in another reply, if it survives at all.
+    pub(super) fn trust_complete_replies(&mut self) {
+        let is_catching_up = |ack: &Ack| ack.stand_in_for == Some(ack.node);
+        if self.bootstrapping.is_empty() && !self.acks.values().any(is_catching_up) {
+            return;
+        }
+        let replies = self.acks.values().chain(self.bootstrapping.values());
+        let owners: NodeMap<Ack> =
+            replies.filter(|ack| is_owner(ack)).map(|ack| (ack.node, Ack { stand_in_for: None, ..*ack })).collect();
+        if owners.len() == self.quorum.owner_count() {
+            self.bootstrapping = NodeMap::default();
+            self.acks.extend(owners);
+        }
+    }
+
+    /// Counts the weak replies toward a sloppy quorum, because no better reply is expected.
+    ///
+    /// An owner that is catching up counts as its own fallback node, so the receipt shows a degraded quorum. A fallback
+    /// node without hints counts under [`Self::accepts_empty`]. A strict read counts neither.
+    pub(super) fn settle(&mut self) {
+        if self.strict {
+            return;
+        }
+        for (node, ack) in std::mem::take(&mut self.bootstrapping) {
+            // A read that asks for owners only gets here under an injected bug.
+            let stand_in_for = Some(node).filter(|_| !self.quorum.is_owners_only());
+            self.acks.insert(node, Ack { stand_in_for, ..ack });
+        }
+        if self.accepts_empty(&self.acks) {
+            self.acks.extend(std::mem::take(&mut self.empty));
+        }
+    }
+
+    /// Returns true if fallback nodes without hints may count beside `replies`. Having no hints proves nothing about a
+    /// key, so they count only together with an owner, or if the request does not depend on the rows.
+    pub(super) fn accepts_empty(&self, replies: &NodeMap<Ack>) -> bool {
+        self.counts_empty && (self.write_quorum.is_some() || replies.values().any(is_owner))
+    }
+
+    /// Returns the replies that would count, weak ones included, if `nodes` replied too.
+    pub(super) fn with_replies_from(
+        &self,
+        cx: &CoordinatorContext,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> NodeMap<Ack> {
+        let mut replies = self.acks.clone();
+        replies.extend(nodes.map(|node| (node, self.ack_of(cx, node))));
+        let owners = replies.values().filter(|ack| is_owner(ack)).count() + self.bootstrapping.len();
+        if !self.strict || owners == self.quorum.owner_count() {
+            replies.extend(self.bootstrapping.clone());
+        }
+        if self.accepts_empty(&replies) {
+            replies.extend(self.empty.clone());
+        }
+        replies
+    }
+
+    pub(super) fn ack_of(&self, cx: &CoordinatorContext, node: NodeId) -> Ack {
+        ack(cx, node, self.asked.get(node).copied().flatten(), false)
+    }
+
+    pub(super) fn could_be_met_by(&self, replies: &NodeMap<Ack>) -> bool {
+        self.quorum.met(replies) || self.write_quorum.as_ref().is_some_and(|quorum| quorum.met(replies))
+    }
+
+    /// Returns true if the replies satisfy the consistency level. Replies from fallback nodes alone, or from only as many
+    /// nodes as the write level needs, are sufficient only when no further reply is expected.
+    pub(super) fn is_met(&self) -> bool {
+        self.quorum.met(&self.acks) && self.acks.values().any(is_owner)
+            || self.expected().next().is_none() && self.could_be_met_by(&self.acks)
+    }
+
+    /// Returns true if the level is satisfied and no expected reply could still reveal an earlier attempt or a removal.
+    pub(super) fn is_enough(&self) -> bool {
+        self.is_met()
+            && !self.reread.is_waiting()
+            && !(self.find_prior_attempt && self.expected().any(|node| !self.silent.contains(node)))
+    }
+
+    /// The nodes that were asked, have not replied and are not overdue.
+    pub(super) fn expected(&self) -> impl Iterator<Item = NodeId> {
+        self.awaited().filter(|node| !self.overdue.contains(*node))
+    }
+
+    /// The next time at which a node may become overdue; `u64::MAX` if there is none.
+    pub(super) fn next_check_us(&self, now_us: u64) -> u64 {
+        let times = [self.overdue_at.silent_nodes_us, self.overdue_at.all_nodes_us];
+        times.into_iter().filter(|at_us| *at_us > now_us && !self.strict).min().unwrap_or(u64::MAX)
+    }
+
+    /// Gives the asked nodes more time, because this node was stalled for `by_us`.
+    pub(super) fn postpone(&mut self, by_us: u64) {
+        self.overdue_at.silent_nodes_us += by_us;
+        self.overdue_at.all_nodes_us += by_us;
+    }
+
+    /// Returns the digest of the local rows to offer to other owners, or `None` if they must send their rows.
+    pub(super) fn local_digest(&self) -> Option<u128> {
+        let local = self.local.as_ref().filter(|_| matches!(self.reread, Reread::NotSent))?;
+        Some(local.digest.unwrap_or_else(|| digest(&local.held.rows)))
+    }
+
+    /// Returns the nodes that were asked and have neither replied nor failed.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        let answered =
+            |node: NodeId| self.acks.contains(node) || self.bootstrapping.contains(node) || self.empty.contains(node);
+        self.asked.nodes().filter(move |node| !self.failed.contains(*node) && !answered(*node))
+    }
+}
+
+/// Returns true if an owner sent this reply, whether or not it has caught up.
+fn is_owner(ack: &Ack) -> bool {
+    ack.stand_in_for.is_none_or(|owner| owner == ack.node)
+}

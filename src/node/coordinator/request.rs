@@ -1,0 +1,270 @@
+//! The state of one request in flight, and of each of its stages.
+
+use std::sync::Arc;
+
+use super::counter_dedup::CounterDedup;
+use super::counter_reset::Counts;
+use super::node_set::{NodeMap, NodeSet};
+use super::peer_latency::SILENT_US;
+use super::plan::Reach;
+use super::quorum::Quorum;
+use super::read_phase::ReadPhase;
+use super::replicate::is_timestamped;
+use super::{AWAITED_US, CoordinatorContext, OP_ID_AHEAD_MS, Origin, plan};
+use crate::data::clock::Hlc;
+use crate::data::consistency::{Ack, Receipt};
+use crate::data::id::{Dot, NodeId, OpId, Partition};
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::{Condition, Op, Reply, Request, RequestError};
+use crate::node::planted::Planted;
+use crate::wire::message::{LogRow, RepairRow, Scope};
+
+/// A request between admission and reply.
+pub struct InFlightRequest {
+    pub origin: Origin,
+    pub request: Request,
+    pub partition: Partition,
+    pub started_us: u64,
+    pub deadline_us: u64,
+    /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such time.
+    pub abandoned_us: u64,
+    pub wake_us: u64,
+    /// The time at which the coordinator sent the messages whose replies it awaits.
+    pub asked_us: u64,
+    pub receipt: Receipt,
+    pub holds_key_lock: bool,
+    /// True if a full sync in progress will deliver the operation's rows, so this owner must not apply them now.
+    pub skip_local_apply: bool,
+    /// An owner that left this request unanswered after it was forwarded, and may still apply it.
+    pub unanswered_forward: Option<NodeId>,
+    /// True if the client has disconnected. The client may have repeated the command elsewhere under another operation
+    /// ID, which cannot be detected, so a cancelled request creates no write.
+    pub cancelled: bool,
+    pub timestamping: Timestamping,
+    pub paging: Paging,
+    pub probe: Probe,
+    pub provisional: Provisional,
+    pub counter_reset: CounterReset,
+    pub stage: Stage,
+}
+
+/// The inputs for choosing the timestamp of a write.
+#[derive(Default)]
+pub struct Timestamping {
+    /// A lower bound for the write's timestamp, in addition to the timestamps of the rows that were read.
+    pub min: Hlc,
+    /// The time at which the pre-read began. The write takes this timestamp, so that it stays earlier than any write
+    /// that the client issues after a retry elsewhere.
+    pub start: Option<Hlc>,
+    /// True if this write may be a retry and its pre-read intersects every write quorum. Any write that the pre-read
+    /// misses was not yet acknowledged and may be ordered later, so this write is not re-timestamped to beat it.
+    pub retry_read_is_quorum: bool,
+    /// How often the pre-read was repeated because a newer write arrived during it.
+    pub rereads: u8,
+}
+
+/// The progress of a request that reads only part of its key.
+#[derive(Default)]
+pub struct Paging {
+    /// The part of the key to read next.
+    pub reach: Reach,
+    /// The rows that a random pick read before it wrapped around to the start of the set.
+    pub sampled_rows: Object,
+    /// The cursor of the page after the one that was read, if there is one.
+    pub next_cursor: Option<u64>,
+    /// True if the bounded probe was cut short, so the key may have more rows.
+    pub truncated: bool,
+}
+
+/// An extra read of other replicas, for a request that cannot rely on the local rows.
+#[derive(Default)]
+pub struct Probe {
+    /// The state of the read of the key's other data types.
+    pub state: ProbeState,
+    /// True if the probe only looks for an anchor entry. Such a probe is skipped if no owner replies.
+    pub for_anchor: bool,
+    /// True if the local value is not a valid number, so the other replicas are read before the increment is refused.
+    pub numeric_recheck: bool,
+}
+
+/// The part of a write whose TTL generation is not confirmed yet.
+#[derive(Default)]
+pub struct Provisional {
+    /// The dots that this request added next to an anchor entry that the other owners have not confirmed yet.
+    pub dots: Vec<Dot>,
+    /// True if the anchor is doubtful, so the coordinator briefly waits for the owners beyond the quorum.
+    pub await_all_owners: bool,
+}
+
+/// The removal of the increments that a new value replaces.
+#[derive(Default)]
+pub struct CounterReset {
+    /// The increments that the owners held when this write's value reached them.
+    pub counts: Counts,
+    /// True once a further round has removed those increments.
+    pub applied: bool,
+}
+
+impl InFlightRequest {
+    /// Returns true if a peer forwarded the request. Such a request is not forwarded again.
+    pub fn is_forwarded(&self) -> bool {
+        matches!(self.origin, Origin::Peer { .. })
+    }
+
+    /// Returns true if the client is still waiting and never retries this request at another node.
+    pub fn is_sole(&self) -> bool {
+        !self.cancelled && matches!(self.origin, Origin::Door { sole: true, .. })
+    }
+
+    /// Returns true if the sender certainly still waits for this attempt. After a longer wait the client may have
+    /// retried at another node and then written a newer value; re-timestamping this write would bring the old value
+    /// back.
+    pub fn is_waited_for(&self, cx: &CoordinatorContext) -> bool {
+        let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
+        let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
+        (self.is_sole() || is_early || cx.options.planted == Planted::StampedAgainLate) && !self.has_expired(cx)
+    }
+
+    /// Returns true for a read whose client has disconnected. No further node is asked for such a read.
+    pub fn is_cancelled_read(&self) -> bool {
+        self.cancelled && self.request.op.is_read()
+    }
+
+    /// Microseconds until the sender of this request stops waiting for the answer.
+    pub fn remaining_us(&self, cx: &CoordinatorContext) -> u64 {
+        self.deadline_us.min(self.abandoned_us).saturating_sub(cx.now.mono_us)
+    }
+
+    /// Returns true if the sender no longer waits for this request. An expired request must create no write and take no
+    /// new timestamp: the client may already have written a newer value, which that write would replace.
+    pub fn has_expired(&self, cx: &CoordinatorContext) -> bool {
+        self.remaining_us(cx) == 0 && cx.options.planted != Planted::ExpiredRequestsRun
+    }
+
+    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both a
+    /// pre-read and a write.
+    pub fn fallback_after_us(&self, cx: &CoordinatorContext) -> u64 {
+        (self.remaining_us(cx) / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
+    }
+
+    /// The zone that counts as local for `LocalQuorum`: the zone of the node that received the request from the client.
+    pub fn zone(&self, cx: &CoordinatorContext) -> u16 {
+        match self.origin {
+            Origin::Peer { node, .. } => cx.view.zone_of(node),
+            _ => cx.view.zone_of(cx.options.me),
+        }
+    }
+
+    /// Returns true if only this node can add the increment to a running total, whichever nodes the client has tried.
+    pub fn counts_alone(&self, cx: &CoordinatorContext) -> bool {
+        // This node may have counted an ID from before its start and forgotten it. An ID from a clock that is too far
+        // ahead cannot prove that it is newer.
+        let begins = |op_id: OpId| {
+            let is_after = |began_ms| op_id.wall_ms() > began_ms + OP_ID_AHEAD_MS;
+            op_id.wall_ms() <= cx.now.wall_ms + OP_ID_AHEAD_MS && cx.replica.began_ms.is_some_and(is_after)
+        };
+        self.request.alike
+            && cx.view.owners(self.partition).next() == Some(cx.options.me)
+            && self.request.op_id.is_some_and(begins)
+    }
+
+    /// Returns true if this write must remove the earlier increments that the owners report. That happens once, and not
+    /// after a pre-read: increments that the pre-read missed were not yet acknowledged, or are not part of the reply.
+    pub fn resets_counters(&self) -> bool {
+        !self.counter_reset.applied
+            && !self.timestamping.retry_read_is_quorum
+            && !plan::needs_pre_read(&self.request.op)
+    }
+
+    /// Returns true if this write replaces a value of any data type. Its pre-read covers only string rows.
+    pub fn replaces_all(&self) -> bool {
+        let replaces =
+            matches!(self.request.op, Op::Set { condition: Condition::Always | Condition::Present, old: false, .. });
+        !self.counter_reset.applied && !self.request.mixes && replaces
+    }
+
+    /// Returns true if the client may already have a reply from another node, and may have issued a later write.
+    pub fn client_may_have_moved_on(&self, cx: &CoordinatorContext) -> bool {
+        self.timestamping.retry_read_is_quorum || !self.is_waited_for(cx)
+    }
+}
+
+/// The state of a probe for the key's rows of other data types. The local replica may have missed their creation or
+/// removal.
+#[derive(Default)]
+pub enum ProbeState {
+    /// No probe was made; the local replica's rows are used.
+    #[default]
+    Local,
+    /// The probe is in progress. It reads the first rows, and then all rows if the first ones have all expired.
+    Reading(Scope),
+    Done(Object),
+}
+
+pub enum Stage {
+    Starting,
+    Queued,
+    Forwarded { to: NodeId, tried: NodeSet },
+    Reading(Box<ReadPhase>),
+    Deduplicating(Box<CounterDedup>),
+    Replicating(Box<Replicating>),
+}
+
+pub struct Replicating {
+    pub quorum: Quorum,
+    pub payload: Payload,
+    pub reply: Reply,
+    pub acks: NodeMap<Ack>,
+    /// Each node whose acknowledgement is outstanding and, for a fallback node, the owner that it replaces.
+    pub pending: NodeMap<Option<NodeId>>,
+    /// The owners for which a fallback node has already been sought.
+    pub replaced: NodeSet,
+    pub refused: Option<RequestError>,
+    /// The nodes that refused the write or whose link broke. They are not asked again.
+    pub refusers: NodeSet,
+    /// The number of extra rounds so far.
+    pub rounds: u8,
+    pub sync: bool,
+    /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.
+    pub extra_wait_until_us: Option<u64>,
+}
+
+impl Stage {
+    /// Returns the nodes that were asked and have not replied.
+    pub fn awaited(&self) -> Vec<NodeId> {
+        match self {
+            Stage::Starting | Stage::Queued => Vec::new(),
+            Stage::Forwarded { to, .. } => vec![*to],
+            Stage::Reading(reads) => reads.awaited().collect(),
+            Stage::Deduplicating(dedup) => dedup.awaited().collect(),
+            Stage::Replicating(replicating) => replicating.pending.nodes().collect(),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub enum Payload {
+    Delta(Arc<Delta>),
+    /// Stored state to replicate, for an operation that was already applied or had no effect.
+    ExistingState(ExistingState),
+}
+
+impl Payload {
+    /// Returns true if a later timestamp could change the write's effect.
+    pub fn is_timestamped(&self, op: &Op) -> bool {
+        match self {
+            Payload::Delta(delta) => delta.mutations.iter().any(|mutation| is_timestamped(op, mutation)),
+            _ => true,
+        }
+    }
+}
+
+/// The stored state that a retried or ineffective operation replicates: rows or log rows, and optionally a delta
+/// without effects that records the operation ID.
+#[derive(Clone, Default)]
+pub struct ExistingState {
+    pub rows: Vec<RepairRow>,
+    pub entries: Vec<LogRow>,
+    pub note: Option<Delta>,
+}

@@ -1,0 +1,58 @@
+//! Every reason for which a request repeats its read phase, and the state that each reason changes.
+
+use super::plan::Reach;
+use super::request::{InFlightRequest, ProbeState};
+use super::{Coordinator, CoordinatorContext};
+use crate::data::clock::Hlc;
+use crate::storage::StoreError;
+use crate::wire::message::Scope;
+
+/// The reason for repeating a request's read phase.
+pub(super) enum Restart {
+    /// The local partition was reset during the read.
+    PartitionReset,
+    /// A random pick, a probe or a deletion needs another part of the key.
+    ReadMore(Reach),
+    /// The result depends on the key's rows of other data types, which the local replica may not know.
+    CheckType,
+    /// An addition found no live entry here whose TTL it could join.
+    FindAnchor,
+    /// The probe for [`Self::CheckType`] or [`Self::FindAnchor`] has replied.
+    Probed(ProbeState),
+    /// A write with this timestamp arrived during the pre-read, and may be the client's next write.
+    NewerWrite(Hlc),
+    /// The request has waited so long that the client may have retried it at another node.
+    TreatAsRetry,
+    /// The local value is not a number, but another replica may hold a newer value.
+    RecheckNumber,
+}
+
+impl Coordinator {
+    /// Starts the read phase of a request again.
+    pub(super) fn restart(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        reason: Restart,
+    ) -> Result<(), StoreError> {
+        match reason {
+            Restart::PartitionReset => {}
+            Restart::ReadMore(reach) => running.paging.reach = reach,
+            Restart::CheckType => running.probe.state = ProbeState::Reading(Scope::Glance),
+            Restart::FindAnchor => {
+                running.probe.state = ProbeState::Reading(Scope::Glance);
+                running.probe.for_anchor = true;
+            }
+            Restart::Probed(state) => running.probe.state = state,
+            Restart::NewerWrite(timestamp) => {
+                running.timestamping.rereads += 1;
+                running.timestamping.start = None;
+                // The replica that reported the newer write may not reply again, and this node's clock may be behind.
+                running.timestamping.min = running.timestamping.min.max(timestamp);
+            }
+            Restart::TreatAsRetry => running.request.fresh = false,
+            Restart::RecheckNumber => running.probe.numeric_recheck = true,
+        }
+        self.begin(cx, running)
+    }
+}

@@ -1,0 +1,254 @@
+//! Moves requests on when a timer fires, a link breaks or this node was stalled.
+
+use super::errors::timeout;
+use super::node_set::NodeMap;
+use super::peer_latency::SILENT_US;
+use super::read_phase::ReadPhase;
+use super::request::{InFlightRequest, Stage};
+use super::{Coordinator, CoordinatorContext, HEARS_US, forward, gather};
+use crate::data::id::NodeId;
+use crate::data::op::RequestError;
+use crate::node::planted::Planted;
+use crate::storage::StoreError;
+use crate::wire::message::{Body, Ticket};
+
+/// A timer that fires this late shows that the node was stalled: its process was stopped, or its machine was suspended.
+const STALL_US: u64 = 100_000;
+
+impl Coordinator {
+    pub fn handle_timeout(&mut self, cx: &mut CoordinatorContext) -> Result<(), StoreError> {
+        while let Some((at_us, ticket)) = self.wakes.first().copied() {
+            if at_us > cx.now.mono_us {
+                break;
+            }
+            let Some(running) = self.unpark(ticket) else {
+                self.wakes.remove(&(at_us, ticket));
+                continue;
+            };
+            self.wake(cx, ticket, running)?;
+        }
+        Ok(())
+    }
+
+    /// Detects a stall of this node and extends the deadlines that the stall consumed. Returns true after a stall. Call
+    /// this before the first input of a batch.
+    ///
+    /// A stall is not the peers' fault: their replies may already be waiting. Only requests whose client cannot retry
+    /// elsewhere get more time. A deadline is extended by at most one stall, so that a node that is always late still
+    /// times out, and never beyond `settle_us`, which garbage collection relies on.
+    pub fn stood_still(&mut self, now_us: u64, settle_us: u64) -> bool {
+        let Some((since_us, _)) = self.wakes.first().copied() else { return false };
+        if now_us < since_us.saturating_add(STALL_US) {
+            return false;
+        }
+        let lost_us = now_us - since_us + HEARS_US;
+        let waits = |running: &InFlightRequest| running.is_sole();
+        for (ticket, running) in self.running.iter_mut().filter(|(_, running)| waits(running)) {
+            let longest_us = running.request.timeout_us.saturating_add(lost_us).min(settle_us);
+            let latest_us = running.started_us.saturating_add(longest_us);
+            let more_us = lost_us.min(latest_us.saturating_sub(running.deadline_us));
+            self.wakes.remove(&(running.wake_us, *ticket));
+            running.deadline_us += more_us;
+            running.asked_us += more_us;
+            if let Stage::Reading(reads) = &mut running.stage {
+                reads.postpone(more_us);
+            }
+            running.wake_us = running.wake_us.saturating_add(more_us);
+            self.wakes.insert((running.wake_us, *ticket));
+        }
+        true
+    }
+
+    fn wake(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        if cx.options.planted == Planted::DeadlinesForgotten {
+            running.wake_us = u64::MAX;
+            self.park(ticket, running);
+            return Ok(());
+        }
+        if running.is_cancelled_read() {
+            return self.finish(cx, running, Err(RequestError::given_up()));
+        }
+        for node in running.stage.awaited() {
+            self.peers.missed(node, running.asked_us, cx.now.mono_us);
+        }
+        if cx.now.mono_us >= running.deadline_us {
+            return self.time_out(cx, ticket, running);
+        }
+        let nearer = match &running.stage {
+            Stage::Reading(reads) => self.nearer(cx, &running, &reads.failed),
+            _ => None,
+        };
+        let looks_again = nearer.is_some();
+        if let Stage::Reading(reads) = &mut running.stage {
+            if let Some(nearer) = nearer {
+                reads.quorum = nearer;
+            }
+            // An owner that is slow but responsive may hold data that the weak replies lack, so it gets half of the
+            // time.
+            let is_silent = |node| self.peers.is_silent(node, cx.now.mono_us);
+            let half_us = running.asked_us + running.deadline_us.saturating_sub(running.asked_us) / 2;
+            if cx.now.mono_us >= half_us || reads.expected().all(is_silent) {
+                reads.settle();
+            }
+        }
+        match std::mem::replace(&mut running.stage, Stage::Starting) {
+            Stage::Forwarded { to, tried } => {
+                running.stage = Stage::Forwarded { to, tried };
+                self.forward_on(cx, running, true)
+            }
+            Stage::Reading(reads) if reads.best_effort => self.decide(cx, running, reads),
+            Stage::Reading(reads) if reads.is_met() => self.decide(cx, running, reads),
+            Stage::Reading(mut reads) => {
+                reads.find_prior_attempt = false;
+                // Hedge the slow read: ask all remaining owners too.
+                cx.stats.add("hedges_total", u64::from(!reads.hedged));
+                reads.hedged = true;
+                if self.mark_overdue(cx, &mut reads) {
+                    return self.ask(cx, ticket, running, reads);
+                }
+                let more = cx
+                    .view
+                    .owners(running.partition)
+                    .any(|node| node != cx.options.me && cx.view.is_up(node) && !reads.asked.contains(node));
+                if more {
+                    // Keep the ticket, so that replies in flight still match.
+                    self.hedge(cx, ticket, &running, &mut reads);
+                }
+                let again_us = if looks_again { cx.now.mono_us + SILENT_US } else { u64::MAX };
+                running.wake_us = running.deadline_us.min(again_us).min(reads.next_check_us(cx.now.mono_us));
+                self.wait_on(cx, ticket, running, reads);
+                Ok(())
+            }
+            Stage::Deduplicating(dedup) => self.finish_dedup(cx, running, *dedup),
+            Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
+                self.acknowledged(cx, ticket, running, replicating)
+            }
+            Stage::Replicating(replicating) => self.replace_slow_nodes(cx, ticket, running, replicating),
+            stage => {
+                running.stage = stage;
+                running.wake_us = running.deadline_us;
+                self.park(ticket, running);
+                Ok(())
+            }
+        }
+    }
+
+    fn hedge(&mut self, cx: &mut CoordinatorContext, ticket: Ticket, running: &InFlightRequest, reads: &mut ReadPhase) {
+        let me = cx.options.me;
+        let digest = reads.local_digest();
+        let more: Vec<NodeId> = cx
+            .view
+            .owners(running.partition)
+            .filter(|node| *node != me && cx.view.is_up(*node) && !reads.asked.contains(*node))
+            .collect();
+        for node in more {
+            reads.asked.insert(node, None);
+            let body = Body::Read {
+                ticket,
+                key: running.request.key.clone(),
+                scope: reads.scope.clone(),
+                digest,
+                op_id: gather::asked_about(&running.request),
+            };
+            self.send(cx, node, running.partition, body);
+        }
+    }
+
+    /// Fails a request whose deadline has passed.
+    fn time_out(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        let mutation = !running.request.op.is_read();
+        let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
+            Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
+            Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
+            Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),
+            Stage::Queued => {
+                if let Some(queue) = self.busy.get_mut(&running.request.key) {
+                    queue.retain(|waiting| *waiting != ticket);
+                }
+                (0, NodeMap::default(), false)
+            }
+            _ => (0, NodeMap::default(), mutation),
+        };
+        running.receipt.acks = acks.values().cloned().collect();
+        let error = timeout(cx, &running, needed, &acks, mutation);
+        cx.stats.add("timeouts_total", 1);
+        self.finish(cx, running, Err(error))
+    }
+
+    pub fn handle_link_down(&mut self, cx: &mut CoordinatorContext, node: NodeId) -> Result<(), StoreError> {
+        let concerned: Vec<Ticket> = self
+            .running
+            .iter()
+            .filter(|(_, running)| match &running.stage {
+                Stage::Forwarded { to, .. } => *to == node,
+                Stage::Reading(reads) => reads.reread.waits_for(node) || reads.awaited().any(|awaited| awaited == node),
+                Stage::Deduplicating(dedup) => dedup.awaited().any(|awaited| awaited == node),
+                Stage::Replicating(replicating) => replicating.pending.contains(node),
+                _ => false,
+            })
+            .map(|(ticket, _)| *ticket)
+            .collect();
+        for ticket in concerned {
+            let Some(mut running) = self.unpark(ticket) else { continue };
+            match std::mem::replace(&mut running.stage, Stage::Starting) {
+                Stage::Forwarded { to, tried } => {
+                    running.stage = Stage::Forwarded { to, tried };
+                    // The write may have arrived before the link broke. The owner treats it as a first attempt for a
+                    // while, so the retry must wait until that time has passed.
+                    let left_us = running.deadline_us.saturating_sub(running.asked_us);
+                    let elsewhere_us = running.asked_us + forward::RETRY_US.min(left_us / 4 * 3);
+                    let first = running.request.fresh && !running.request.op.is_read();
+                    if first && cx.now.mono_us < elsewhere_us {
+                        running.wake_us = running.wake_us.min(elsewhere_us);
+                        self.park(ticket, running);
+                        continue;
+                    }
+                    self.forward_on(cx, running, true)?;
+                }
+                Stage::Reading(mut reads) => {
+                    if !reads.reread.remove(node) {
+                        reads.failed.insert(node);
+                    }
+                    if let Some(nearer) = self.nearer(cx, &running, &reads.failed) {
+                        reads.quorum = nearer;
+                    }
+                    self.ask_or_wait(cx, ticket, running, reads)?;
+                }
+                Stage::Deduplicating(dedup) => self.skip_dedup_owner(cx, ticket, running, dedup, node)?,
+                Stage::Replicating(mut replicating) => {
+                    // The node may or may not have stored the write, so a fallback node takes its place. The node is
+                    // not asked again for another owner, because its first reply could be mistaken for the second.
+                    replicating.refusers.insert(node);
+                    if let Some(place) = replicating.pending.remove(node) {
+                        let owner = place.unwrap_or(node);
+                        replicating.replaced.remove(owner);
+                        self.ask_fallbacks(cx, ticket, &running, &mut replicating, &[owner])?;
+                    }
+                    if replicating.quorum.met(&replicating.acks) {
+                        self.acknowledged(cx, ticket, running, replicating)?;
+                    } else if replicating.pending.is_empty() {
+                        self.fail_quorum(cx, running, replicating)?;
+                    } else {
+                        running.stage = Stage::Replicating(replicating);
+                        self.park(ticket, running);
+                    }
+                }
+                stage => {
+                    running.stage = stage;
+                    self.park(ticket, running);
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,340 @@
+//! Plans a write from the merged rows, builds its delta and stores the delta on the coordinator.
+
+use std::sync::Arc;
+
+use super::admit::check_op_id;
+use super::errors::too_many_entries;
+use super::plan::Facts;
+use super::read::with_expiry;
+use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
+use super::restart::Restart;
+use super::{Coordinator, CoordinatorContext, merge, own_visible, plan, relocate};
+use crate::data::clock::Hlc;
+use crate::data::id::{Dot, Partition};
+use crate::data::mutation::{Delta, Effect, Entry, Mutation};
+use crate::data::object::Object;
+use crate::data::op::{Op, Reply, Request, RequestError};
+use crate::data::path::Component;
+use crate::data::row::{Put, Row};
+use crate::node::planted::Planted;
+use crate::node::replica::Mint;
+use crate::node::replica::straying::EntryHeld;
+use crate::storage::StoreError;
+use crate::wire::message::{RepairRow, Scope};
+
+/// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
+/// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
+const REREADS_MAX: u8 = 3;
+
+impl Coordinator {
+    /// Builds the delta of a write, stores it locally and starts replication. `others` holds the key's rows of other
+    /// types.
+    pub(super) fn mutate(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        mut object: Object,
+        mut others: Object,
+        owner: bool,
+        surplus: Vec<Effect>,
+    ) -> Result<(), StoreError> {
+        if running.cancelled {
+            return self.finish(cx, running, Err(RequestError::given_up()));
+        }
+        if running.has_expired(cx) {
+            return self.reject_expired(cx, running);
+        }
+        let request = &running.request;
+        let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
+        let with_expiry = with_expiry(&object, as_of);
+        others.end_by(as_of);
+        let counts_on = owner && cx.replica.holds_its_own(cx.turn, running.partition)?;
+        let promised = cx.replica.state(cx.turn, running.partition)?.promised;
+        // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
+        let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
+        if let Err(error) = check_op_id(cx.options, request, aged_ms) {
+            return self.finish(cx, running, Err(error));
+        }
+        // Live entries may be on a later page.
+        let mine = running.paging.next_cursor.is_some() || own_visible(&request.op, &with_expiry, wall_ms);
+        if let Err(error) = plan::check_kind(&request.op, mine || request.mixes, &others, wall_ms) {
+            return self.refuse_type(cx, running, error);
+        }
+        let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
+        let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
+        if !owner {
+            // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
+            above = above.max(cx.replica.state(cx.turn, running.partition)?.newest);
+        }
+        // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
+        // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
+        // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
+        let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
+        if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
+            return self.restart(cx, running, Restart::NewerWrite(above));
+        }
+        let mut beside = if owner { self.find_anchor(cx, request, &with_expiry)? } else { None };
+        // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
+        let adds = relocate::may_be_misplaced(&request.op) && !matches!(request.op, Op::Set { .. });
+        if owner && adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
+            match &running.probe.state {
+                ProbeState::Local => return self.restart(cx, running, Restart::FindAnchor),
+                ProbeState::Done(gathered) => {
+                    let mut gathered = gathered.clone();
+                    gathered.end_by(as_of);
+                    beside = gathered.last_visible(wall_ms);
+                }
+                ProbeState::Reading(_) => {}
+            }
+        }
+        // The probe took so long that the client may have retried elsewhere and issued a later write.
+        if running.probe.for_anchor && request.fresh && !running.is_waited_for(cx) {
+            return self.restart(cx, running, Restart::TreatAsRetry);
+        }
+        // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
+        // TTL.
+        let is_level = owner && !cx.replica.state(cx.turn, running.partition)?.behind;
+        let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
+        let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
+        let lags = matches!(request.op, Op::Set { .. }) && !knows_all();
+        let facts = Facts {
+            key: &request.key,
+            object: &with_expiry,
+            others: &others,
+            beside: beside.as_ref(),
+            joins: None,
+            owner,
+            lags,
+            is_short: running.paging.truncated,
+            next: running.paging.next_cursor,
+            mixes: request.mixes,
+            wall_ms,
+            siblings_max: cx.options.siblings_max,
+            op_id: request.op_id,
+            fresh: request.fresh || cx.options.planted == Planted::RetriesCountedAgain,
+            counts_alone: running.counts_alone(cx),
+            counts_on,
+            planted: cx.options.planted,
+        };
+        let mut planned = Ok(Reply::Bool(false));
+        let make = |mint: &mut Mint| match plan::plan(&request.op, &facts, mint) {
+            Ok((mutations, reply)) => {
+                planned = Ok(reply);
+                mutations
+            }
+            Err(error) => {
+                planned = Err(error);
+                Vec::new()
+            }
+        };
+        // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
+        // write must stay earlier than the client's next one.
+        let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
+        let mut delta = cx.replica.draw_as_of(cx.turn, cx.now, began, &request.key, op_id, remember, above, make)?;
+        if owner && relocate::may_be_misplaced(&request.op) {
+            let mut basis = plan::basis(&facts, &delta);
+            if let Some(beside) = &mut basis.beside {
+                running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
+                    || self.leaning.was_told(running.partition, beside.dot);
+                // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
+                if let Some(first) = self.leaning.first(running.partition, beside)
+                    && cx.replica.held(cx.turn, &request.key, first, as_of)? == EntryHeld::Stands
+                {
+                    **beside = first.clone();
+                }
+                running.provisional.dots = delta.mutations.iter().map(|mutation| mutation.dot).collect();
+                self.leaning.begin(running.partition, &running.provisional.dots, beside);
+            }
+            delta.basis = Some(basis);
+        }
+        let reply = match planned {
+            Ok(reply) => reply,
+            // This node may have missed a write that replaced the value.
+            Err(error)
+                if is_numeric_error(&error) && !plan::needs_pre_read(&request.op) && !running.probe.numeric_recheck =>
+            {
+                return self.restart(cx, running, Restart::RecheckNumber);
+            }
+            Err(error) => return self.finish(cx, running, Err(error)),
+        };
+        if delta.mutations.is_empty() {
+            // If the replicas disagreed, the observed state may exist on one replica only, and must be replicated
+            // first.
+            if running.request.fresh && running.receipt.disagreed.is_empty() {
+                running.receipt.unchanged = true;
+                return self.finish(cx, running, Ok(reply));
+            }
+            running.skip_local_apply =
+                owner && is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))?;
+            // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
+            // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
+            // this reply.
+            let (op_id, remember) = (request.op_id, request.remember);
+            let note = cx.replica.draw(cx.turn, cx.now, &request.key, op_id, remember, Hlc(0), |mint| {
+                // The last, empty mutation records that the operation had no effect. The removals before it only repair
+                // replicas.
+                let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
+                let effects = surplus.into_iter().chain([Vec::new()]);
+                effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
+            })?;
+            let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
+                let error = RequestError::Overloaded("no room for another hint".into());
+                return self.finish(cx, running, Err(error));
+            };
+            running.receipt.duplicate = !running.request.fresh;
+            self.release_key(cx, &mut running)?;
+            return self.replicate(cx, running, payload, reply, 0);
+        }
+        merge::name_superseded(&mut delta, &object, &surplus);
+        let size = largest_payload(&delta);
+        if size > cx.options.value_size_max {
+            let error = RequestError::ValueTooLarge { size, limit: cx.options.value_size_max };
+            return self.finish(cx, running, Err(error));
+        }
+        // The value to replace has more entries than were read.
+        let entries = || others.rows.keys().filter(|path| path.component >= Component::Field).count();
+        let entries_max = cx.options.entries_max;
+        if others.rows.len() > entries_max && entries() > entries_max {
+            return self.finish(cx, running, Err(too_many_entries(cx)));
+        }
+        if is_too_large(&delta, cx.options.message_bytes_max) {
+            let bytes = cx.options.message_bytes_max as u64 / 2;
+            return self.finish(cx, running, Err(RequestError::CollectionTooLarge { entries: 0, bytes }));
+        }
+        if !self.store_locally(cx, &running, &delta, owner)? {
+            let error = RequestError::Overloaded("no room for another hint".into());
+            return self.finish(cx, running, Err(error));
+        }
+        // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
+        // joins their generation. This comes after the delta, because storing them may allocate dots.
+        if owner && matches!(running.request.op, Op::SetDeadline { .. }) {
+            let state = cx.replica.state(cx.turn, running.partition)?;
+            object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
+            if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
+                let rows = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
+                cx.replica.take_repair(cx.turn, cx.now, &running.request.key, rows)?;
+            }
+        }
+        self.release_key(cx, &mut running)?;
+        self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, 0)
+    }
+
+    /// Finds the local anchor for an addition: the live entry, in any member or field, whose TTL generation the
+    /// addition joins. Only keys with a pending TTL need one.
+    fn find_anchor(
+        &self,
+        cx: &mut CoordinatorContext,
+        request: &Request,
+        object: &Object,
+    ) -> Result<Option<Entry>, StoreError> {
+        let as_of = cx.as_of(cx.view.partition_of(&request.key.bytes))?;
+        let wall_ms = as_of.wall_ms;
+        if object.deadlines().next().is_none() || object.is_visible(wall_ms) {
+            return Ok(None);
+        }
+        // An expired generation has no live entries, and a generation without a TTL can be joined without an anchor.
+        if !object.will_end(wall_ms) {
+            return Ok(None);
+        }
+        // The first rows usually suffice. If they have all expired, read the rest.
+        for scope in [Scope::Glance, Scope::Everything] {
+            let rows = cx.replica.read(cx.turn, &request.key, &scope)?;
+            let mut object = Object::new(rows);
+            object.end_by(as_of);
+            let entry = object.last_visible(wall_ms);
+            if entry.is_some() {
+                return Ok(entry);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores a new delta locally: in the rows on an owner, otherwise as a hint for every owner. Returns false if the
+    /// hint store is full.
+    pub(super) fn store_locally(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+        delta: &Delta,
+        owner: bool,
+    ) -> Result<bool, StoreError> {
+        if owner {
+            cx.replica.take(cx.turn, cx.now, delta, true)?;
+            return Ok(true);
+        }
+        // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
+        let away = cx.view.owners(running.partition);
+        if !cx.hints.keep(cx.turn, running.partition, away, delta, cx.options.hint_bytes_max)? {
+            return Ok(false);
+        }
+        cx.stats.add("stand_in_coordinated_total", 1);
+        cx.replica.spend(cx.turn, cx.now, delta)?;
+        Ok(true)
+    }
+
+    /// Builds the payload that replicates the merged rows, and stores those rows locally. `note` is a delta that
+    /// travels with the rows. Returns `None` if the hint store has no capacity for `note`.
+    pub(super) fn existing(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+        object: Object,
+        owner: bool,
+        note: Option<Delta>,
+    ) -> Result<Option<Payload>, StoreError> {
+        if let Some(note) = &note
+            && !self.store_locally(cx, running, note, owner)?
+        {
+            return Ok(None);
+        }
+        let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
+        if owner && !running.skip_local_apply {
+            cx.replica.take_repair(cx.turn, cx.now, &running.request.key, rows.clone())?;
+        }
+        Ok(Some(match note {
+            // A delta alone can go to a fallback node as it is.
+            Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
+            note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
+        }))
+    }
+}
+
+/// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.
+pub(super) fn is_syncing(
+    cx: &mut CoordinatorContext,
+    partition: Partition,
+    dots: impl Iterator<Item = Dot>,
+) -> Result<bool, StoreError> {
+    let seen = &cx.replica.state(cx.turn, partition)?.seen;
+    Ok(cx.options.planted != Planted::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
+}
+
+/// Returns true if the error is about the stored value not being a suitable number.
+fn is_numeric_error(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::NotInteger
+            | RequestError::NotFloat
+            | RequestError::HashNotInteger
+            | RequestError::HashNotFloat
+            | RequestError::Overflow
+    )
+}
+
+/// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for a
+/// second round, which may repeat every entry.
+pub(super) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
+    let entries = delta.mutations.iter().map(|mutation| mutation.effects.len()).sum::<usize>();
+    entries > 1 && delta.bytes() > message_bytes_max / 2
+}
+
+fn largest_payload(delta: &Delta) -> u64 {
+    let size = |put: &Option<Put>| match put {
+        Some(
+            Put::Register { payload: Some(payload), .. } | Put::Field { payload, .. } | Put::Sibling { payload, .. },
+        ) => payload.len(),
+        _ => 0,
+    };
+    let effects = delta.mutations.iter().flat_map(|mutation: &Mutation| &mutation.effects);
+    effects.map(|effect| size(&effect.put)).max().unwrap_or(0) as u64
+}
