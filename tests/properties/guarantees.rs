@@ -89,6 +89,7 @@ fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
 fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
     for addition in [increment(), hash_increment(), add("m"), hash_set()] {
         let mut network = Network::new();
+        network.orders_additions = true;
         network.run(0, addition.clone(), None).unwrap();
         // More windows than a bounded probe has rows.
         for window in 0..80 {

@@ -32,6 +32,9 @@ pub struct Network {
     pub view: View,
     pub now: Now,
     pub next: u64,
+    /// True if additions to a key with a TTL go to the first owner, as they do in a healthy cluster. By default the chosen
+    /// node coordinates them, as it does while the first owner is unreachable.
+    pub orders_additions: bool,
 }
 
 impl Network {
@@ -40,7 +43,16 @@ impl Network {
         let now = START;
         let view = View::new(layout.clone());
         let owners = view.owners(view.partition_of(b"k")).collect();
-        Self { nodes: nodes(&layout, now), owners, in_flight: Vec::new(), answers: BTreeMap::new(), view, now, next: 0 }
+        Self {
+            nodes: nodes(&layout, now),
+            owners,
+            in_flight: Vec::new(),
+            answers: BTreeMap::new(),
+            view,
+            now,
+            next: 0,
+            orders_additions: false,
+        }
     }
 
     pub fn advance_ms(&mut self, ms: u64) {
@@ -102,7 +114,9 @@ impl Network {
         let op_id = first_try.unwrap_or_else(|| OpId::new(self.now.wall_ms, [self.next as u8; 10]));
         let request = Request::new(Key::new(Bytes::copy_from_slice(key.as_bytes())), op);
         let read = if level == Level::All { Level::Quorum } else { level };
-        let consistency = Consistency { read, write: level, ..request.consistency };
+        // With one zone the two levels need the same replies, but `LocalQuorum` does not forward additions.
+        let write = if level == Level::Quorum && !self.orders_additions { Level::LocalQuorum } else { level };
+        let consistency = Consistency { read, write, ..request.consistency };
         let request = Request { op_id: Some(op_id), fresh: first_try.is_none(), consistency, ..request };
         self.turn(at, Some(Input::Request { ticket: self.next, request, sole }));
         (self.next, op_id)

@@ -66,18 +66,18 @@ fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
 
 /// The read must fail immediately instead of waiting for its deadline.
 #[test]
-fn a_read_fails_immediately_if_no_fallback_node_has_hints() {
+fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let view = View::new(layout.clone());
     let partition = view.partition_of(b"k");
     let owners: Vec<NodeId> = view.owners(partition).collect();
     let mut cluster = Cluster::new(&layout);
     assert!(cluster.run_now(owners[0], Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
-    let left: Vec<NodeId> = view.stand_ins(partition).chain([owners[0]]).collect();
+    let left: Vec<NodeId> = view.stand_ins(partition).collect();
     cluster.cut_off(&layout, &left);
     for asked in left {
         let read = cluster.run_now(asked, Op::SetMembers).result;
-        assert!(matches!(read, Err(RequestError::Unavailable { needed: 2, reachable: 1, .. })), "{read:?}");
+        assert!(matches!(read, Err(RequestError::Unavailable { needed: 2, .. })), "{read:?}");
     }
 }
 

@@ -49,9 +49,12 @@ fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
                 assert!(turn(here, now, None).replies.is_empty(), "nothing has been read yet");
             }
             let actual = if is_answered {
+                // The peer handled the first message during the stall.
+                let mut peer_now = START;
                 loop {
                     let asked = out.sends.into_iter().find(|(to, ..)| *to == there).expect("a message to the peer").2;
-                    let said = turn(there, now, Some(Input::Message { from: here, message: asked })).sends;
+                    let said = turn(there, peer_now, Some(Input::Message { from: here, message: asked })).sends;
+                    peer_now = now;
                     let message = said.into_iter().find(|(to, ..)| *to == here).expect("a reply from the peer").2;
                     out = turn(here, now, Some(Input::Message { from: there, message }));
                     if let Some((_, actual)) = out.replies.pop() {

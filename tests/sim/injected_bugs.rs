@@ -17,6 +17,10 @@ const SEEDS_MAX: u64 = 10_000;
 /// A protocol change alters every trace, so the test may have to search again. Record its output here, or find a seed
 /// with `tidewater sim --aim AIM --plant BUG --first`.
 const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
+    (InjectedBug::ExpiredRequestsRun, Aim::Stalls, 0),
+    (InjectedBug::GenerationsUnordered, Aim::Limiters, 0),
+    (InjectedBug::BootstrappingOwnersCount, Aim::FullSyncs, 0),
+    (InjectedBug::EmptyFallbacksIgnored, Aim::Partitions, 0),
     (InjectedBug::PagesOfOne, Aim::Usual, 11),
     (InjectedBug::CountsNotTold, Aim::Resets, 123),
     (InjectedBug::MixedForgotten, Aim::Usual, 0),

@@ -7,7 +7,7 @@
 //! during which no partition begins or ends. Zone levels and `durable` are not checked.
 
 use super::super::history::Call;
-use super::super::plan::{Kind, Weather};
+use super::super::plan::{Kind, NetworkConditions};
 use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
@@ -32,7 +32,7 @@ pub(crate) fn check(
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
         && run.zones == 1
-        && run.weather == Weather::FAIR
+        && run.weather == NetworkConditions::FAIR
         && run.one_time
         && world.now_us < run.hurt_us
         && run.faults.iter().all(|fault| {
