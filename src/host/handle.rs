@@ -334,7 +334,6 @@ impl Handle {
     }
 
     /// One counter per lane that changes with every batch the lane runs. A counter that stops means a stuck lane.
-    #[allow(dead_code)]
     pub(crate) fn lane_heartbeats(&self) -> Vec<u64> {
         self.inner.shared.lane_calls.iter().map(|calls| calls.count()).collect()
     }

@@ -245,7 +245,6 @@ impl Host {
     }
 
     /// The node's TLS identity, shared with its QUIC endpoint.
-    #[allow(dead_code)]
     pub(crate) fn identity(&self) -> &Identity {
         self.endpoint.identity()
     }

@@ -395,6 +395,11 @@ impl Oracle {
         self.minted.get(&op_id).into_iter().flatten().map(|(_, (_, at_us))| *at_us).max().unwrap_or(0)
     }
 
+    /// Returns true if the operation found nothing to do, and only recorded its ID.
+    pub(crate) fn had_no_effect(&self, op_id: OpId) -> bool {
+        self.minted(op_id).any(|(dot, _)| self.changed_rows.get(&dot).is_some_and(|(_, rows)| rows.is_empty()))
+    }
+
     /// Returns true if only one node allocated dots for the operation and none of them was lost. Only then is its order
     /// relative to other writes known.
     pub fn is_plain(&self, op_id: OpId) -> bool {

@@ -473,13 +473,24 @@ impl Plan {
 
     fn of_limiters(self, draw: &mut Random) -> Self {
         let delay_max_us = *draw.pick(&[600, 5_000]);
-        let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Cut, Kind::Suspect, Kind::Slow]);
-        if draw.chance(500_000) {
-            aimed.faults.clear();
-        }
+        let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Suspect, Kind::Slow]);
+        // The run is short and busy, so that clients race to start each window.
+        aimed.faults.truncate(draw.below(2) as usize);
+        aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 600_000);
         let weather = NetworkConditions { delay_max_us, ..NetworkConditions::FAIR };
         let (keys, skew_ms) = (*draw.pick(&[1, 4]), *draw.pick(&[0, 10]));
-        Self { kinds: b"l", keys, replicas: 3, weather, skew_ms, hint_bytes_max: 1 << 20, ..aimed }
+        Self {
+            kinds: b"l",
+            hurt_us: 600_000,
+            clients: 4,
+            rest_us: 1_000,
+            keys,
+            replicas: 3,
+            weather,
+            skew_ms,
+            hint_bytes_max: 1 << 20,
+            ..aimed
+        }
     }
 
     fn of_partitions(self, draw: &mut Random) -> Self {

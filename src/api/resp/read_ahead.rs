@@ -137,7 +137,8 @@ impl ReadAhead {
         self.pause.is_some() || self.rechecks > 0
     }
 
-    /// The first chunk is always allowed, so that a client with no more to send is not mistaken for a blocked one.
+    /// Returns true if the read-ahead buffer may grow by one chunk within the connection's limit and the memory budget.
+    /// An empty buffer always may, so that a client with no more to send is not mistaken for a blocked one.
     fn has_capacity(&self, account: &Account) -> bool {
         let bytes = self.bytes();
         bytes == 0 || (bytes < CONNECTION_BYTES_MAX && account.allows(bytes + PIECE_BYTES, Threshold::Throttle))

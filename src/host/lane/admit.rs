@@ -104,7 +104,8 @@ impl Admission {
         }
     }
 
-    /// The monotonic time at which waiting requests need the next batch.
+    /// Returns the monotonic time at which the lane must next check its waiting requests: 0 if a queued request can
+    /// start now, `u64::MAX` if none is waiting.
     pub(super) fn poll_timeout(&self) -> u64 {
         match (self.queue.is_empty(), self.large.is_empty()) {
             (true, true) => u64::MAX,

@@ -79,6 +79,7 @@ impl Coordinator {
             asked_us: started_us,
             receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
             holds_key_lock: false,
+            skips_key_lock: false,
             skip_local_apply: false,
             unanswered_forward: None,
             cancelled: false,

@@ -9,7 +9,7 @@ use super::quorum::Quorum;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners, plan};
+use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, Origin, ack, owners, plan};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::object::Object;
@@ -103,7 +103,9 @@ impl Coordinator {
             quorum,
             write_quorum,
             strict: strict && cx.options.planted != Planted::BootstrappingOwnersCount,
-            counts_empty: cx.options.planted != Planted::EmptyFallbacksIgnored,
+            // A scan has no receipt that could report a key as omitted by a degraded read.
+            counts_empty: !matches!(running.origin, Origin::Scan { .. })
+                && cx.options.planted != Planted::EmptyFallbacksIgnored,
             has_own_hints: false,
             overdue: NodeSet::default(),
             overdue_at: OverdueTimes::default(),
@@ -125,8 +127,8 @@ impl Coordinator {
             reread: Reread::NotSent,
             scope,
         });
-        if !alone && !request.op.is_read() && !running.holds_key_lock {
-            let Some(locked) = self.lock_key(running) else { return Ok(()) };
+        if !alone && !request.op.is_read() && !running.holds_key_lock && !running.skips_key_lock {
+            let Some(locked) = self.lock_key(cx, running) else { return Ok(()) };
             running = locked;
         }
         if owner {

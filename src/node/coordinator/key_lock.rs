@@ -6,12 +6,16 @@
 use std::collections::VecDeque;
 
 use super::request::{InFlightRequest, ProbeState, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, CoordinatorContext, plan};
 use crate::storage::StoreError;
 
 impl Coordinator {
     /// Takes the lock of the request's key and returns the request, or queues the request if the key is locked.
-    pub(super) fn lock_key(&mut self, mut running: Box<InFlightRequest>) -> Option<Box<InFlightRequest>> {
+    pub(super) fn lock_key(
+        &mut self,
+        cx: &CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Option<Box<InFlightRequest>> {
         if !self.busy.contains_key(&running.request.key) {
             self.busy.insert(running.request.key.clone(), VecDeque::new());
             running.holds_key_lock = true;
@@ -25,6 +29,11 @@ impl Coordinator {
         }
         running.stage = Stage::Queued;
         running.wake_us = running.deadline_us;
+        // The lock's holder may be waiting for unreachable owners. That must not fail a sloppy write that has no condition
+        // to evaluate in sequence.
+        if !running.request.consistency.owners_only && !plan::is_conditional(&running.request.op) {
+            running.wake_us = running.wake_us.min(cx.now.mono_us + running.fallback_after_us(cx));
+        }
         self.park(ticket, running);
         None
     }

@@ -74,15 +74,16 @@ pub mod leaning {
     pub use super::provisional::ProvisionalWrites as Leaning;
 }
 
-/// The maximum number of replication rounds that re-timestamp or relocate one write.
+/// The maximum number of times that one write is replicated again, with a later timestamp or in another TTL generation.
 const ROUNDS_MAX: u8 = 5;
 /// For this long after a request arrives, its sender certainly still waits and has not retried elsewhere. A quarter of
 /// the request's timeout is used if that is less. Together with the age limit for first attempts, this stays within the
 /// shortest retry interval, unless the sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
 
-/// How far an operation ID's timestamp may be ahead of this node's clock if the increment is to join the node's running
-/// total. For the same time after a start, the node cannot rule out that it has already counted an ID.
+/// The clock skew allowed for an increment's operation ID. The increment is added to this node's running total only if
+/// the ID's timestamp is at most this far ahead of the local clock, and more than this long after the node started.
+/// Otherwise the node may have counted the ID before a restart and forgotten it.
 const OP_ID_AHEAD_MS: u64 = 1_000;
 
 /// The memory limit for the entries of a key that one request deletes or replaces; `entries_max` limits their number.

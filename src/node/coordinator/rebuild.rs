@@ -40,6 +40,12 @@ pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> 
             mutations.insert(entry.dot, removal(entry)?);
         }
     }
+    // The note's removals repair replicas. Its last, empty mutation only records the operation ID, and stays behind.
+    if let Some(note) = &state.note {
+        made = made.max(note.made);
+        let removals = note.mutations.iter().filter(|mutation| !mutation.effects.is_empty());
+        mutations.extend(removals.map(|mutation| (mutation.dot, mutation.effects.clone())));
+    }
     // If later writes have replaced none of the operation's mutations, the hint is the original delta and keeps its
     // operation ID. Otherwise the hint contains the dots of other operations, and must not claim them for this one.
     let is_own = |entry: &LogRow| entry.op_id == op_id && mutations.contains_key(&entry.dot);

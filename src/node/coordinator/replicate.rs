@@ -473,7 +473,7 @@ impl Coordinator {
     }
 }
 
-/// The outcome of an attempt to relocate a write.
+/// The outcome of an attempt to move a write to another TTL generation of its key.
 #[derive(PartialEq, Eq)]
 enum Relocation {
     /// No part of the write is live any more, so nothing was relocated.

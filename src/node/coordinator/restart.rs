@@ -25,6 +25,8 @@ pub(super) enum Restart {
     TreatAsRetry,
     /// The local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
+    /// The request has waited too long for the key lock.
+    SkipKeyLock,
 }
 
 impl Coordinator {
@@ -50,6 +52,7 @@ impl Coordinator {
                 // The replica that reported the newer write may not reply again, and this node's clock may be behind.
                 running.timestamping.min = running.timestamping.min.max(timestamp);
             }
+            Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::TreatAsRetry => running.request.fresh = false,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
         }

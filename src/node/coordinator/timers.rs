@@ -5,6 +5,7 @@ use super::node_set::NodeMap;
 use super::peer_latency::SILENT_US;
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Stage};
+use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, HEARS_US, forward, gather};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
@@ -127,6 +128,12 @@ impl Coordinator {
             Stage::Deduplicating(dedup) => self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)
+            }
+            Stage::Queued => {
+                if let Some(queue) = self.busy.get_mut(&running.request.key) {
+                    queue.retain(|waiting| *waiting != ticket);
+                }
+                self.restart(cx, running, Restart::SkipKeyLock)
             }
             Stage::Replicating(replicating) => self.replace_slow_nodes(cx, ticket, running, replicating),
             stage => {

@@ -74,7 +74,8 @@ impl Replica {
         }
     }
 
-    /// Returns a key's component mask if it is cached.
+    /// Returns the set of row kinds (register, counter, set members and so on) that the key may have, or `None` if the
+    /// key is not cached. Includes `Register` if the current batch has changed the key's rows.
     pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
         let mut mask = self.objects.get(prefix)?.mask;
         if turn.touches(Space::Rows, prefix) {

@@ -4,7 +4,7 @@
 //! an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the partition.
 //!
 //! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout and
-//! during which no partition begins or ends. Zone levels and `durable` are not checked.
+//! during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
 
 use super::super::history::Call;
 use super::super::plan::{Kind, NetworkConditions};
@@ -29,6 +29,8 @@ pub(crate) fn check(
     let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
     let is_checked = matches!(error, RequestError::Unavailable { .. } | RequestError::Timeout { .. })
         && !consistency.owners_only
+        // The reply to a repeated `GETDEL` or `GETSET` cannot be reconstructed.
+        && !plan::is_conditional(call.op())
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
         && run.zones == 1

@@ -10,7 +10,7 @@ use super::Objects;
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let is_clean = |call: &Call| {
-        let receipt = call.receipt.as_ref().filter(|receipt| !receipt.is_degraded() && !receipt.duplicate);
+        let receipt = call.receipt.as_ref().filter(|receipt| !receipt.is_degraded());
         call.end == End::Acked && call.tries == 1 && receipt.is_some()
     };
     for (key, object) in objects.iter().filter(|(key, _)| key.bytes.starts_with(b"l")) {

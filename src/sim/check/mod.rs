@@ -125,7 +125,7 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
         && world.ghost.is_single(call.op_id())
         && !world.ghost.forgot_between(call.begun_us, call.ended_us)
-        && nodes_that_lost_data(world, call.ended_us, read.ended_us) <= 1
+        && nodes_that_lost_data(world, call.ended_us, read.ended_us) <= usize::from(call.owner_acks() > 1)
 }
 
 fn nodes_that_lost_data(world: &World, from_us: u64, to_us: u64) -> usize {

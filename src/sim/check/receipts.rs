@@ -42,7 +42,8 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     if receipt.duplicate {
         return Ok(());
     }
-    for ack in &receipt.acks {
+    // For an operation without effect, a fallback node keeps the rows that the operation found, without its ID.
+    for ack in receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none() || !world.ghost.had_no_effect(op_id)) {
         let Some(node) = world.number_of(ack.node) else { return Err(format!("{:?} is not a member", ack.node)) };
         let has_seen = || {
             world.ghost.minted(op_id).any(|((partition, dot), _)| {

@@ -140,7 +140,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         true
     }
 
-    /// Returns the next error owed to an overflowed pipeline, once the replies to all executed commands are encoded.
+    /// Returns the error reply for the next command rejected because the pipeline was too large to buffer. Returns
+    /// `None` if none is left, or until the replies to all executed commands are encoded.
     pub(super) fn next_overflow_error(&mut self) -> Option<Frame> {
         let owed = self.overflow.as_mut().filter(|owed| **owed > 0 && self.queue.is_empty())?;
         *owed -= 1;

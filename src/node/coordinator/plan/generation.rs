@@ -18,7 +18,7 @@ use super::{Facts, Mutations};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TargetGeneration {
     Life(Life),
-    /// A new generation for this write.
+    /// A new TTL generation, created for this write.
     New,
 }
 

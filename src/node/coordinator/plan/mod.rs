@@ -25,10 +25,10 @@ use crate::node::replica::Mint;
 pub use duplicate_reply::{Traces, repeated};
 pub use generation::{TargetGeneration, basis, beside};
 pub use mutations::floor;
-pub(crate) use read_scope::relies_on_absence;
 pub use read_scope::{
     Reach, further, hides_some, is_blind, judges_kinds, needs_pre_read, own_components, prefers_first_owner, scope,
 };
+pub(crate) use read_scope::{is_conditional, relies_on_absence};
 
 use generation::{deadline, endless_life, generation_for_addition, set_deadline};
 use mutations::Mutations;

@@ -167,6 +167,11 @@ pub fn is_blind(op: &Op) -> bool {
 /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
 /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs share one running total.
 pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
+    is_conditional(op) || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
+}
+
+/// Returns true if the write evaluates the stored value. A removal of named entries does not count: it commutes with others.
+pub(crate) fn is_conditional(op: &Op) -> bool {
     let removes_by_name = matches!(
         op,
         Op::Delete
@@ -177,7 +182,7 @@ pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
             | Op::DeleteRest
             | Op::FlagSet { .. }
     );
-    needs_pre_read(op) && !removes_by_name || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
+    needs_pre_read(op) && !removes_by_name
 }
 
 /// Returns the components of a key that an operation works on; `None` means all components.
