@@ -178,6 +178,8 @@ fn fallback_nodes_alone_accept_writes_but_never_report_absence() {
         assert!(cluster.run(e, contains("before")).result.is_err());
         assert!(cluster.run(e, Op::SetRemove { members: vec!["before".into()] }).result.is_err());
 
+        assert!(cluster.run(e, Op::Delete).result.is_err());
+
         cluster.heal(&layout);
         cluster.advance(5);
         assert_eq!(cluster.run_with(a, strict(), Op::SetMembers).result, Ok(members(&["before", "during"])));
@@ -214,4 +216,27 @@ fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
         cluster.advance(10);
         assert_eq!(cluster.run_with(d, strict(), read).result, Ok(expected), "{write:?}");
     }
+}
+
+/// The retry's hint contains the dot of a later write, for which the fallback node already has a hint.
+#[test]
+fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
+    let hash = |fields: &[(&'static str, &'static str)]| Op::HashSet {
+        fields: fields.iter().map(|(field, value)| ((*field).into(), (*value).into())).collect(),
+        absent_only: false,
+    };
+    let (layout, mut cluster, [a, _, _, d, _]) = five_nodes();
+    let (write, op_id) = (hash(&[("f1", "a"), ("f2", "b")]), OpId::new(cluster.now.wall_ms, [200; 10]));
+    cluster.unreachable = layout.members.iter().map(|member| member.id).filter(|node| *node != a).collect();
+    assert!(cluster.submit_attempt(a, write.clone(), op_id, true).is_empty());
+    cluster.advance(3);
+    cluster.cut_off(&layout, &[a, d]);
+    degraded(cluster.run(a, hash(&[("f2", "c")])));
+    degraded(cluster.retry(a, write, op_id));
+
+    cluster.wipe(&layout, a);
+    cluster.heal(&layout);
+    cluster.advance(10);
+    let expected = Reply::Pairs(vec![("f1".into(), "a".into()), ("f2".into(), "c".into())]);
+    assert_eq!(cluster.run_with(d, strict(), Op::HashAll).result, Ok(expected));
 }

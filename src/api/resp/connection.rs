@@ -729,16 +729,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // The client is not reading, so no command can start: buffer its input. Unauthenticated clients get no such
         // buffer.
         let stuck = self.blocked && !self.out.is_empty() && !progress;
-        if stuck && self.session.authenticated && !self.session.closing {
-            if let Poll::Ready(result) =
+        if stuck
+            && self.session.authenticated
+            && !self.session.closing
+            && let Poll::Ready(result) =
                 self.read_ahead.poll_fill(&mut self.stream, context, &self.backpressure.account)
-            {
-                match result? {
-                    Filled::Read(count) => self.backpressure.record_transfer(count),
-                    Filled::Overflow => self.begin_overflow(),
-                }
-                progress = true;
+        {
+            match result? {
+                Filled::Read(count) => self.backpressure.record_transfer(count),
+                Filled::Overflow => self.begin_overflow(),
             }
+            progress = true;
         }
         if progress { Poll::Ready(Ok(wrote)) } else { Poll::Pending }
     }

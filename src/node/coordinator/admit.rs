@@ -135,7 +135,7 @@ impl Coordinator {
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
         if self.running.len() >= options.requests_max {
-            return Err(RequestError::Overloaded(format!("{} requests are under way", self.running.len())));
+            return Err(RequestError::Overloaded(format!("{} requests are in flight", self.running.len())));
         }
         Ok(())
     }

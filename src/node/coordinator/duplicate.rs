@@ -95,7 +95,7 @@ impl Coordinator {
         };
         self.release_key(cx, &mut running)?;
         let Some(reply) = told else {
-            let missing = vec!["what it was answered when it was done".to_string()];
+            let missing = vec!["the reply to the first attempt".to_string()];
             return self.finish(cx, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }));
         };
         // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.

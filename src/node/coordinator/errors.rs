@@ -66,13 +66,13 @@ pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -
         Refusal::Syncing => RequestError::Timeout {
             needed: 0,
             got: 0,
-            missing: vec![format!("{} (taking in the whole partition)", cx.view.name_of(from))],
+            missing: vec![format!("{} (full sync in progress)", cx.view.name_of(from))],
             mutation: true,
         },
         Refusal::Ended(_) => RequestError::Timeout {
             needed: 0,
             got: 0,
-            missing: vec![format!("{} (it knows that the key had reached its deadline)", cx.view.name_of(from))],
+            missing: vec![format!("{} (the key had already expired there)", cx.view.name_of(from))],
             mutation: true,
         },
         Refusal::StoreFailed { cause } => {

@@ -7,9 +7,10 @@ use super::quorum::{Quorum, StandIns};
 use super::request::{InFlightRequest, Payload, Replicating, Stage};
 use super::write::is_too_large;
 use super::{Coordinator, CoordinatorContext, ack, owners, rebuild};
+use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::{NodeId, Partition};
-use crate::data::mutation::Delta;
+use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
@@ -24,21 +25,43 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
     quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, cx.view.zone_of(node))))
 }
 
-/// Returns the delta that a fallback node keeps for this write, if a fallback node can help.
-fn hint_for(cx: &CoordinatorContext, running: &InFlightRequest, replicating: &Replicating) -> Option<Arc<Delta>> {
-    let state = match &replicating.payload {
-        Payload::Delta(delta) => return Some(delta.clone()),
-        Payload::ExistingState(state) => state,
-    };
-    // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the hint.
-    if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
-        return None;
-    }
-    let delta = rebuild::as_hint(&running.request.key, running.request.op_id, state)?;
-    (!is_too_large(&delta, cx.options.message_bytes_max)).then(|| Arc::new(delta))
-}
-
 impl Coordinator {
+    /// Returns the delta that a fallback node keeps for this write, if a fallback node can help.
+    fn hint_for(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        running: &InFlightRequest,
+        replicating: &Replicating,
+    ) -> Result<Option<Arc<Delta>>, StoreError> {
+        let state = match &replicating.payload {
+            Payload::Delta(delta) => return Ok(Some(delta.clone())),
+            Payload::ExistingState(state) => state,
+        };
+        // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the hint.
+        if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
+            return Ok(None);
+        }
+        let key = &running.request.key;
+        let hint = rebuild::as_hint(key, running.request.op_id, state);
+        let Some(mut hint) = hint.filter(|hint| !is_too_large(hint, cx.options.message_bytes_max)) else {
+            return Ok(None);
+        };
+        // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint that
+        // contains other operations' dots therefore ends with an empty mutation of its own.
+        if hint.op_id.is_none() && !hint.mutations.is_empty() {
+            let marker = cx.replica.build_delta(cx.turn, cx.now, key, None, false, Hlc(0), |dots| {
+                vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
+            })?;
+            let is_owner = cx.view.is_owner(running.partition, cx.options.me);
+            if !self.store_locally(cx, running, &marker, is_owner)? {
+                return Ok(None);
+            }
+            hint.made = hint.made.max(marker.made);
+            hint.mutations.extend(marker.mutations);
+        }
+        Ok(Some(Arc::new(hint)))
+    }
+
     /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
     pub(super) fn check_reachable(
         &self,
@@ -109,7 +132,7 @@ impl Coordinator {
         if stand_ins.is_empty() {
             return Ok(());
         }
-        let Some(delta) = hint_for(cx, running, replicating) else { return Ok(()) };
+        let Some(delta) = self.hint_for(cx, running, replicating)? else { return Ok(()) };
         for (owner, node) in stand_ins {
             cx.stats.add("stand_ins_asked_total", 1);
             if node != me {

@@ -14,7 +14,7 @@ use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
 /// The minimum time to wait for an owner's reply before the request goes to the next owner.
-pub(super) const RETRY_US: u64 = 300_000;
+const RETRY_US: u64 = 300_000;
 
 impl Coordinator {
     /// Returns the owner to which a client's request is forwarded, or `None` if this node coordinates it.

@@ -343,7 +343,7 @@ impl Coordinator {
         cx: &mut CoordinatorContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        let missing = vec!["the removal of what had been counted there before".to_string()];
+        let missing = vec!["the reset of earlier increments".to_string()];
         self.finish(cx, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }))
     }
 

@@ -6,7 +6,7 @@ use super::peer_latency::SILENT_US;
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, HEARS_US, forward, gather};
+use super::{Coordinator, CoordinatorContext, HEARS_US, gather};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::node::planted::Planted;
@@ -210,13 +210,9 @@ impl Coordinator {
             match std::mem::replace(&mut running.stage, Stage::Starting) {
                 Stage::Forwarded { to, tried } => {
                     running.stage = Stage::Forwarded { to, tried };
-                    // The write may have arrived before the link broke. The owner treats it as a first attempt for a
-                    // while, so the retry must wait until that time has passed.
-                    let left_us = running.deadline_us.saturating_sub(running.asked_us);
-                    let elsewhere_us = running.asked_us + forward::RETRY_US.min(left_us / 4 * 3);
-                    let first = running.request.fresh && !running.request.op.is_read();
-                    if first && cx.now.mono_us < elsewhere_us {
-                        running.wake_us = running.wake_us.min(elsewhere_us);
+                    // The write may have arrived before the link broke, and the owner may apply it until its ticket
+                    // expires. An earlier retry would let the client write a newer value in that time.
+                    if !running.request.op.is_read() {
                         self.park(ticket, running);
                         continue;
                     }

@@ -58,7 +58,7 @@ impl Shard {
                 background(out, from, partition, Body::Fenced { store });
             }
             let name = self.view.name_of(self.options.me);
-            let refusal = Refusal::Busy { cause: "the asker is fenced".to_string() };
+            let refusal = Refusal::Busy { cause: "the sender is fenced".to_string() };
             let refused = PeerMessage { partition, body }.refused(name, refusal);
             out.sends.extend(refused.map(|message| (from, Traffic::Foreground, message)));
             return Ok(());

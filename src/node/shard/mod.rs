@@ -60,8 +60,8 @@ const SCRUB_PAUSE_US: u64 = 5_000;
 /// Pause between two row ranges of a periodic background scrub.
 const SCRUB_BACKGROUND_PAUSE_US: u64 = 100_000;
 /// The error text of a node that its peers have fenced for exceeding the maximum downtime.
-pub(crate) const FENCED_OUT: &str = "it was away for longer than the horizon, and what it holds is no part of the cluster any more; stop it, empty \
-                          its data folder, and start it again: the others bring it everything";
+pub(crate) const FENCED_OUT: &str = "the node exceeded the maximum downtime (horizon), so its data is no longer part \
+    of the cluster; stop it, empty its data directory and restart it to sync from its peers";
 
 /// The deterministic state machine for one subset of a node's partitions.
 ///

@@ -140,6 +140,8 @@ pub fn needs_pre_read(op: &Op) -> bool {
 pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool {
     match op {
         _ if !op.is_read() && !needs_pre_read(op) => false,
+        // These act on the whole key, and would treat every row that only the owners hold as absent.
+        Op::Delete | Op::DeleteRest | Op::GetDelete | Op::GetExpire { .. } | Op::SetDeadline { .. } => true,
         Op::SetContains { members } | Op::SetRemove { members } => {
             !members.iter().all(|member| object.has_member(member, wall_ms))
         }
