@@ -241,7 +241,7 @@ fn anything(
 /// Returns the request that a rate limiter must send next after this reply, if any.
 pub(crate) fn follow_up(random: &mut Random, key: &Key, reply: &Reply, wall_ms: u64) -> Option<Op> {
     (key.bytes.starts_with(b"l") && *reply == Reply::Integer(1)).then(|| {
-        let at_ms = Some(wall_ms + *random.pick(&[10, 20, 50]));
+        let at_ms = Some(wall_ms + *random.pick(&[8, 12, 20]));
         Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }
     })
 }

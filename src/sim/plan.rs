@@ -116,10 +116,12 @@ pub enum Aim {
     Limiters,
     /// Clean splits and bridges, in which sloppy requests must keep succeeding.
     Partitions,
+    /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
+    LostCopies,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 13] = [
+    pub const ALL: [Aim; 14] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -133,6 +135,7 @@ impl Aim {
         Aim::Deadlines,
         Aim::Limiters,
         Aim::Partitions,
+        Aim::LostCopies,
     ];
 
     pub fn name(self) -> &'static str {
@@ -150,6 +153,7 @@ impl Aim {
             Aim::Deadlines => "deadlines",
             Aim::Limiters => "limiters",
             Aim::Partitions => "partitions",
+            Aim::LostCopies => "lost_copies",
         }
     }
 }
@@ -250,6 +254,7 @@ impl Plan {
             Aim::Deadlines => usual.of_deadlines(&mut draw),
             Aim::Limiters => usual.of_limiters(&mut draw),
             Aim::Partitions => usual.of_partitions(&mut draw),
+            Aim::LostCopies => usual.of_lost_copies(&mut draw),
         }
     }
 
@@ -476,20 +481,40 @@ impl Plan {
         let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Suspect, Kind::Slow]);
         // The run is short and busy, so that clients race to start each window.
         aimed.faults.truncate(draw.below(2) as usize);
-        aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 600_000);
+        aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 1_200_000);
         let weather = NetworkConditions { delay_max_us, ..NetworkConditions::FAIR };
-        let (keys, skew_ms) = (*draw.pick(&[1, 4]), *draw.pick(&[0, 10]));
+        let (keys, skew_ms) = (*draw.pick(&[1, 1, 4]), *draw.pick(&[0, 0, 10]));
         Self {
             kinds: b"l",
-            hurt_us: 600_000,
+            hurt_us: 1_200_000,
             clients: 4,
-            rest_us: 1_000,
+            rest_us: 2_000,
             keys,
             replicas: 3,
             weather,
             skew_ms,
             hint_bytes_max: 1 << 20,
             ..aimed
+        }
+    }
+
+    fn of_lost_copies(self, draw: &mut Random) -> Self {
+        let wiped = draw.below(3) as usize;
+        let (lagging, holder) = ((wiped + 1) % 3, (wiped + 2) % 3);
+        let fault = |at_us, kind, node, for_us| Fault { at_us, kind, node, other: node, for_us, draw: 0 };
+        let faults = vec![
+            fault(2_000_000, Kind::Isolate, lagging, 2_000_000),
+            fault(4_000_000, Kind::Isolate, holder, 3_000_000),
+            fault(4_000_000, Kind::Wipe, wiped, 20_000),
+        ];
+        Self {
+            nodes: 3,
+            kinds: b"rs",
+            keys: 20,
+            rest_us: 30_000,
+            hurt_us: 8_000_000,
+            faults,
+            ..self.of_partitions(draw)
         }
     }
 

@@ -56,6 +56,11 @@ async fn follow(page: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_readme_example_works_as_written() {
+    within(Duration::from_secs(120), follow(include_str!("../../README.md"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn getting_started_works_as_written() {
     within(Duration::from_secs(120), follow(include_str!("../../docs/getting-started.md"))).await;
 }

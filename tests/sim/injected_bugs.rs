@@ -19,7 +19,7 @@ const SEEDS_MAX: u64 = 10_000;
 const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::ExpiredRequestsRun, Aim::Stalls, 0),
     (InjectedBug::GenerationsUnordered, Aim::Limiters, 0),
-    (InjectedBug::BootstrappingOwnersCount, Aim::FullSyncs, 0),
+    (InjectedBug::BootstrappingOwnersCount, Aim::LostCopies, 0),
     (InjectedBug::EmptyFallbacksIgnored, Aim::Partitions, 0),
     (InjectedBug::PagesOfOne, Aim::Usual, 11),
     (InjectedBug::CountsNotTold, Aim::Resets, 123),

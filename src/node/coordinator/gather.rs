@@ -9,7 +9,7 @@ use super::quorum::Quorum;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, Origin, ack, owners, plan};
+use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners, plan};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::object::Object;
@@ -103,9 +103,7 @@ impl Coordinator {
             quorum,
             write_quorum,
             strict: strict && cx.options.planted != Planted::BootstrappingOwnersCount,
-            // A scan has no receipt that could report a key as omitted by a degraded read.
-            counts_empty: !matches!(running.origin, Origin::Scan { .. })
-                && cx.options.planted != Planted::EmptyFallbacksIgnored,
+            counts_empty: cx.options.planted != Planted::EmptyFallbacksIgnored,
             has_own_hints: false,
             overdue: NodeSet::default(),
             overdue_at: OverdueTimes::default(),

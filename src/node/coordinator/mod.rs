@@ -251,7 +251,20 @@ fn push_answer(out: &mut Outbox, origin: Origin, partition: Partition, response:
             let body = Body::ForwardReply { ticket, response: Box::new(response) };
             out.sends.push((node, Traffic::Foreground, PeerMessage { partition, body }));
         }
-        Origin::Scan { ticket, place } => out.kinds.push((ticket, place, response.result)),
+        Origin::Scan { ticket, place } => {
+            // An owner has listed the key. A scan has no receipt, so it must not omit the key on a fallback node's word.
+            let Response { result, receipt } = response;
+            let used_fallback = receipt.acks.iter().any(|ack| ack.stand_in_for.is_some_and(|owner| owner != ack.node));
+            let result = match result {
+                Ok(Reply::Kind(None)) if used_fallback && receipt.is_degraded() => Err(RequestError::Unavailable {
+                    needed: receipt.needed,
+                    reachable: receipt.owners() as u8,
+                    missing: Vec::new(),
+                }),
+                result => result,
+            };
+            out.kinds.push((ticket, place, result));
+        }
     }
 }
 

@@ -17,7 +17,7 @@ pub struct ReadPhase {
     pub write_quorum: Option<Quorum>,
     /// True if only in-sync owners count toward the quorum.
     pub strict: bool,
-    /// False if fallback nodes without hints never count, as for the reads of a key scan.
+    /// False only under an injected bug: fallback nodes without hints never count.
     pub counts_empty: bool,
     /// True if the coordinator is not an owner and holds hints for the key.
     pub has_own_hints: bool,
