@@ -481,12 +481,12 @@ impl Plan {
         let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Suspect, Kind::Slow]);
         // The run is short and busy, so that clients race to start each window.
         aimed.faults.truncate(draw.below(2) as usize);
-        aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 1_200_000);
+        aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 600_000);
         let weather = NetworkConditions { delay_max_us, ..NetworkConditions::FAIR };
         let (keys, skew_ms) = (*draw.pick(&[1, 1, 4]), *draw.pick(&[0, 0, 10]));
         Self {
             kinds: b"l",
-            hurt_us: 1_200_000,
+            hurt_us: 600_000,
             clients: 4,
             rest_us: 2_000,
             keys,

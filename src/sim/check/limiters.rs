@@ -3,10 +3,16 @@
 //! Clients add to a key, and a client that receives the reply 1 sets the key's TTL. After the last window has passed, the
 //! key must be gone. A key is exempt if one of its requests failed, was retried or had a degraded quorum: the client that
 //! should have set the TTL may then have missed its reply, or the TTL may have missed the write.
+//!
+//! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::Objects;
+use crate::data::op::{Op, Reply};
+
+/// The time after a key's first TTL by which every owner knows of that TTL.
+const SPREAD_US: u64 = 100_000;
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let is_clean = |call: &Call| {
@@ -14,9 +20,31 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         call.end == End::Acked && call.tries == 1 && receipt.is_some()
     };
     for (key, object) in objects.iter().filter(|(key, _)| key.bytes.starts_with(b"l")) {
-        let mut calls = world.history.mutations(b'l').filter(|(_, call)| call.request.key == *key);
-        if object.is_visible(u64::MAX) && calls.all(|(_, call)| is_clean(call)) {
+        let calls = world.history.mutations(b'l').map(|(_, call)| call);
+        let calls: Vec<&Call> = calls.filter(|call| call.request.key == *key).collect();
+        if !calls.iter().all(|call| is_clean(call)) {
+            continue;
+        }
+        if world.plan.faults.is_empty() {
+            one_start_per_window(&calls)?;
+        }
+        if object.is_visible(u64::MAX) {
             return Err(format!("{key:?} has no TTL and never expires; rows {object:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a TTL was set between any two additions that found the key empty.
+fn one_start_per_window(calls: &[&Call]) -> Result<(), String> {
+    let ttls = || calls.iter().filter(|call| matches!(call.op(), Op::SetDeadline { .. }));
+    let Some(first_us) = ttls().map(|call| call.ended_us).min() else { return Ok(()) };
+    let is_start = |call: &&&Call| call.reply == Some(Reply::Integer(1)) && call.begun_us > first_us + SPREAD_US;
+    let starts: Vec<&&Call> = calls.iter().filter(is_start).collect();
+    for pair in starts.windows(2) {
+        let (from_us, to_us) = (pair[0].begun_us, pair[0].ended_us.max(pair[1].ended_us));
+        if !ttls().any(|ttl| ttl.ended_us >= from_us && ttl.begun_us <= to_us) {
+            return Err(format!("two clients started one window: {pair:?}"));
         }
     }
     Ok(())
