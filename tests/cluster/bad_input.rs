@@ -341,7 +341,7 @@ async fn unusable_data_directory_is_rejected_unchanged() {
         cluster.stop(1).await;
         let before = listing(&first);
         let said = node(&config, &["--set", &other]).await.expect(1);
-        told(&said.err, &["belongs to node \"n1\"", "this node is called \"n2\"", &first.display().to_string()]);
+        told(&said.err, &["belongs to node \"n1\"", "this node is configured as \"n2\"", &first.display().to_string()]);
         let strange = format!("data={}", cluster.path().display());
         let said = node(&config, &["--set", &strange]).await.expect(1);
         told(&said.err, &["is not Tidewater's"]);

@@ -22,6 +22,8 @@ use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 
 /// While requests are waiting, the lane checks this often whether they have expired or may start.
 const POLL_US: u64 = 5_000;
+/// A lane that has not looked at its waiting requests for this long was stalled.
+const STALL_US: u64 = 250_000;
 /// A read that blocks the lane for this long is presumed to have a reply of `PRESUMED_BYTES` until it is answered.
 /// Otherwise a whole burst of reads of one large value would start before the first reply reveals the size.
 const SLOW_READ_US: u64 = 2_000;
@@ -48,6 +50,9 @@ pub(super) struct Admission {
     metrics: Arc<RequestMetrics>,
     /// The monotonic time of the next check for expired requests.
     poll_us: u64,
+    /// The monotonic time at which the queue was last used, and the total time for which the lane has been stalled.
+    queue_used_us: u64,
+    stalled_us: u64,
     /// The duration of the latest commit with an fsync since the limit was last adjusted.
     pub(super) fsync_us: u64,
 }
@@ -100,6 +105,8 @@ impl Admission {
             peer_reads: HashMap::new(),
             metrics,
             poll_us: 0,
+            queue_used_us: 0,
+            stalled_us: 0,
             fsync_us: 0,
         }
     }
@@ -112,6 +119,16 @@ impl Admission {
             (false, _) if self.limit.has_free_slot() => 0,
             _ => self.poll_us,
         }
+    }
+
+    /// Returns the time by which queueing delay is measured. This clock stops while the lane is stalled, because a pause
+    /// of the process is not overload. A client that may retry elsewhere is still held to its real deadline.
+    fn queue_time_us(&mut self, now_us: u64) -> u64 {
+        let gap_us = now_us.saturating_sub(std::mem::replace(&mut self.queue_used_us, now_us));
+        if gap_us >= STALL_US && !self.queue.is_empty() {
+            self.stalled_us += gap_us;
+        }
+        now_us - self.stalled_us
     }
 
     /// Records the time the lane spent preparing one batch.
@@ -166,7 +183,8 @@ impl Lane {
         }
         let kind = if client.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
         let timeout_us = client.request.timeout_us;
-        self.admission.queue.push(kind, client, timeout_us, now.mono_us);
+        let queue_time_us = self.admission.queue_time_us(now.mono_us);
+        self.admission.queue.push(kind, client, timeout_us, queue_time_us);
         Ok(())
     }
 
@@ -302,13 +320,14 @@ impl Lane {
         if self.admission.queue.is_empty() && self.admission.large.is_empty() {
             return Ok(());
         }
+        let queue_time_us = self.admission.queue_time_us(now.mono_us);
         let is_poll_due = now.mono_us >= self.admission.poll_us;
         if is_poll_due {
             self.admission.poll_us = now.mono_us + POLL_US;
             self.drop_abandoned(now, out);
         }
         while self.admission.limit.has_free_slot()
-            && let Some((client, queued_us)) = self.admission.queue.pop(now.mono_us)
+            && let Some((client, queued_us)) = self.admission.queue.pop(queue_time_us)
         {
             self.taken += 1;
             self.start_or_defer(now, client, queued_us, turn, out)?;
@@ -372,7 +391,8 @@ impl Lane {
     /// Refuses the waiting requests that have waited too long, and the large reads that were cancelled. Other
     /// cancelled requests are refused when they reach the head of the queue.
     fn drop_abandoned(&mut self, now: Now, out: &mut Outbox) {
-        for client in self.admission.queue.shed(now.mono_us) {
+        let queue_time_us = self.admission.queue_time_us(now.mono_us);
+        for client in self.admission.queue.shed(queue_time_us) {
             self.refuse_client(now, client.reply, SHED);
         }
         let is_cancelled = |read: &LargeRead| matches!(read, LargeRead::Client(client) if client.is_cancelled());

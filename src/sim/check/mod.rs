@@ -1,10 +1,11 @@
 //! The simulator's checkers, one file per guarantee. Each file begins with the rules that it does and does not verify.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::history::{Call, End};
+use super::plan::Kind;
 use super::world::World;
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::Partition;
@@ -124,13 +125,14 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && call.ended_us < read.begun_us
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
         && world.ghost.is_single(call.op_id())
-        && !world.ghost.forgot_between(call.begun_us, call.ended_us)
-        && nodes_that_lost_data(world, call.ended_us, read.ended_us) <= usize::from(call.owner_acks() > 1)
+        && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_the_only_wipe(world, call))
 }
 
-fn nodes_that_lost_data(world: &World, from_us: u64, to_us: u64) -> usize {
-    let losses = world.ghost.losses.iter().filter(|(at_us, _)| (from_us..=to_us).contains(at_us));
-    losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len()
+/// Returns true if the run's only faults are isolated nodes and one wiped disk, and two owners held the write before then.
+fn survives_the_only_wipe(world: &World, call: &Call) -> bool {
+    world.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Isolate | Kind::Wipe))
+        && call.owner_acks() > 1
+        && matches!(world.ghost.losses[..], [(at_us, _)] if at_us > call.ended_us)
 }
 
 /// Returns true if the removal is guaranteed to have observed every dot of the addition.
