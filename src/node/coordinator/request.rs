@@ -125,7 +125,7 @@ impl InFlightRequest {
     pub fn is_waited_for(&self, cx: &CoordinatorContext) -> bool {
         let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
         let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
-        (self.is_sole() || is_early || cx.options.planted == Planted::StampedAgainLate) && !self.has_expired(cx)
+        (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == Planted::StampedAgainLate
     }
 
     /// Returns true for a read whose client has disconnected. No further node is asked for such a read.

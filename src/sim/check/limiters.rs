@@ -6,10 +6,12 @@
 //!
 //! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
+use std::collections::BTreeMap;
+
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::Objects;
-use crate::data::op::{Op, Reply};
+use crate::data::op::{Key, Op, Reply};
 
 /// The time after a key's first TTL by which every owner knows of that TTL.
 const SPREAD_US: u64 = 100_000;
@@ -19,16 +21,18 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let receipt = call.receipt.as_ref().filter(|receipt| !receipt.is_degraded());
         call.end == End::Acked && call.tries == 1 && receipt.is_some()
     };
-    for (key, object) in objects.iter().filter(|(key, _)| key.bytes.starts_with(b"l")) {
-        let calls = world.history.mutations(b'l').map(|(_, call)| call);
-        let calls: Vec<&Call> = calls.filter(|call| call.request.key == *key).collect();
+    let mut by_key: BTreeMap<&Key, Vec<&Call>> = BTreeMap::new();
+    for (_, call) in world.history.mutations(b'l') {
+        by_key.entry(&call.request.key).or_default().push(call);
+    }
+    for (key, calls) in by_key {
         if !calls.iter().all(|call| is_clean(call)) {
             continue;
         }
         if world.plan.faults.is_empty() {
             one_start_per_window(&calls)?;
         }
-        if object.is_visible(u64::MAX) {
+        if let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX)) {
             return Err(format!("{key:?} has no TTL and never expires; rows {object:?}"));
         }
     }

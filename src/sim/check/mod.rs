@@ -53,7 +53,6 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
     sets::check(world, &objects).map_err(|message| ("sets", message))?;
     registers::check(world, &objects).map_err(|message| ("registers", message))?;
     expiry::check(world, &objects).map_err(|message| ("endings", message))?;
-    limiters::check(world, &objects).map_err(|message| ("limiters", message))?;
     siblings::check(world, &objects).map_err(|message| ("siblings", message))
 }
 
@@ -61,6 +60,8 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
     late_writes::check(world).map_err(|message| ("late_writes", message))?;
+    // This must precede the final requests, which write to every key.
+    limiters::check(world, &objects(world)).map_err(|message| ("limiters", message))?;
     reads::check(world).map_err(|message| ("reads", message))
 }
 
