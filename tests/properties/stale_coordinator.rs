@@ -25,8 +25,10 @@ use super::model::Model;
 #[test]
 fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let (here, there) = (ids[0], ids[1]);
+    // The first owner coordinates both writes itself. A forwarded write would expire during the stall.
+    let view = tidewater::ring::view::View::new(layout.clone());
+    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let (here, there) = (owners[0], owners[1]);
     // A conditional write needs a pre-read before it writes.
     for condition in [Condition::Always, Condition::Absent] {
         for (timer_first, is_answered) in [(false, true), (true, true), (true, false)] {
@@ -49,12 +51,9 @@ fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
                 assert!(turn(here, now, None).replies.is_empty(), "nothing has been read yet");
             }
             let actual = if is_answered {
-                // The peer handled the first message during the stall.
-                let mut peer_now = START;
                 loop {
                     let asked = out.sends.into_iter().find(|(to, ..)| *to == there).expect("a message to the peer").2;
-                    let said = turn(there, peer_now, Some(Input::Message { from: here, message: asked })).sends;
-                    peer_now = now;
+                    let said = turn(there, now, Some(Input::Message { from: here, message: asked })).sends;
                     let message = said.into_iter().find(|(to, ..)| *to == here).expect("a reply from the peer").2;
                     out = turn(here, now, Some(Input::Message { from: there, message }));
                     if let Some((_, actual)) = out.replies.pop() {
@@ -62,8 +61,8 @@ fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
                     }
                 }
             } else {
-                // The deadline is extended only by the time lost in the stall.
-                let steps = (0..40).map(|_| {
+                // The deadline is extended only by the time lost in the stall, plus 100 ms to read the replies.
+                let steps = (0..43).map(|_| {
                     now.mono_us += 50_000;
                     turn(here, now, None).replies
                 });
