@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use tidewater::admin::ClusterStatus;
 use tidewater::cli::connect;
-use tidewater::cli::local::{LocalCluster, Wish};
-use tidewater::cli::status::Census;
+use tidewater::devcluster::{ClusterSpec, LocalCluster};
 use tidewater::wire::status::ScrubStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::{sleep, timeout};
@@ -81,14 +81,14 @@ impl Cluster {
         }
         let folder = tempfile::tempdir()?;
         let data = folder.path().join("data");
-        let wish = Wish {
+        let wish = ClusterSpec {
             nodes: Some(count),
             replicas: Some(wanted.replicas),
             resp_port: Some(first),
             quic_port: Some(first),
             http_port: Some(first + count),
             zones: Some(wanted.zones),
-            ..Wish::default()
+            ..ClusterSpec::default()
         };
         let local = LocalCluster::open(&data, &wish, program.clone())?;
         let mut seeds = local.addresses();
@@ -201,8 +201,8 @@ impl Cluster {
     pub async fn until_level(&self) -> Outcome<()> {
         let began = Instant::now();
         loop {
-            let census = Census::take(&self.client, Duration::from_secs(1)).await;
-            if census.is_level() {
+            let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
+            if census.is_in_sync() {
                 return Ok(());
             }
             if began.elapsed() > CONVERGE_TIMEOUT {
@@ -216,7 +216,7 @@ impl Cluster {
 
     /// Returns the named counter of each node in layout order, with 0 for a node that does not reply.
     pub async fn counters(&self, name: &str) -> Vec<u64> {
-        let census = Census::take(&self.client, Duration::from_secs(1)).await;
+        let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
         let of = |status: &Result<tidewater::wire::status::NodeStatus, String>| {
             status.as_ref().ok().and_then(|status| status.counters.get(name).copied()).unwrap_or(0)
         };
@@ -235,7 +235,7 @@ impl Cluster {
         }
         let done = async {
             loop {
-                let census = Census::take(&self.client, Duration::from_secs(1)).await;
+                let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
                 let statuses: Vec<_> = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
                 if statuses.len() == self.nodes.len() && statuses.iter().all(|status| !status.scrub.running) {
                     return statuses.iter().fold(ScrubStatus::default(), |sum, status| ScrubStatus {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::timeout;
 
@@ -120,7 +120,7 @@ pub async fn subject(args: &RunArgs) -> Outcome<SystemUnderTest> {
 
 /// Returns the distinct versions of the Tidewater nodes.
 async fn versions_from_status(client: &Client) -> String {
-    let census = Census::take(client, Duration::from_secs(1)).await;
+    let census = ClusterStatus::take(client, Duration::from_secs(1)).await;
     let statuses = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     named(statuses.map(|status| format!("tidewater {}", status.version)))
 }

@@ -103,11 +103,13 @@ impl ClusterStatus {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_healthy`")]
     pub fn is_well(&self) -> bool {
         self.is_healthy()
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_in_sync`")]
     pub fn is_level(&self) -> bool {
         self.is_in_sync()
     }

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::Arc;
 
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
-use crate::host::attention::Absence;
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::host::large::Steps;
+use crate::host::paged_delete::StepExecutor;
 use crate::host::reply::{HungUp, Reply};
+use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
 
@@ -45,7 +45,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
 
     /// Returns the slot, partition, owners and fallback nodes of `key`, and which of those nodes are up.
-    fn whereabouts(&self, key: &Key) -> Whereabouts;
+    fn whereabouts(&self, key: &Key) -> KeyLocation;
 
     /// Returns the cluster layout and one flag per member, true if this node considers the member up.
     fn layout(&self) -> (Arc<Layout>, Vec<bool>);
@@ -87,7 +87,7 @@ pub struct Through<'a, B> {
     pub hung_up: &'a Arc<HungUp>,
 }
 
-impl<B: Backend> Steps for Through<'_, B> {
+impl<B: Backend> StepExecutor for Through<'_, B> {
     async fn step(&self, request: Request) -> Response {
         self.door.submit(request, self.hung_up).await
     }
@@ -130,7 +130,7 @@ impl Backend for Handle {
         Handle::scan(self, scan).await
     }
 
-    fn whereabouts(&self, key: &Key) -> Whereabouts {
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
         Handle::whereabouts(self, key)
     }
 

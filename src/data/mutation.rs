@@ -13,7 +13,7 @@ use super::clock::{Hlc, Stamp};
 use super::id::{Dot, OpId};
 use super::op::Key;
 use super::path::{Component, Path};
-use super::row::{Generation, Put, Row};
+use super::row::{Generation, Put, Row, tally_is_live};
 
 /// The estimated sizes that [`Delta::bytes`] adds up.
 const MUTATION_BYTES: usize = 24;
@@ -31,6 +31,20 @@ pub struct Effect {
     pub removes: Vec<Dot>,
     /// The entry to add, if any.
     pub put: Option<Put>,
+}
+
+impl Effect {
+    /// Returns the effect that resets a counter row, or `None` if the row contributes nothing to the sum.
+    pub(crate) fn reset(path: &Path, row: &Row) -> Option<Self> {
+        let put = match row {
+            Row::Counter { tally: Some(tally), floor } if tally_is_live(&Some(*tally), floor) => {
+                Put::Floor { upto: tally.dot.counter, total: tally.total }
+            }
+            Row::Retried(retried) if !retried.removed => Put::RetriedRemoved { amount: retried.amount },
+            _ => return None,
+        };
+        Some(Self { path: path.clone(), removes: Vec::new(), put: Some(put) })
+    }
 }
 
 /// A set of effects identified by one dot. At most one of them adds an entry that can later be removed by dot.

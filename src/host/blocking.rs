@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::task;
 
-use crate::storage::{Fenced, SharedStorage, Storage, StoreError};
+use crate::storage::{FailStop, SharedStorage, Storage, StoreError};
 
 /// Time for the logging thread to write its last lines before the process aborts.
 const LOG_FLUSH_TIME: Duration = Duration::from_millis(100);
@@ -86,7 +86,7 @@ impl Drop for Call<'_> {
 /// The call is abandoned with an error if `progress` stops changing for too many checks. `came_back` is set if an
 /// abandoned call later succeeds.
 pub(super) async fn run_blocking_watched(
-    store: &Arc<Fenced<SharedStorage>>,
+    store: &Arc<FailStop<SharedStorage>>,
     came_back: &Arc<AtomicBool>,
     check_interval: Duration,
     doing: &'static str,
@@ -203,7 +203,7 @@ mod tests {
     async fn a_hung_store_fails_and_a_slow_one_does_not() {
         let (let_go, held) = std::sync::mpsc::channel();
         let engine: SharedStorage = Arc::new(Stuck { held: Mutex::new(held), progress: AtomicU64::new(1) });
-        let store = Arc::new(Fenced::new(engine));
+        let store = Arc::new(FailStop::new(engine));
         let check_interval = Duration::from_millis(1);
         let came_back = Arc::new(AtomicBool::new(false));
         let hangs =

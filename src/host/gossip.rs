@@ -14,8 +14,8 @@ use crate::host::inbox::LaneInput;
 use crate::host::peers::Peers;
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::HEARTBEAT_US;
+use crate::node::clock_sync::{self, Clocks};
 use crate::node::membership::{Membership, MembershipEvent};
-use crate::node::timekeeping::{self, Clocks};
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
@@ -100,7 +100,7 @@ pub async fn run(
         shared.attention.heartbeat(clock::boot_us());
         while let Some((to, datagram)) = membership.poll_transmit() {
             // SWIM tolerates lost datagrams.
-            let _ = peers.send_datagram(to, timekeeping::tell(clock::machine_wall_ms()));
+            let _ = peers.send_datagram(to, clock_sync::tell(clock::machine_wall_ms()));
             let _ = peers.send_datagram(to, datagram);
         }
         let now_us = clock::mono_us();
@@ -113,7 +113,7 @@ pub async fn run(
             Ok(None) => return,
             Ok(Some(GossipInput::Datagram { from, bytes })) => {
                 shared.attention.peer_seen(clock::boot_us());
-                match timekeeping::told(&bytes) {
+                match clock_sync::told(&bytes) {
                     Some(wall_ms) => timekeeper.heard(from, wall_ms),
                     None => membership.handle_datagram(now_us, from, &bytes),
                 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::data::consistency::Receipt;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
-use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
+use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
@@ -346,7 +346,7 @@ impl Handle {
         &self.inner.shared.name
     }
 
-    pub fn whereabouts(&self, key: &Key) -> Whereabouts {
+    pub fn whereabouts(&self, key: &Key) -> KeyLocation {
         self.view().whereabouts(key)
     }
 

@@ -30,10 +30,10 @@ use crate::host::clock;
 use crate::host::inbox::{Inbox, LaneInput, LaneSender, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::shared::LaneShared;
-use crate::node::plight::Plight;
+use crate::node::conditions::NodeCondition;
+use crate::node::io::{Input, Outbox, Traffic};
 use crate::node::replica::Turn;
 use crate::node::shard::Shard;
-use crate::node::turn::{Input, Outbox, Traffic};
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
 use crate::wire::message::{PeerMessage, Refusal};
@@ -252,7 +252,7 @@ impl Lane {
                 // The disk monitor then announces this node's departure, so peers stop sending it requests.
                 self.shared.store.fence(cause);
             }
-            if self.shard.take_amnesia() {
+            if self.shard.take_data_loss_flag() {
                 tracing::error!("the store has lost writes of its own incarnation; switching to a new incarnation");
                 self.shared.amnesia.store(true, Ordering::Relaxed);
                 self.shard.reincarnate(crate::data::id::Incarnation(clock::random_u64()));
@@ -262,7 +262,7 @@ impl Lane {
         stop
     }
 
-    fn log_condition(&self, plight: Plight, begins: bool) {
+    fn log_condition(&self, plight: NodeCondition, begins: bool) {
         if !self.shared.plights.lock().expect("no code panics under the lock").is_news(plight, begins) {
             return;
         }

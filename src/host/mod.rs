@@ -68,11 +68,11 @@ use crate::net::fault::FaultControl;
 use crate::net::link::CloseCode;
 use crate::net::options::NetOptions;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
+use crate::node::clock_sync::Clocks;
+use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Turn;
 use crate::node::shard::Shard;
-use crate::node::timekeeping::Clocks;
-use crate::node::turn::ShardOptions;
 use crate::ring::view::View;
 use crate::storage::wipe::{self, Wiped};
 use crate::storage::{

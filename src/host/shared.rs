@@ -7,8 +7,8 @@ use crate::host::blocking::{CHECK_INTERVAL, StoreCalls, run_blocking_watched};
 use crate::host::faults::Faults;
 use crate::host::peers::Peers;
 use crate::host::stall_detector::StallDetector;
-use crate::node::plight;
-use crate::storage::{Batch, Fenced, SharedStorage, Storage, StoreError};
+use crate::node::conditions;
+use crate::storage::{Batch, FailStop, SharedStorage, Storage, StoreError};
 
 /// Writes are refused when free space falls below this reserve plus the store's compaction headroom, so that deletes
 /// and compaction can still run.
@@ -17,7 +17,7 @@ const DISK_RESERVE_BYTES: u64 = 64 << 20;
 /// State shared by all lanes of a node.
 pub struct LaneShared {
     pub name: String,
-    pub store: Arc<Fenced<SharedStorage>>,
+    pub store: Arc<FailStop<SharedStorage>>,
     pub peers: Peers,
     /// `None` if fault injection is not allowed.
     pub faults: Option<Arc<Faults>>,
@@ -26,7 +26,7 @@ pub struct LaneShared {
     pub unsynced: AtomicBool,
     pub disk: DiskUsage,
     /// Ongoing node conditions that have already been logged.
-    pub plights: Mutex<plight::Shared>,
+    pub plights: Mutex<conditions::Shared>,
     pub commits: AtomicU64,
     pub commit_inputs: AtomicU64,
     /// True if the store may have lost writes of its own incarnation, which must then not be resumed.

@@ -66,11 +66,13 @@ impl StallDetector {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `heartbeat`")]
     pub fn look(&self, now_us: u64) {
         self.heartbeat(now_us);
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `peer_seen`")]
     pub fn hear(&self, now_us: u64) {
         self.peer_seen(now_us);
     }

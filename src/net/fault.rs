@@ -85,6 +85,7 @@ impl FaultControl {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `set_default_rule`")]
     pub fn set_everybody(&self, rule: Rule) {
         self.set_default_rule(rule);
     }

@@ -21,13 +21,13 @@ use tidewater::wire::frame::Class;
 use tidewater::{ClientError, ClientOptions};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, PATIENCE, Said, command, free_ports, http_get, said, until, within};
+use crate::harness::{Cluster, Output, WAIT_MAX, command, free_ports, http_get, output_of, until, within};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// Runs `tidewater node` with the configuration file `config` and extra arguments.
-async fn node(config: &Path, more: &[&str]) -> Said {
-    said(command(["node", "--config"]).arg(config).args(more)).await
+async fn node(config: &Path, more: &[&str]) -> Output {
+    output_of(command(["node", "--config"]).arg(config).args(more)).await
 }
 
 #[track_caller]
@@ -62,7 +62,7 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
 
         // The first size exceeds the node's value limit and the second the message limit. Neither is retried.
         for size in [(8 << 20) + 1, 20 << 20] {
-            let refused = client.within(PATIENCE).set("large", vec![b'v'; size]).await.expect_err("too large");
+            let refused = client.within(WAIT_MAX).set("large", vec![b'v'; size]).await.expect_err("too large");
             assert!(matches!(refused, ClientError::Refused { attempts: 1, .. }), "{refused:?}");
             assert!(matches!(refused.refusal(), Some(RequestError::ValueTooLarge { .. })), "{refused}");
             assert_eq!(refused.outcome(), Outcome::NotApplied);
@@ -70,7 +70,7 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
         let refused = client.add_to_set("large", [vec![b'm'; (8 << 20) + 1]]).await.expect_err("too large");
         assert!(matches!(refused.refusal(), Some(RequestError::ValueTooLarge { .. })), "{refused}");
         assert!(!client.exists("large").await.expect("read").value);
-        client.within(PATIENCE).set("large", vec![b'v'; 8 << 20]).await.expect("just large enough");
+        client.within(WAIT_MAX).set("large", vec![b'v'; 8 << 20]).await.expect("just large enough");
 
         let mut resp = cluster.resp(1).await;
         let refused = resp.ask(&[b"SET", b"resp", &vec![b'v'; (8 << 20) + 1]]).await;
@@ -79,8 +79,8 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
 
         let file = cluster.path().join("large.bin");
         std::fs::write(&file, vec![0; (8 << 20) + 1]).expect("written");
-        let said = cluster.run(["put", "cli", "--file", file.to_str().expect("text")]).await.expect(1);
-        told(&said.err, &["8388609 bytes", "value_size_max"]);
+        let output = cluster.run(["put", "cli", "--file", file.to_str().expect("text")]).await.expect(1);
+        told(&output.err, &["8388609 bytes", "value_size_max"]);
         assert_serving(&mut cluster, 1, pid).await;
     })
     .await;
@@ -97,9 +97,9 @@ async fn invalid_settings_report_line_field_and_range() {
         std::fs::write(&bad, &text).expect("written");
         let line_of = |what: &str| text.lines().position(|line| line.starts_with(what)).expect("there") + 1;
         for more in [&["--check"][..], &[]] {
-            let said = node(&bad, more).await.expect(2);
+            let output = node(&bad, more).await.expect(2);
             told(
-                &said.err,
+                &output.err,
                 &[
                     &format!(
                         "bad.toml:{}:1: memroy: there is no such setting; did you mean memory?",
@@ -113,12 +113,12 @@ async fn invalid_settings_report_line_field_and_range() {
             );
             assert!(!cluster.node(1).store.exists(), "nothing was tried");
         }
-        let said = node(config, &["--set", "swim.probe_period=1ms"]).await.expect(2);
-        told(&said.err, &["--set", "swim.probe_period", "use a time from"]);
-        let said = node(config, &["--set", "colour=red"]).await.expect(2);
-        told(&said.err, &["--set: colour: there is no such setting"]);
-        let said = node(&config.with_file_name("nowhere.toml"), &[]).await.expect(2);
-        told(&said.err, &["cannot read the settings", "nowhere.toml"]);
+        let output = node(config, &["--set", "swim.probe_period=1ms"]).await.expect(2);
+        told(&output.err, &["--set", "swim.probe_period", "use a time from"]);
+        let output = node(config, &["--set", "colour=red"]).await.expect(2);
+        told(&output.err, &["--set: colour: there is no such setting"]);
+        let output = node(&config.with_file_name("nowhere.toml"), &[]).await.expect(2);
+        told(&output.err, &["cannot read the settings", "nowhere.toml"]);
     })
     .await;
 }
@@ -143,8 +143,8 @@ async fn a_wrong_type_is_refused_and_leaves_the_value() {
         let mut resp = cluster.resp(1).await;
         assert!(resp.line("SADD text m").await.starts_with("-WRONGTYPE "));
         assert!(resp.line("INCR text").await.starts_with("-ERR value is not an integer"));
-        let said = cluster.run(["sadd", "text", "m"]).await.expect(1);
-        told(&said.err, &["wrong kind of value"]);
+        let output = cluster.run(["sadd", "text", "m"]).await.expect(1);
+        told(&output.err, &["wrong kind of value"]);
         assert_eq!(client.get("text").await.expect("read").value.as_deref(), Some(&b"hello"[..]));
         assert_serving(&mut cluster, 1, pid).await;
     })
@@ -173,7 +173,7 @@ async fn send_frames(identity: Identity, address: &str, frames: &[Bytes]) -> Lin
         // The node may already have closed the link.
         let _ = link.send(Class::Foreground, frame);
     }
-    within(PATIENCE, ends.recv()).await.expect("it ends")
+    within(WAIT_MAX, ends.recv()).await.expect("it ends")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,13 +226,13 @@ async fn invalid_peer_frame_is_dropped_and_counted() {
             link.send(Class::ALL[usize::from(byte) % 3], &Bytes::from(vec![0xff - byte; 100])).expect("taken");
             link.send_datagram(Bytes::from(vec![byte; 100])).expect("taken");
         }
-        until("the frames are counted", PATIENCE, async || cluster.metric(1, "frames_refused_total").await == 32).await;
+        until("the frames are counted", WAIT_MAX, async || cluster.metric(1, "frames_refused_total").await == 32).await;
         told(&cluster.log(1), &["cannot decode a peer's frame"]);
         assert_serving(&mut cluster, 1, pid).await;
         link.close(tidewater::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;
         let client = cluster.client().await;
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
     })
     .await;
 }
@@ -252,14 +252,14 @@ async fn corrupt_resp_frame_closes_the_connection_with_an_error() {
         ] {
             let mut resp = cluster.resp(1).await;
             resp.send(bytes).await;
-            let said = resp.reply().await;
-            assert!(said.starts_with("-ERR Protocol error") && said.contains(word), "{said}");
+            let output = resp.reply().await;
+            assert!(output.starts_with("-ERR Protocol error") && output.contains(word), "{output}");
             assert_eq!(resp.reply().await, "(end)");
         }
         let mut resp = cluster.resp(1).await;
         resp.send(&[0xff; 100_000]).await;
-        let said = resp.reply().await;
-        assert!(said.starts_with("-ERR") || said == "(end)", "{said}");
+        let output = resp.reply().await;
+        assert!(output.starts_with("-ERR") || output == "(end)", "{output}");
         assert_eq!(other.line("PING").await, "+PONG", "other connections are not disturbed");
         assert_serving(&mut cluster, 1, pid).await;
     })
@@ -282,12 +282,13 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let options = ClientOptions::new(cluster.local.addresses(), identity);
         let refused = Client::connect(options).await.expect_err("not of this cluster").to_string();
         told(&refused, &["another authority issued its certificate", &cluster.node(1).quic]);
-        until("the node counts it", PATIENCE, async || cluster.metric(1, "handshakes_failed_total").await > 0).await;
+        until("the node counts it", WAIT_MAX, async || cluster.metric(1, "handshakes_failed_total").await > 0).await;
         told(&cluster.log(1), &["no link:"]);
 
-        let said =
-            said(command(["get", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(&foreign)).await.expect(1);
-        told(&said.err, &["another authority issued its certificate"]);
+        let output = output_of(command(["get", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(&foreign))
+            .await
+            .expect(1);
+        told(&output.err, &["another authority issued its certificate"]);
 
         // A client that trusts this cluster's CA but has a certificate from the other CA.
         let mixed = cluster.path().join("mixed");
@@ -305,15 +306,15 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let config = cluster.node(1).config.clone();
         let certificate = format!("tls.certificate={}", certificate.display());
         let key = format!("tls.key={}", key.display());
-        let said = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
-        told(&said.err, &["was not issued by the authority"]);
+        let output = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
+        told(&output.err, &["was not issued by the authority"]);
 
         // Nor does a node whose own certificate has been revoked.
         let file = |name: &str| config.with_file_name(name);
         let wall_ms = tidewater::net::entropy::wall_ms();
         let own = Identity::load(&file("ca.crt"), &file("n1.crt"), &file("n1.key"), wall_ms).expect("good");
-        let said = node(&config, &["--set", &format!("tls.refused={}", own.fingerprint())]).await.expect(1);
-        told(&said.err, &["the certificate of node n1", "tls.refused"]);
+        let output = node(&config, &["--set", &format!("tls.refused={}", own.fingerprint())]).await.expect(1);
+        told(&output.err, &["the certificate of node n1", "tls.refused"]);
         cluster.restart(1).await;
         assert_ne!(cluster.pid(1), pid);
         let pid = cluster.pid(1);
@@ -334,35 +335,38 @@ async fn unusable_data_directory_is_rejected_unchanged() {
         let folder_of = |number: u16| cluster.node(number).store.clone();
         let (first, second) = (folder_of(1), folder_of(2));
         let other = format!("data={}", first.display());
-        let said = node(&config, &["--set", &other]).await.expect(1);
+        let output = node(&config, &["--set", &other]).await.expect(1);
         let holder = format!("{}", cluster.pid(1));
-        assert!(said.err.contains("is in use by") && said.err.contains(&holder), "{}", said.err);
+        assert!(output.err.contains("is in use by") && output.err.contains(&holder), "{}", output.err);
 
         cluster.stop(1).await;
         let before = listing(&first);
-        let said = node(&config, &["--set", &other]).await.expect(1);
-        told(&said.err, &["belongs to node \"n1\"", "this node is configured as \"n2\"", &first.display().to_string()]);
+        let output = node(&config, &["--set", &other]).await.expect(1);
+        told(
+            &output.err,
+            &["belongs to node \"n1\"", "this node is configured as \"n2\"", &first.display().to_string()],
+        );
         let strange = format!("data={}", cluster.path().display());
-        let said = node(&config, &["--set", &strange]).await.expect(1);
-        told(&said.err, &["is not Tidewater's"]);
+        let output = node(&config, &["--set", &strange]).await.expect(1);
+        told(&output.err, &["is not Tidewater's"]);
         assert_eq!(listing(&first), before, "it is as it was");
 
-        let said = node(&config, &["--set", "layout.partitions=512"]).await.expect(1);
-        told(&said.err, &["filled under another layout", "layout.partitions was 1024, is 512", "set [layout] back"]);
+        let output = node(&config, &["--set", "layout.partitions=512"]).await.expect(1);
+        told(&output.err, &["filled under another layout", "layout.partitions was 1024, is 512", "set [layout] back"]);
         let before = listing(&second);
         let of_first =
             |setting: &str, file: &str| format!("{setting}={}", cluster.node(1).config.with_file_name(file).display());
         let (certificate, key) = (of_first("tls.certificate", "n1.crt"), of_first("tls.key", "n1.key"));
-        let said = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
-        told(&said.err, &["is that of node n1, but this is node n2", "tidewater tls issue"]);
+        let output = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
+        told(&output.err, &["is that of node n1, but this is node n2", "tidewater tls issue"]);
         assert_eq!(listing(&second), before, "it is as it was");
 
         let marker = second.join("tidewater.toml");
         let good = std::fs::read_to_string(&marker).expect("there");
         std::fs::write(&marker, good.replace(&format!("format = {FORMAT}"), "format = 99")).expect("written");
         let before = listing(&second);
-        let said = node(&config, &[]).await.expect(1);
-        told(&said.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
+        let output = node(&config, &[]).await.expect(1);
+        told(&output.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
         assert_eq!(listing(&second), before, "it is as it was");
         std::fs::write(&marker, good).expect("written");
 
@@ -395,10 +399,10 @@ async fn port_in_use_error_names_the_setting() {
         for (door, setting) in [("RESP", "resp.listen"), ("HTTP", "http.listen"), ("UDP", "quic.listen")] {
             let listen = format!("{setting}={address}");
             let began = Instant::now();
-            let said = node(&config, &["--set", &listen]).await.expect(1);
-            told(&said.err, &["cannot listen", door, &address, setting]);
-            told(&said.err.to_lowercase(), &["in use"]);
-            assert!(began.elapsed() < PATIENCE);
+            let output = node(&config, &["--set", &listen]).await.expect(1);
+            told(&output.err, &["cannot listen", door, &address, setting]);
+            told(&output.err.to_lowercase(), &["in use"]);
+            assert!(began.elapsed() < WAIT_MAX);
         }
     })
     .await;
@@ -489,13 +493,13 @@ async fn full_disk_affects_only_its_own_node() {
         client.set("to be removed", vec![b'x'; 1 << 20]).await.expect("there is room");
         disk.fill(50 << 20);
         let mut third = cluster.resp(3).await;
-        until("n3 refuses writes", PATIENCE, async || third.line("SET a x").await.starts_with("-OVERLOADED ")).await;
+        until("n3 refuses writes", WAIT_MAX, async || third.line("SET a x").await.starts_with("-OVERLOADED ")).await;
         told(&third.line("SET a x").await, &["n3", "the disk is nearly full"]);
         client.set("while n3 is nearly full", "x").await.expect("n1 and n2 take it");
         assert_eq!(third.ask(&[b"GET", b"while n3 is nearly full"]).await, "x");
         assert_eq!(third.ask(&[b"DEL", b"to be removed"]).await, ":1");
         disk.empty();
-        until("n3 takes writes again", PATIENCE, async || third.line("SET a x").await == "+OK").await;
+        until("n3 takes writes again", WAIT_MAX, async || third.line("SET a x").await == "+OK").await;
 
         // The disk fills up suddenly during writes.
         let mut acknowledged = Vec::new();
@@ -520,7 +524,7 @@ async fn full_disk_affects_only_its_own_node() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             disk.empty();
-            until("n3 takes writes again", PATIENCE, async || third.line("SET a x").await == "+OK").await;
+            until("n3 takes writes again", WAIT_MAX, async || third.line("SET a x").await == "+OK").await;
         }
         let (_, health) = http_get(&cluster.node(3).http, "/health").await.expect("the node is alive");
         told(&health, &["fenced"]);
@@ -529,8 +533,8 @@ async fn full_disk_affects_only_its_own_node() {
         assert_eq!(cluster.node(3).pid(), Some(pid), "alive");
         let refused = cluster.resp(3).await.line("TW.WITH WRITE one -- SET a x").await;
         told(&refused, &["-STOREFAILED ", "n3", "out of use"]);
-        let said = cluster.run(["status"]).await.expect(1);
-        told(&said.out, &["n3 has a failed store: ", "failed"]);
+        let output = cluster.run(["status"]).await.expect(1);
+        told(&output.out, &["n3 has a failed store: ", "failed"]);
 
         // The other nodes keep serving, and no acknowledged write is lost.
         for at in 0..20 {
@@ -548,7 +552,7 @@ async fn full_disk_affects_only_its_own_node() {
         cluster.stop(3).await;
         cluster.restart(3).await;
         let client = cluster.client().await.within(Duration::from_secs(10));
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
         for (key, byte) in acknowledged.iter().step_by(7) {
             let found = all.get(key).await.expect("all answer").value.expect("it is there");

@@ -14,7 +14,7 @@ use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 use tokio::sync::RwLockReadGuard;
 
 use crate::harness::{
-    Cluster, PATIENCE, PROGRAM, Resp, Said, command, free_ports, http_get, light_turn, said, until, within,
+    Cluster, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of, shared_test_lock, until, within,
 };
 
 const LONGEST: Duration = Duration::from_secs(60);
@@ -27,14 +27,14 @@ pub fn told(text: &str, parts: &[&str]) {
 }
 
 /// Runs a command line, split at spaces; quoting is not supported.
-pub async fn run(cluster: &Cluster, line: &str) -> Said {
+pub async fn run(cluster: &Cluster, line: &str) -> Output {
     cluster.run(line.split(' ')).await
 }
 
 /// Runs a command line and returns its exit code and its standard output without trailing whitespace.
 pub async fn asked(cluster: &Cluster, line: &str) -> (i32, String) {
-    let said = run(cluster, line).await;
-    (said.code, said.out.trim_end().to_owned())
+    let output = run(cluster, line).await;
+    (output.code, output.out.trim_end().to_owned())
 }
 
 /// Sends SIGINT (Ctrl-C) to an unreaped child process.
@@ -51,13 +51,13 @@ pub struct Dev {
     child: Child,
     data: PathBuf,
     nodes: u16,
-    said: Arc<Mutex<String>>,
+    output: Arc<Mutex<String>>,
     _turn: RwLockReadGuard<'static, ()>,
 }
 
 impl Dev {
     pub async fn start(data: &Path, nodes: u16, first: u16) -> Self {
-        let turn = light_turn().await;
+        let turn = shared_test_lock().await;
         let mut child = Command::new(PROGRAM)
             .args(["dev", "--data"])
             .arg(data)
@@ -69,8 +69,8 @@ impl Dev {
             .spawn()
             .expect("the program runs");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let said = Arc::new(Mutex::new(String::new()));
-        let heard = said.clone();
+        let output = Arc::new(Mutex::new(String::new()));
+        let heard = output.clone();
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 let mut heard = heard.lock().expect("no panic under it");
@@ -78,15 +78,15 @@ impl Dev {
                 heard.push('\n');
             }
         });
-        Self { child, data: data.to_owned(), nodes, said, _turn: turn }
+        Self { child, data: data.to_owned(), nodes, output, _turn: turn }
     }
 
-    fn said(&self) -> String {
-        self.said.lock().expect("no panic under it").clone()
+    fn output_of(&self) -> String {
+        self.output.lock().expect("no panic under it").clone()
     }
 
     pub async fn says(&self, part: &str) {
-        until(&format!("dev says {part:?}"), PATIENCE, async || self.said().contains(part)).await;
+        until(&format!("dev says {part:?}"), WAIT_MAX, async || self.output_of().contains(part)).await;
     }
 
     fn pid(&self, number: u16) -> Option<u32> {
@@ -97,7 +97,7 @@ impl Dev {
     pub async fn stop(&mut self) -> Option<i32> {
         interrupt(self.child.id());
         let mut status = None;
-        until("dev ends", PATIENCE, async || {
+        until("dev ends", WAIT_MAX, async || {
             status = self.child.try_wait().expect("ours");
             status.is_some()
         })
@@ -135,7 +135,7 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         let first = free_ports(3);
         let mut dev = Dev::start(&data, 3, first).await;
         dev.says("Ctrl-C stops all nodes.").await;
-        let welcome = dev.said();
+        let welcome = dev.output_of();
         told(
             &welcome,
             &["3 nodes, 3 owners of each key, in ", "NODE", "PID", "REDIS", "QUIC", "HTTP", "LOG", "redis-cli -p"],
@@ -155,11 +155,12 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         // The suggested command must work exactly as printed.
         let suggested =
             welcome.lines().find_map(|line| line.trim().strip_prefix("tidewater status")).expect("suggested");
-        let status = said(&mut command(["status"].into_iter().chain(suggested.split_whitespace()))).await.expect(0);
+        let status =
+            output_of(&mut command(["status"].into_iter().chain(suggested.split_whitespace()))).await.expect(0);
         // Count only table rows: warnings about missing anti-entropy reports may follow the table.
         assert_eq!(status.out.lines().filter(|line| line.contains(" z1 ")).count(), 3, "{}", status.out);
 
-        let dev_with = async |words: &[&str]| said(command(["dev", "--data"]).arg(&data).args(words)).await;
+        let dev_with = async |words: &[&str]| output_of(command(["dev", "--data"]).arg(&data).args(words)).await;
         told(&dev_with(&[]).await.expect(1).err, &["another `tidewater dev` is already running", "--data"]);
         told(&dev_with(&["--nodes", "5"]).await.expect(2).err, &["was made with --nodes 3", "layout is fixed"]);
 
@@ -182,9 +183,9 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         drop(dev);
 
         let nowhere =
-            said(command(["dev", "--restart", "1", "--data"]).arg(folder.path().join("nowhere"))).await.expect(1);
+            output_of(command(["dev", "--restart", "1", "--data"]).arg(folder.path().join("nowhere"))).await.expect(1);
         told(&nowhere.err, &["holds no cluster made by `tidewater dev`", "--data"]);
-        let foreign = said(command(["dev", "--data"]).arg(folder.path())).await.expect(2);
+        let foreign = output_of(command(["dev", "--data"]).arg(folder.path())).await.expect(2);
         told(&foreign.err, &["is not empty and was not made by `tidewater dev`"]);
 
         let mut dev = Dev::start(&data, 3, first).await;
@@ -220,8 +221,10 @@ async fn node_check_prints_settings_and_probe_reports_readiness() {
         let mut cluster = Cluster::make(1).await;
         let config = cluster.node(1).config.clone();
         let node = async |words: &[&str]| {
-            said(command(["node", "--config"]).arg(&config).args(words).env("TIDEWATER_SWIM__PROBE_PERIOD", "500ms"))
-                .await
+            output_of(
+                command(["node", "--config"]).arg(&config).args(words).env("TIDEWATER_SWIM__PROBE_PERIOD", "500ms"),
+            )
+            .await
         };
         let checked = node(&["--check", "--set", "limits.value_size_max=1MiB"]).await.expect(0);
         for (setting, value, place) in [
@@ -254,12 +257,12 @@ async fn blocked_log_pipe_does_not_block_the_node() {
         node.arg(&cluster.node(1).config).env("RUST_LOG", "debug").stderr(log);
         let mut node = node.spawn().expect("the program runs");
         let http = &cluster.node(1).http;
-        until("it is open", PATIENCE, async || http_get(http, "/health").await.is_some_and(|(code, _)| code == 200))
+        until("it is open", WAIT_MAX, async || http_get(http, "/health").await.is_some_and(|(code, _)| code == 200))
             .await;
         run(&cluster, "put a x").await.expect(0);
         assert_eq!(cluster.resp(1).await.line("GET a").await, "x");
         interrupt(node.id().expect("it runs"));
-        assert!(within(PATIENCE, node.wait()).await.expect("ours").success());
+        assert!(within(WAIT_MAX, node.wait()).await.expect("ours").success());
     })
     .await;
 }
@@ -306,7 +309,7 @@ async fn status_waits_for_a_starting_cluster() {
             tokio::time::sleep(Duration::from_millis(2_200)).await;
             cluster.start_all().await;
         };
-        let (waited, ()) = tokio::join!(said(&mut status), start);
+        let (waited, ()) = tokio::join!(output_of(&mut status), start);
         told(&waited.expect(0).out, &["n1    z1    up"]);
     })
     .await;
@@ -561,14 +564,14 @@ async fn where_and_receipts_name_the_replicas() {
             }
             unknown.expect(1);
             assert!(round < 20, "never sent on to a silent owner: {message}");
-            until("all are up again", PATIENCE, async || {
+            until("all are up again", WAIT_MAX, async || {
                 run(&cluster, "get n --read all --owners --timeout 5s").await.code == 0
             })
             .await;
         }
         told(&message, &["It may have been applied. Repeat it with --op-id "]);
         let named = message.split("--op-id ").nth(1).and_then(|rest| rest.split(':').next()).expect("a name");
-        until("all are up again", PATIENCE, async || {
+        until("all are up again", WAIT_MAX, async || {
             run(&cluster, &format!("incr n 5 --write all --op-id {named} --timeout 5s")).await.code == 0
         })
         .await;
@@ -634,9 +637,9 @@ async fn usage_and_connection_errors_give_advice() {
             ("tls issue --dir x --name n", "--role"),
             ("completions cmd", "[possible values: bash"),
         ] {
-            let said = run_bare(&cluster, line).await.expect(2);
-            told(&said.err, &[part]);
-            assert!(said.out.is_empty(), "{line}: {}", said.out);
+            let output = run_bare(&cluster, line).await.expect(2);
+            told(&output.err, &[part]);
+            assert!(output.out.is_empty(), "{line}: {}", output.out);
         }
         let nothing = run_bare(&cluster, "").await.expect(2);
         told(&nothing.err, &["Usage: tidewater", "Exit codes:", "status", "import"]);
@@ -660,8 +663,8 @@ async fn usage_and_connection_errors_give_advice() {
 }
 
 /// Runs a command line without the cluster's address and certificate.
-async fn run_bare(cluster: &Cluster, line: &str) -> Said {
-    said(command(line.split_whitespace()).current_dir(cluster.path())).await
+async fn run_bare(cluster: &Cluster, line: &str) -> Output {
+    output_of(command(line.split_whitespace()).current_dir(cluster.path())).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -710,7 +713,7 @@ async fn certificates_are_created_shown_and_accepted() {
 
         // The cluster accepts a certificate from its own CA and rejects one from the "shop" CA.
         let tls = cluster.local.tls_dir();
-        said(
+        output_of(
             command(["tls", "issue", "--name", "client", "--role", "client", "--dir"])
                 .arg(&tls)
                 .arg("--out")
@@ -719,7 +722,7 @@ async fn certificates_are_created_shown_and_accepted() {
         .await
         .expect(0);
         let get = async |folder: &str| {
-            said(command(["exists", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(at(folder))).await
+            output_of(command(["exists", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(at(folder))).await
         };
         get("app").await.expect(4);
         told(&get("ca").await.expect(1).err, &["is not a node of this cluster", "another cluster"]);

@@ -4,7 +4,7 @@ use std::fs;
 
 use tidewater::data::id::mix64;
 
-use crate::harness::{Cluster, PATIENCE, http_get, until};
+use crate::harness::{Cluster, WAIT_MAX, http_get, until};
 
 const KEYS: u64 = 200;
 
@@ -41,7 +41,7 @@ async fn a_corrupt_store_stays_stopped_until_its_marker_is_deleted() {
     let reply = cluster.resp(1).await.line("HLEN hash").await;
     assert!(reply.starts_with("-STOREFAILED") && reply.contains("damaged data"), "{reply}");
     let marker = store.join("DAMAGED");
-    until("the damage is recorded", PATIENCE, async || fs::metadata(&marker).is_ok_and(|file| file.len() > 0)).await;
+    until("the damage is recorded", WAIT_MAX, async || fs::metadata(&marker).is_ok_and(|file| file.len() > 0)).await;
 
     // With the table repaired, only the marker can keep the node stopped.
     cluster.kill(1).await;

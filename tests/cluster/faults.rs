@@ -5,31 +5,31 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, PATIENCE, Said, until, within};
+use crate::harness::{Cluster, Output, WAIT_MAX, until, within};
 
 const LONGEST: Duration = Duration::from_secs(90);
 
-async fn run(cluster: &Cluster, line: &str) -> Said {
+async fn run(cluster: &Cluster, line: &str) -> Output {
     cluster.run(line.split(' ')).await
 }
 
 #[track_caller]
-fn assert_prints(said: &Said, parts: &[&str]) {
+fn assert_prints(output: &Output, parts: &[&str]) {
     for part in parts {
-        assert!(said.out.contains(part), "wanted: {part}\ngot: {said:#?}");
+        assert!(output.out.contains(part), "wanted: {part}\ngot: {output:#?}");
     }
 }
 
 /// One node's faults from `faults show --output json`.
 async fn shown(cluster: &Cluster, number: usize) -> Value {
-    let said = run(cluster, "faults show --output json").await.expect(0);
-    said.json()["nodes"][number - 1]["faults"].clone()
+    let output = run(cluster, "faults show --output json").await.expect(0);
+    output.json()["nodes"][number - 1]["faults"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
     within(LONGEST, async {
-        let cluster = Cluster::start_hurtable(3).await;
+        let cluster = Cluster::start_with_faults(3).await;
         let client = cluster.client().await;
         run(&cluster, "put a before").await.expect(0);
 
@@ -61,7 +61,7 @@ async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
         for number in 1..=3 {
             assert_eq!(shown(&cluster, number).await["network"], Value::Array(Vec::new()), "n{number}");
         }
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         assert_eq!(one.line("TW.WITH READ one -- GET a").await, "after");
         assert_eq!(two.line("TW.WITH READ one -- SCARD members").await, ":1");
 
@@ -70,13 +70,13 @@ async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
         let ends = [shown(&cluster, 1).await, shown(&cluster, 2).await];
         assert_eq!(ends.map(|end| end["network"][0]["fault"].clone()), ["cut_out", "cut_in"]);
         run(&cluster, "faults delay n1 n3 5ms --jitter 2ms").await.expect(0);
-        until("the cut is over, and the delay is not", PATIENCE, async || {
+        until("the cut is over, and the delay is not", WAIT_MAX, async || {
             let faults = shown(&cluster, 1).await["network"].clone();
             faults.as_array().is_some_and(|left| left.len() == 2 && left[0]["fault"] == "delay_us")
         })
         .await;
         run(&cluster, "faults heal").await.expect(0);
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
 
         for (line, part) in [
             ("faults cut n1 n9", "the layout has no node 'n9'; it has n1, n2, n3"),
@@ -100,7 +100,7 @@ async fn time_of(resp: &mut crate::harness::Resp) -> i64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clock_pause_kill_and_wipe_faults_take_effect() {
     within(LONGEST, async {
-        let mut cluster = Cluster::start_hurtable(3).await;
+        let mut cluster = Cluster::start_with_faults(3).await;
         let client = cluster.client().await;
         for at in 0..50 {
             client.set(format!("key:{at}"), "x").await.expect("all are up");
@@ -115,7 +115,7 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
             "n1's clock is 1 h 00 m ahead of",
             "; it is using its peers' time",
         ];
-        until("n1 has noticed", PATIENCE, async || {
+        until("n1 has noticed", WAIT_MAX, async || {
             let out = run(&cluster, "status").await.expect(0).out;
             wrong.iter().all(|part| out.contains(part))
         })
@@ -136,7 +136,7 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
         };
         let began = Instant::now();
         run(&cluster, "faults pause n2 --for 2s").await.expect(0);
-        until("n2 is suspended", PATIENCE, async || is_stopped()).await;
+        until("n2 is suspended", WAIT_MAX, async || is_stopped()).await;
         assert_eq!(two.line("PING").await, "+PONG");
         assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
         assert!(!is_stopped() && cluster.pid(2) == pid, "the same process goes on by itself");
@@ -154,7 +154,7 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
         cluster.until_gone(3).await;
         cluster.restart(3).await;
         assert!(cluster.log(3).contains("the store has been wiped by an injected fault"), "{}", cluster.log(3));
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         let mut three = cluster.resp(3).await;
         for at in 0..50 {
             assert_eq!(

@@ -24,7 +24,7 @@ use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater");
 /// The timeout for operations that take well under a second on an idle machine.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Light tests share this lock and heavy tests hold it exclusively, because the machine may have only two cores.
 static TEST_LOCK: RwLock<()> = RwLock::const_new(());
@@ -41,7 +41,7 @@ enum TestLock {
 }
 
 /// Takes the shared test lock, for a light test that starts its own processes.
-pub async fn light_turn() -> RwLockReadGuard<'static, ()> {
+pub async fn shared_test_lock() -> RwLockReadGuard<'static, ()> {
     TEST_LOCK.read().await
 }
 
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Starts a cluster with fault injection enabled.
-    pub async fn start_hurtable(nodes: u16) -> Self {
+    pub async fn start_with_faults(nodes: u16) -> Self {
         let mut cluster = Self::open(nodes, 1, true, TestLock::Shared { _guard: TEST_LOCK.read().await });
         cluster.start_all().await;
         cluster
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     pub async fn start_all(&mut self) {
-        self.local.start_all(PATIENCE).await.expect("all start");
+        self.local.start_all(WAIT_MAX).await.expect("all start");
     }
 
     /// A temporary directory for the test's files, and the working directory of [`run`](Self::run).
@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     pub async fn until_gone(&mut self, number: u16) {
-        until("it is gone", PATIENCE, async || {
+        until("it is gone", WAIT_MAX, async || {
             self.local.poll();
             self.node(number).pid().is_none()
         })
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     pub async fn restart(&mut self, number: u16) {
-        self.local.start(number, PATIENCE).await.expect("it starts again");
+        self.local.start(number, WAIT_MAX).await.expect("it starts again");
     }
 
     /// Suspends a node with SIGSTOP: its sockets stay open but it does not reply.
@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster has converged: no hints are pending and no replica is missing writes.
-    pub async fn level(&self, client: &Client) {
+    pub async fn until_in_sync(&self, client: &Client) {
         let mut last = String::new();
         let began = Instant::now();
         loop {
@@ -220,7 +220,7 @@ impl Cluster {
     /// Waits until the peers that node `number` considers up and connected are exactly `wanted`.
     pub async fn until_seen_up(&self, number: u16, wanted: &[&str]) {
         let http = self.node(number).http.clone();
-        until(&format!("n{number} sees {wanted:?} up"), PATIENCE, async || {
+        until(&format!("n{number} sees {wanted:?} up"), WAIT_MAX, async || {
             let status: serde_json::Value = match http_get(&http, "/status").await {
                 Some((200, body)) => serde_json::from_str(&body).expect("JSON"),
                 _ => return false,
@@ -255,10 +255,10 @@ impl Cluster {
     }
 
     /// Runs `tidewater` with the given arguments against this cluster.
-    pub async fn run<A: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = A>) -> Said {
+    pub async fn run<A: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = A>) -> Output {
         let mut command = command(words);
         command.env("TIDEWATER_CONNECT", self.local.addresses().join(",")).env("TIDEWATER_TLS", self.local.tls_dir());
-        said(command.current_dir(self.path())).await
+        output_of(command.current_dir(self.path())).await
     }
 }
 
@@ -281,13 +281,13 @@ impl Drop for Cluster {
 
 /// The exit code, standard output and standard error of a finished command.
 #[derive(Debug)]
-pub struct Said {
+pub struct Output {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Said {
+impl Output {
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self:#?}");
@@ -313,10 +313,10 @@ pub fn command<A: AsRef<OsStr>>(words: impl IntoIterator<Item = A>) -> tokio::pr
     command
 }
 
-pub async fn said(command: &mut tokio::process::Command) -> Said {
+pub async fn output_of(command: &mut tokio::process::Command) -> Output {
     let output = within(Duration::from_secs(30), command.output()).await.expect("the program runs");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
-    Said { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
+    Output { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
 }
 
 /// A minimal Redis client.

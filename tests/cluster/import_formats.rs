@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::commands::{asked, run, told};
-use crate::harness::{Cluster, command, said, within};
+use crate::harness::{Cluster, command, output_of, within};
 
 const LONGEST: Duration = Duration::from_secs(60);
 const COUNT: &str = r#"{"key":"n","counter":1}"#;
@@ -54,7 +54,7 @@ async fn record_files_are_read_however_they_were_saved() {
 
         let mut piped = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
         let input = std::fs::File::open(cluster.path().join("array.json.gz")).expect("there");
-        said(piped.arg(cluster.local.tls_dir()).current_dir(cluster.path()).stdin(input)).await.expect(0);
+        output_of(piped.arg(cluster.local.tls_dir()).current_dir(cluster.path()).stdin(input)).await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "11");
     })
     .await;
@@ -126,7 +126,7 @@ async fn damaged_file_is_rejected_before_any_write() {
             write(&cluster, "input", content);
             let mut piped = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
             let input = std::fs::File::open(cluster.path().join("input")).expect("there");
-            said(piped.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path()).stdin(input)).await
+            output_of(piped.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path()).stdin(input)).await
         };
         let cut = feed(&counts[..counts.len() - 4], &["--journal", "pipe.journal"]).await.expect(1);
         told(&cut.err, &["standard input: the gzip data is truncated"]);

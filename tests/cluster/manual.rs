@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::commands::Dev;
-use crate::harness::{PROGRAM, free_ports, said, within};
+use crate::harness::{PROGRAM, free_ports, output_of, within};
 
 /// The commands in a page's `console` blocks, each with its expected output.
 fn examples(page: &str) -> Vec<(&str, String)> {
@@ -49,7 +49,7 @@ async fn follow(page: &str) {
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", &script]).current_dir(folder.path()).kill_on_drop(true).env_clear();
         shell.env("PATH", &path).env("TIDEWATER_CONNECT", seeds.join(",")).env("TIDEWATER_TIMEOUT", "10s");
-        let output = said(&mut shell).await.out;
+        let output = output_of(&mut shell).await.out;
         assert!(is_match(&expected, &output), "$ {command}\nexpected:\n{expected}\ngot:\n{output}");
     }
     assert_eq!(dev.stop().await, Some(0));

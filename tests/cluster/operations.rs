@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Child;
 use tokio_rustls::client::TlsStream;
 
-use crate::harness::{Cluster, PATIENCE, Said, command, http_get, said, until, within};
+use crate::harness::{Cluster, Output, WAIT_MAX, command, http_get, output_of, until, within};
 
 const LONGEST: Duration = Duration::from_secs(90);
 
@@ -43,7 +43,7 @@ impl Supervised {
     async fn notified(&self, prefix: &str) -> String {
         let mut buffer = [0; 4096];
         loop {
-            let received = tokio::time::timeout(PATIENCE, self.notifications.recv(&mut buffer)).await;
+            let received = tokio::time::timeout(WAIT_MAX, self.notifications.recv(&mut buffer)).await;
             let length = received.unwrap_or_else(|_| panic!("no {prefix}:\n{}", self.log())).unwrap();
             if buffer[..length].starts_with(prefix.as_bytes()) {
                 return String::from_utf8_lossy(&buffer[..length]).into_owned();
@@ -89,12 +89,12 @@ async fn accepts(cluster: &Cluster, dir: &Path) -> (bool, bool) {
     (Client::connect(options).await.is_ok(), resp_tls(&cluster.node(1).resp, dir).await.is_ok())
 }
 
-async fn run(cluster: &Cluster, line: &str) -> Said {
+async fn run(cluster: &Cluster, line: &str) -> Output {
     cluster.run(line.split(' ')).await
 }
 
-async fn probe(cluster: &Cluster, number: u16) -> Said {
-    said(command(["node", "--probe", "--config"]).arg(&cluster.node(number).config)).await
+async fn probe(cluster: &Cluster, number: u16) -> Output {
+    output_of(command(["node", "--probe", "--config"]).arg(&cluster.node(number).config)).await
 }
 
 async fn status_code(cluster: &Cluster, number: u16, path: &str) -> u16 {
@@ -127,7 +127,7 @@ async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_
             install(files);
             let status = node.notified("STATUS=").await;
             assert!(status.contains("reload failed") && status.contains(reason), "{status}");
-            until("the reason is logged", PATIENCE, async || node.log().contains(reason)).await;
+            until("the reason is logged", WAIT_MAX, async || node.log().contains(reason)).await;
             assert_eq!(accepts(&cluster, &old).await, (true, true), "after: {reason}");
         }
 
@@ -137,7 +137,7 @@ async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_
         assert_eq!(accepts(&cluster, &old).await, (false, false));
         assert!((39..=40).contains(&cluster.metric(1, "certificate_days_left").await));
         ping(&mut old_resp).await;
-        old_client.within(PATIENCE).set("key", "value").await.expect("an open link survives the reload");
+        old_client.within(WAIT_MAX).set("key", "value").await.expect("an open link survives the reload");
 
         node.signal(libc::SIGTERM);
         node.notified("STOPPING=1").await;
@@ -164,16 +164,16 @@ async fn an_idle_node_feeds_the_watchdog_and_still_stops_cleanly() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_node_is_ready_but_not_at_quorum() {
     within(LONGEST, async {
-        let cluster = Cluster::start_hurtable(3).await;
+        let cluster = Cluster::start_with_faults(3).await;
         let quorum = async |number| status_code(&cluster, number, "/ready?level=quorum").await;
-        until("n1 reaches a quorum", PATIENCE, async || quorum(1).await == 200).await;
+        until("n1 reaches a quorum", WAIT_MAX, async || quorum(1).await == 200).await;
         run(&cluster, "faults cut n1 n2,n3 --for 80s").await.expect(0);
-        until("only n1 lacks a quorum", PATIENCE, async || (quorum(1).await, quorum(2).await) == (503, 200)).await;
+        until("only n1 lacks a quorum", WAIT_MAX, async || (quorum(1).await, quorum(2).await) == (503, 200)).await;
         for path in ["/live", "/health", "/ready", "/ready?level=one"] {
             assert_eq!(status_code(&cluster, 1, path).await, 200, "{path}");
         }
         run(&cluster, "faults heal").await.expect(0);
-        until("n1 reaches a quorum again", PATIENCE, async || quorum(1).await == 200).await;
+        until("n1 reaches a quorum again", WAIT_MAX, async || quorum(1).await == 200).await;
     })
     .await;
 }
@@ -186,7 +186,7 @@ async fn the_retry_prefixes_setting_reaches_the_resp_listener() {
             let cluster = Cluster::make(3).await;
             let _node = Supervised::start(&cluster, &[("TIDEWATER_RESP__RETRY_PREFIXES", setting)]).await;
             let mut resp = cluster.resp(1).await;
-            until(expected, PATIENCE, async || resp.line("SET key value").await.starts_with(expected)).await;
+            until(expected, WAIT_MAX, async || resp.line("SET key value").await.starts_with(expected)).await;
         }
     })
     .await;
@@ -201,7 +201,7 @@ async fn the_probe_fails_for_a_process_that_exists_but_does_not_respond() {
         let failed = probe(&cluster, 1).await.expect(1);
         assert!(failed.err.contains("not ready: no response from"), "{}", failed.err);
         cluster.resume(1);
-        until("the probe passes again", PATIENCE, async || probe(&cluster, 1).await.code == 0).await;
+        until("the probe passes again", WAIT_MAX, async || probe(&cluster, 1).await.code == 0).await;
     })
     .await;
 }
@@ -274,7 +274,7 @@ async fn an_old_copy_of_a_data_directory_catches_up_and_rolls_nothing_back() {
         cluster.restart(3).await;
         write_through_n3(&cluster, &["INCR count"]).await;
 
-        cluster.level(&cluster.client().await).await;
+        cluster.until_in_sync(&cluster.client().await).await;
         for number in 1..=3 {
             let mut resp = cluster.resp(number).await;
             for (key, expected) in [("changed", "new"), ("deleted", "(nil)"), ("count", "3")] {

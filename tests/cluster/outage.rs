@@ -159,7 +159,7 @@ async fn each_node_in_turn_is_killed_and_no_client_sees_an_error() {
         assert!(ledger.retried.load(Ordering::Relaxed) > 0, "the kills caused retries");
 
         let client = cluster.client().await;
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         let wrong = ledger.audit(&client).await;
         assert!(wrong.is_empty(), "{} of {}: {:#?}", wrong.len(), acknowledged(), &wrong[..wrong.len().min(8)]);
     })
@@ -222,7 +222,7 @@ async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
         alone(&cluster, &client, "killed").await;
         cluster.restart(2).await;
         cluster.restart(3).await;
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
 
         cluster.pause(2);
         cluster.pause(3);
@@ -235,7 +235,7 @@ async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
         alone(&cluster, &client, "paused").await;
         cluster.resume(2);
         cluster.resume(3);
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
 
         let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
         for round in ["killed", "paused"] {
@@ -346,7 +346,7 @@ async fn only_a_clean_shutdown_keeps_the_incarnation() {
         let client = cluster.client().await;
         assert_ne!(client.status(member.id).await.expect("it answers").incarnation, incarnation);
         // A normal start must not log a warning.
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         assert!(!cluster.log(1).contains("is not a member"), "{}", cluster.log(1));
     })
     .await;
@@ -373,7 +373,7 @@ async fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
                 assert_eq!(resp.reply().await, "+OK");
             }
         }
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         // Wait for the logs to be trimmed; otherwise the wiped node would catch up from them instead of by full sync.
         let nodes: Vec<_> = client.layout().0.members.iter().map(|member| member.id).collect();
         until("no log is left", Duration::from_secs(60), async || {
@@ -414,7 +414,7 @@ async fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
         assert!(done < 1024, "it was killed on the way, with {done} of 1024 partitions");
 
         cluster.restart(3).await;
-        cluster.level(&client).await;
+        cluster.until_in_sync(&client).await;
         let more = client.status(nodes[2]).await.expect("it is up").sync.done;
         // Interrupted partition syncs are repeated; completed ones are not.
         assert!(more <= 1024 - done + 64, "{more} of 1024 partitions were taken after {done} had been");

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use tidewater::Client;
 
-use crate::harness::{Cluster, PATIENCE, Resp, until};
+use crate::harness::{Cluster, Resp, WAIT_MAX, until};
 
 /// Connects with a long request timeout, so that a slow machine cannot cause errors.
 async fn patient(cluster: &Cluster, number: u16) -> Resp {
@@ -59,10 +59,10 @@ async fn large_reads_stop_when_their_client_disconnects_and_complete_when_it_sta
     let bytes_before = total(&cluster, "foreground_sent_bytes_total").await;
     let mut leaver = patient(&cluster, entry).await;
     leaver.send("GET large\r\n".repeat(128).as_bytes()).await;
-    until("the first read starts", PATIENCE, async || cluster.metric(entry, "reads_total").await > reads_before).await;
+    until("the first read starts", WAIT_MAX, async || cluster.metric(entry, "reads_total").await > reads_before).await;
     drop(leaver);
     assert_eq!(other.line("GET small").await, "value");
-    until("the reads end", PATIENCE, async || cluster.metric(entry, "requests_under_way").await == 0).await;
+    until("the reads end", WAIT_MAX, async || cluster.metric(entry, "requests_under_way").await == 0).await;
     let reads = cluster.metric(entry, "reads_total").await - reads_before;
     let copies = (total(&cluster, "foreground_sent_bytes_total").await - bytes_before) / VALUE_BYTES as u64;
     assert!(reads <= 24 && copies <= 24, "{reads} of 128 reads ran and {copies} copies of the value were sent");

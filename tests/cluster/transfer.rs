@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::commands::{asked, interrupt, run, told};
-use crate::harness::{Cluster, PATIENCE, command, said, until, within};
+use crate::harness::{Cluster, WAIT_MAX, command, output_of, until, within};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
@@ -159,10 +159,10 @@ async fn import_reports_failed_items_and_continues() {
         std::fs::write(cluster.path().join("small.bin"), "x").expect("written");
         run(&cluster, "put n 1").await.expect(0);
         for round in 0..2 {
-            let said =
+            let output =
                 run(&cluster, "import mixed.ndjson large.bin small.bin --concurrency 1 --retries 1").await.expect(1);
             told(
-                &said.err,
+                &output.err,
                 &[
                     "mixed.ndjson:2: \"strin\" is not a known field: use key, string, counter",
                     "mixed.ndjson:3: invalid JSON",
@@ -172,25 +172,25 @@ async fn import_reports_failed_items_and_continues() {
             );
             let acknowledged = if round == 0 { "import: 3 items acknowledged" } else { "import: 0 items acknowledged" };
             told(
-                &said.out,
+                &output.out,
                 &[acknowledged, "1 too large", "3 failed", "not all items were acknowledged; repeat the command"],
             );
             assert_eq!(asked(&cluster, "get n").await.1, "8", "round {round}");
         }
         assert_eq!(asked(&cluster, "get small.bin").await.1, "x");
-        let said =
+        let output =
             run(&cluster, "import mixed.ndjson large.bin small.bin --output json --quiet").await.expect(1).json();
         assert_eq!(
-            (&said["complete"], &said["acknowledged_before"], &said["failed"]),
+            (&output["complete"], &output["acknowledged_before"], &output["failed"]),
             (&json!(false), &json!(3), &json!(3))
         );
-        assert!(said["journal"].as_str().is_some_and(|path| cluster.path().join(path).exists()), "{said}");
+        assert!(output["journal"].as_str().is_some_and(|path| cluster.path().join(path).exists()), "{output}");
 
         // The exit code is 1 even if standard output is closed.
         let mut unheard = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
         drop(unheard.stdout.take());
         unheard.stdin.take().expect("piped").write_all(b"rubbish\n").await.expect("taken");
-        assert_eq!(within(PATIENCE, unheard.wait()).await.expect("it ends").code(), Some(1));
+        assert_eq!(within(WAIT_MAX, unheard.wait()).await.expect("it ends").code(), Some(1));
     })
     .await;
 }
@@ -213,13 +213,13 @@ async fn killed_import_resumes_without_double_counting() {
         };
         // The first run is killed with SIGKILL and the second is stopped with SIGINT.
         let mut child = import(&["--concurrency", "16"]).spawn().expect("it runs");
-        until("some of it is in", PATIENCE, async || done() > 100).await;
+        until("some of it is in", WAIT_MAX, async || done() > 100).await;
         child.kill().await.expect("ours");
         let killed_at = done();
         assert!(killed_at < ITEMS, "killed too late to prove anything");
 
         let child = import(&["--concurrency", "16"]).spawn().expect("it runs");
-        until("more of it is in", PATIENCE, async || done() > killed_at + 100).await;
+        until("more of it is in", WAIT_MAX, async || done() > killed_at + 100).await;
         interrupt(child.id().expect("it runs"));
         let stopped = child.wait_with_output().await.expect("it ends");
         assert_eq!(stopped.status.code(), Some(1));
@@ -229,11 +229,12 @@ async fn killed_import_resumes_without_double_counting() {
             &["not all items were acknowledged; repeat the command to resume"],
         );
 
-        let said = said(&mut import(&["--output", "json"])).await.expect(0).json();
-        let (now, before) = (said["acknowledged"].as_u64().expect("a number"), said["acknowledged_before"].as_u64());
+        let output = output_of(&mut import(&["--output", "json"])).await.expect(0).json();
+        let (now, before) =
+            (output["acknowledged"].as_u64().expect("a number"), output["acknowledged_before"].as_u64());
         assert_eq!(now + before.expect("a number"), ITEMS as u64);
-        assert!(now < ITEMS as u64 - 200, "the import resumed instead of restarting: {said}");
-        let again = self::said(&mut import(&[])).await.expect(0);
+        assert!(now < ITEMS as u64 - 200, "the import resumed instead of restarting: {output}");
+        let again = self::output_of(&mut import(&[])).await.expect(0);
         told(&again.out, &["0 items acknowledged", "6,000 acknowledged before", "would count twice"]);
         let all = run(&cluster, "export --quiet").await.expect(0);
         assert_eq!(all.out.lines().count(), 100);
@@ -289,8 +290,8 @@ async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
         for (base, code, sum) in [("10", 0, "15"), ("20", 1, "20")] {
             let text = format!("{{\"key\":\"sum\",\"string\":\"{base}\"}}\n{{\"key\":\"sum\",\"counter\":5}}\n");
             std::fs::write(cluster.path().join("sum.ndjson"), text).expect("written");
-            let said = run(&cluster, "import sum.ndjson").await.expect(code);
-            assert_eq!(said.err.contains("sum.ndjson:2: skipped because"), code == 1, "{said:?}");
+            let output = run(&cluster, "import sum.ndjson").await.expect(code);
+            assert_eq!(output.err.contains("sum.ndjson:2: skipped because"), code == 1, "{output:?}");
             assert_eq!(asked(&cluster, "get sum").await.1, sum);
         }
     })
@@ -302,20 +303,20 @@ async fn interrupted_import_waits_for_requests_in_flight() {
     within(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let mut child = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
-        until("it has found the node", PATIENCE, async || !journals(cluster.path()).is_empty()).await;
+        until("it has found the node", WAIT_MAX, async || !journals(cluster.path()).is_empty()).await;
         cluster.pause(1);
         let mut input = child.stdin.take().expect("piped");
         input.write_all(b"{\"key\":\"n\",\"counter\":1}\n").await.expect("taken");
         drop(input);
         let journal = journals(cluster.path()).remove(0);
         let is_sent = async || std::fs::read_to_string(&journal).expect("there").contains("\nname ");
-        until("the request is in flight", PATIENCE, is_sent).await;
+        until("the request is in flight", WAIT_MAX, is_sent).await;
         // Let the import reach the end of its input, and then handle the signal before the node replies.
         tokio::time::sleep(Duration::from_millis(200)).await;
         interrupt(child.id().expect("it runs"));
         tokio::time::sleep(Duration::from_millis(200)).await;
         cluster.resume(1);
-        let stopped = within(PATIENCE, child.wait_with_output()).await.expect("it ends");
+        let stopped = within(WAIT_MAX, child.wait_with_output()).await.expect("it ends");
         told(&String::from_utf8_lossy(&stopped.stderr), &["import: stopping"]);
         told(&String::from_utf8_lossy(&stopped.stdout), &["1 item acknowledged"]);
         assert!(stopped.status.success(), "all was acknowledged: {stopped:?}");
@@ -379,19 +380,19 @@ async fn failed_record_blocks_later_records_of_its_key() {
             [r#"{"key":"k","set":["first"]}"#, r#"{"key":"k","string":"last"}"#, r#"{"key":"other","string":"x"}"#];
         std::fs::write(cluster.path().join("all.ndjson"), lines.join("\n")).expect("written");
         run(&cluster, "put k 1").await.expect(0);
-        let said = run(&cluster, "import all.ndjson").await.expect(1);
+        let output = run(&cluster, "import all.ndjson").await.expect(1);
         told(
-            &said.err,
+            &output.err,
             &[
                 "all.ndjson:1: Operation against",
                 "all.ndjson:2: not written, because an earlier item with the same key",
             ],
         );
-        told(&said.out, &["1 item acknowledged", "1 failed", "1 blocked by a failed item"]);
+        told(&output.out, &["1 item acknowledged", "1 failed", "1 blocked by a failed item"]);
         assert_eq!(asked(&cluster, "get k").await.1, "1");
         run(&cluster, "del k").await.expect(0);
-        let said = run(&cluster, "import all.ndjson").await.expect(0);
-        told(&said.out, &["2 items acknowledged", "1 acknowledged before"]);
+        let output = run(&cluster, "import all.ndjson").await.expect(0);
+        told(&output.out, &["2 items acknowledged", "1 acknowledged before"]);
         assert_eq!(asked(&cluster, "get k").await.1, "last");
     })
     .await;
@@ -405,7 +406,7 @@ async fn unfinished_pipe_import_requires_journal_or_afresh() {
         let feed = async |text: &str, more: &[&str]| {
             let path = cluster.path().join("input");
             std::fs::write(&path, text).expect("written");
-            said(import_input(&cluster, more).stdin(std::fs::File::open(&path).expect("there"))).await
+            output_of(import_input(&cluster, more).stdin(std::fs::File::open(&path).expect("there"))).await
         };
         let unfinished = feed(&format!("{count}rubbish\n"), &[]).await.expect(1);
         told(&unfinished.out, &["1 item acknowledged", "repeat the command with --journal .tidewater-import-"]);
@@ -420,9 +421,9 @@ async fn unfinished_pipe_import_requires_journal_or_afresh() {
         let mut idle = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
         let mut input = idle.stdin.take().expect("piped");
         input.write_all(count.as_bytes()).await.expect("taken");
-        until("it is in", PATIENCE, async || asked(&cluster, "get n").await.1 == "2").await;
+        until("it is in", WAIT_MAX, async || asked(&cluster, "get n").await.1 == "2").await;
         interrupt(idle.id().expect("it runs"));
-        assert_eq!(within(PATIENCE, idle.wait()).await.expect("it ends").code(), Some(1));
+        assert_eq!(within(WAIT_MAX, idle.wait()).await.expect("it ends").code(), Some(1));
         drop(input);
         feed(count, &["--afresh"]).await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "3");
@@ -441,8 +442,8 @@ async fn export_reports_unreadable_keys_and_continues() {
             let _ = client.put_sibling("large", vec![value; 5 << 20], None).await;
         }
         client.close();
-        let said = run(&cluster, "export --out all.ndjson").await.expect(1);
-        told(&said.err, &["export: large: ", "export: 1 key, ", "1 key could not be read; the others are in "]);
+        let output = run(&cluster, "export --out all.ndjson").await.expect(1);
+        told(&output.err, &["export: large: ", "export: 1 key, ", "1 key could not be read; the others are in "]);
         assert!(!cluster.path().join("all.ndjson").exists(), "an incomplete export must not create the output file");
         let part = std::fs::read_to_string(cluster.path().join("all.ndjson.part")).expect("the partial file is kept");
         assert_eq!(part, "{\"key\":\"good\",\"string\":\"x\"}\n");

@@ -6,7 +6,7 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, OpId};
 use tidewater::data::object::Object;
 use tidewater::data::path::Path;
-use tidewater::data::row::{Life, Put, Row};
+use tidewater::data::row::{Generation, Put, Row};
 
 const A: Incarnation = Incarnation(1);
 const B: Incarnation = Incarnation(2);
@@ -30,11 +30,11 @@ impl Rows {
 
     fn tally(&mut self, dot: (Incarnation, u64), total: i64) {
         let put = Put::Tally { run: 0, total: Decimal::from_integer(total), added: None };
-        self.put(dot, Path::tally(None, Life(0), dot.0), put);
+        self.put(dot, Path::tally(None, Generation(0), dot.0), put);
     }
 
     fn reset(&mut self, dot: (Incarnation, u64), (of, upto): (Incarnation, u64), total: i64) {
-        self.put(dot, Path::tally(None, Life(0), of), Put::Floor { upto, total: Decimal::from_integer(total) });
+        self.put(dot, Path::tally(None, Generation(0), of), Put::Floor { upto, total: Decimal::from_integer(total) });
     }
 
     fn value(&self) -> Option<i64> {
@@ -67,7 +67,7 @@ fn a_concurrent_increment_survives_a_delete_and_a_retry_counts_once() {
     exchange(&mut n1, &mut n2);
     assert_eq!((n1.value(), n2.value()), (Some(3), Some(3)));
 
-    let (retry, amount) = (Path::retry(None, Life(0), OpId([7; 16])), Decimal::from_integer(4));
+    let (retry, amount) = (Path::retry(None, Generation(0), OpId([7; 16])), Decimal::from_integer(4));
     n1.tally((A, 3), 12);
     n2.put((B, 4), retry.clone(), Put::Retried { amount });
     assert_eq!((n1.value(), n2.value()), (Some(7), Some(7)));

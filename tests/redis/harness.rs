@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tidewater::cli::local::{LocalCluster, Wish};
-use tidewater::cli::process::Signal;
+use tidewater::devcluster::process::Signal;
+use tidewater::devcluster::{ClusterSpec, LocalCluster};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::runtime::{Builder, Runtime};
@@ -58,13 +58,13 @@ impl Cluster {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let folder = tempfile::tempdir().expect("a folder");
         let first = free_ports();
-        let wish = Wish {
+        let wish = ClusterSpec {
             nodes: Some(NODES),
             resp_port: Some(first),
             quic_port: Some(first),
             http_port: Some(first + NODES),
             allow_faults,
-            ..Wish::default()
+            ..ClusterSpec::default()
         };
         let program = PathBuf::from(env!("CARGO_BIN_EXE_tidewater"));
         let local = LocalCluster::open(&folder.path().join("data"), &wish, program).expect("made");

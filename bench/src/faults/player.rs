@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidewater::Client;
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -53,9 +53,9 @@ impl StatusSample {
 /// Polls the nodes' status and publishes each result until all receivers are dropped.
 pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<StatusSample>>) {
     while !publish.is_closed() {
-        let census = Census::take(&client, POLL_TIMEOUT).await;
+        let census = ClusterStatus::take(&client, POLL_TIMEOUT).await;
         let hints = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).map(|status| status.hints).sum();
-        let look = StatusSample { at_us: world.now_us(), level: census.is_level(), behind: census.behind(), hints };
+        let look = StatusSample { at_us: world.now_us(), level: census.is_in_sync(), behind: census.behind(), hints };
         publish.send_replace(Some(look));
         sleep(POLL_INTERVAL).await;
         while world.now_us() < look.at_us + poll_interval(&world).as_micros() as u64 {

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -74,7 +74,7 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     cluster.until_level().await?;
     println!("  converged after {:.1} s", began.elapsed().as_secs_f64());
     let tombstones = async |cluster: &Cluster| -> Outcome<u64> {
-        let census = Census::take(&cluster.client, Duration::from_secs(1)).await;
+        let census = ClusterStatus::take(&cluster.client, Duration::from_secs(1)).await;
         let counts: Result<Vec<_>, _> =
             census.nodes.iter().map(|(_, status)| status.as_ref().map(|counts| counts.garbage)).collect();
         Ok(counts.map_err(|error| error.clone())?.iter().sum())

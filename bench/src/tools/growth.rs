@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use futures_util::future::try_join_all;
 use redis_protocol::resp2::types::RangeFrame;
-use tidewater::cli::status::Census;
+use tidewater::admin::ClusterStatus;
 use tidewater::data::id::hash64;
 use tidewater::data::path::PLACES;
 use tidewater::wire::status::NodeStatus;
@@ -224,7 +224,7 @@ async fn sent_bytes(cluster: &Cluster) -> Outcome<u64> {
 
 /// Sums a status value over all nodes. Fails if any node does not reply.
 async fn total(cluster: &Cluster, of: impl Fn(&NodeStatus) -> u64) -> Outcome<u64> {
-    let census = Census::take(&cluster.client, TIMEOUT).await;
+    let census = ClusterStatus::take(&cluster.client, TIMEOUT).await;
     census.nodes.into_iter().map(|(_, status)| Ok(of(&status?))).sum()
 }
 

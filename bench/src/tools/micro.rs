@@ -14,11 +14,11 @@ use tidewater::data::context::Context;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId, hash64, mix64};
 use tidewater::data::op::{Condition, Key, Op, Request, SetExpiry};
-use tidewater::data::row::{Life, Register, Row, merge};
+use tidewater::data::row::{Generation, Register, Row, merge};
+use tidewater::node::io::{Input, Outbox, ShardOptions};
 use tidewater::node::membership::{Membership, SwimOptions};
 use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
-use tidewater::node::turn::{Input, Outbox, ShardOptions};
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
 use tidewater::ring::table::Table;
@@ -168,7 +168,7 @@ fn register(counter: u64) -> Row {
     Row::Register(Register {
         dot,
         stamp: Stamp { hlc: Hlc(counter), incarnation: dot.incarnation },
-        life: Life(0),
+        life: Generation(0),
         deadline_ms: None,
         payload: Some(Bytes::from(vec![b'v'; 100])),
         removes: Vec::new(),

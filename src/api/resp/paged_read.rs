@@ -10,7 +10,7 @@ use crate::api::backend::{Backend, Through};
 use crate::api::resp::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
-use crate::host::large;
+use crate::host::paged_delete;
 use crate::wire::message::PAGE_PLACES;
 
 /// Results up to this many entries are sorted by name; larger ones stay in hash order. Either order is the same on all
@@ -30,7 +30,7 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
         return match response.result {
             Err(RequestError::CollectionTooLarge { .. }) => {
                 let through = Through { door: backend, hung_up: &budget.hung_up };
-                Box::pin(large::delete(&through, request, u64::MAX)).await
+                Box::pin(paged_delete::delete(&through, request, u64::MAX)).await
             }
             _ => response,
         };

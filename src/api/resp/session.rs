@@ -18,14 +18,14 @@ use crate::api::resp::parser;
 use crate::api::resp::{RespOptions, ServerSettings};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, Whereabouts};
+use crate::data::op::{Key, KeyLocation};
 use crate::ring::layout::Layout;
 
 /// The synchronous part of [`Backend`], as an object-safe trait so that command handlers need not be generic.
 pub trait NodeInfo {
     fn wall_ms(&self) -> u64;
     fn random_u64(&self) -> u64;
-    fn whereabouts(&self, key: &Key) -> Whereabouts;
+    fn whereabouts(&self, key: &Key) -> KeyLocation;
     fn layout(&self) -> (Arc<Layout>, Vec<bool>);
     fn owners(&self, partition: Partition) -> Vec<usize>;
     fn me(&self) -> NodeId;
@@ -45,7 +45,7 @@ impl<B: Backend> NodeInfo for B {
         Backend::random_u64(self)
     }
 
-    fn whereabouts(&self, key: &Key) -> Whereabouts {
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
         Backend::whereabouts(self, key)
     }
 
@@ -131,6 +131,7 @@ impl Client {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `update_texts`")]
     pub fn tell(&self, change: impl FnOnce(&mut ClientTexts)) {
         self.update_texts(change);
     }
@@ -247,6 +248,7 @@ impl WriteAcks {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `report`")]
     pub fn tell(&mut self) -> Option<usize> {
         self.report()
     }

@@ -23,9 +23,9 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, Kind, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest, Whereabouts};
-use crate::host::attention::Absence;
+use crate::data::op::{Key, KeyLocation, Kind, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::reply::{self, HungUp};
+use crate::host::stall_detector::Absence;
 use crate::ring::layout::{Layout, Member};
 use crate::wire::status::NodeStatus;
 
@@ -239,7 +239,7 @@ impl Backend for Node {
         Ok(ScanPage { keys, next: None })
     }
 
-    fn whereabouts(&self, _: &Key) -> Whereabouts {
+    fn whereabouts(&self, _: &Key) -> KeyLocation {
         unreachable!("no test locates a key")
     }
 

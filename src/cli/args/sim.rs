@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{Output, duration};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::sim::plan::Aim;
 
 /// `tidewater sim`
@@ -49,7 +49,7 @@ pub struct SimArgs {
     pub aim: Aim,
     /// Inject a known bug into the nodes to check that the simulator detects it; an unknown name lists all bugs
     #[arg(long, value_name = "BUG", value_parser = planted)]
-    pub plant: Option<Planted>,
+    pub plant: Option<InjectedBug>,
     /// How long faults are injected before they are healed, in simulated time, up to 10m
     #[arg(long, value_name = "TIME", default_value = "8s", value_parser = hurt)]
     pub hurt: Duration,
@@ -63,9 +63,9 @@ impl SimArgs {
     pub const HURT: Duration = Duration::from_secs(8);
 }
 
-fn planted(name: &str) -> Result<Planted, String> {
-    let names: Vec<&str> = Planted::ALL.into_iter().map(Planted::name).collect();
-    let found = Planted::ALL.into_iter().find(|planted| planted.name() == name);
+fn planted(name: &str) -> Result<InjectedBug, String> {
+    let names: Vec<&str> = InjectedBug::ALL.into_iter().map(InjectedBug::name).collect();
+    let found = InjectedBug::ALL.into_iter().find(|planted| planted.name() == name);
     found.ok_or_else(|| format!("unknown bug; use one of: {}", names.join(", ")))
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cli::process::ReadyFile;
 use crate::cli::{CliError, print};
+use crate::devcluster::process::ReadyFile;
 use crate::host::options::NodeConfig;
 
 /// Time limit for the whole request. It is below the image's `HEALTHCHECK --timeout`, so that the reason is printed.

@@ -15,8 +15,8 @@ use crate::host::clock;
 use crate::host::inbox::LaneInput;
 use crate::host::reply::{ReplyTo, reply_bytes};
 use crate::host::request_metrics::RequestMetrics;
+use crate::node::io::{Input, Outbox};
 use crate::node::replica::Turn;
-use crate::node::turn::{Input, Outbox};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 

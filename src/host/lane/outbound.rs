@@ -13,7 +13,7 @@ use crate::data::row::{Register, Row};
 use crate::host::admission::LARGE_BYTES;
 use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::host::{clock, peers};
-use crate::node::turn::{Input, Outbox, Traffic};
+use crate::node::io::{Input, Outbox, Traffic};
 use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::message::{Body, PeerMessage, Refusal, Rows, row_bytes};

@@ -233,7 +233,7 @@ async fn a_peer_that_dies_and_comes_back_is_linked_again() {
         let (a_id, b_id) = (a.member.id, b.member.id);
         a.sees(Seen::Up(b_id)).await;
         // Stop without closing the link, as SIGKILL would.
-        control.set_everybody(Rule { cut_in: true, cut_out: true, ..Rule::default() });
+        control.set_default_rule(Rule { cut_in: true, cut_out: true, ..Rule::default() });
         process.shutdown_background();
         drop(b);
         let mut b = start(second_identity, bind_again(addr).await, quiet);
@@ -309,7 +309,7 @@ async fn a_peer_that_stops_reading_opens_its_circuit() {
     introduce(&[&a, &b]);
     let b_id = b.member.id;
     a.sees(Seen::Up(b_id)).await;
-    control.set_everybody(Rule { cut_in: true, cut_out: true, ..Rule::default() });
+    control.set_default_rule(Rule { cut_in: true, cut_out: true, ..Rule::default() });
     let frame = Bytes::from(vec![1; 8 << 10]);
     let mut seen = Vec::new();
     timeout(Duration::from_secs(7), async {

@@ -8,7 +8,7 @@ use super::{Coordinator, CoordinatorContext, Origin, expiry};
 use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Op, Request, RequestError};
-use crate::node::turn::ShardOptions;
+use crate::node::io::ShardOptions;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 

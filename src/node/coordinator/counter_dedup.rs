@@ -18,7 +18,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::path::Path;
 use crate::data::row::Row;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::RECENT_US;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
@@ -49,7 +49,7 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let partition = running.partition;
         let doubts: BTreeMap<OpId, Path> = object.counted_beside().into_iter().collect();
-        if doubts.is_empty() || cx.options.planted == Planted::TalliesNotAsked {
+        if doubts.is_empty() || cx.options.planted == InjectedBug::TalliesNotAsked {
             return self.answer(cx, running, object, owner);
         }
         let merges = held.len() + hinted.len() > 1;

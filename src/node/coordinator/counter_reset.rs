@@ -83,13 +83,13 @@ mod tests {
     use super::*;
     use crate::data::decimal::Decimal;
     use crate::data::id::Dot;
-    use crate::data::row::Life;
+    use crate::data::row::Generation;
 
     /// A running total of incarnation `by` up to dot `upto`; `later` is true if it is newer than the value.
     fn count(by: u64, upto: u64, later: bool) -> Count {
         let incarnation = Incarnation(by);
         let put = Put::Floor { upto, total: Decimal::from_integer(1) };
-        let path = Path::tally(None, Life(0), incarnation);
+        let path = Path::tally(None, Generation(0), incarnation);
         let floor = Effect { path, removes: Vec::new(), put: Some(put) };
         Count { dot: Dot { incarnation, counter: upto }, later, floor }
     }

@@ -40,7 +40,7 @@ impl Coordinator {
         // Apply the check that every owner applies: a write into an expired generation would never be visible.
         let late = match &hinted {
             _ if !owner => false,
-            Some(delta) => cx.replica.strays(cx.turn, cx.now, delta)?.is_some_and(|strays| strays.ended),
+            Some(delta) => cx.replica.check_placement(cx.turn, cx.now, delta)?.is_some_and(|strays| strays.ended),
             None => cx.replica.came_too_late(cx.turn, cx.now, &known)?,
         };
         // This node reported the write as misplaced, and has not seen its coordinator relocate it.
@@ -60,7 +60,7 @@ impl Coordinator {
             // Only a fallback node has the write so far.
             Some(delta) => {
                 if takes {
-                    cx.replica.take(cx.turn, cx.now, &delta, false)?;
+                    cx.replica.apply_delta(cx.turn, cx.now, &delta, false)?;
                 } else if !owner {
                     let away = cx.view.owners(running.partition);
                     if !cx.hints.keep(cx.turn, running.partition, away, &delta, cx.options.hint_bytes_max)? {
@@ -74,11 +74,15 @@ impl Coordinator {
             None if known.is_empty() => {
                 let note = match surplus {
                     surplus if surplus.is_empty() => None,
-                    effects => {
-                        Some(cx.replica.draw(cx.turn, cx.now, &running.request.key, None, false, Hlc(0), |mint| {
-                            vec![Mutation { dot: mint.dot(), effects }]
-                        })?)
-                    }
+                    effects => Some(cx.replica.build_delta(
+                        cx.turn,
+                        cx.now,
+                        &running.request.key,
+                        None,
+                        false,
+                        Hlc(0),
+                        |mint| vec![Mutation { dot: mint.dot(), effects }],
+                    )?),
                 };
                 let Some(payload) = self.existing(cx, &running, object, owner, note)? else {
                     let error = RequestError::Overloaded("no room for another hint".into());
@@ -88,7 +92,7 @@ impl Coordinator {
             }
             None => {
                 if takes {
-                    cx.replica.take_log_rows(cx.turn, cx.now, running.partition, known.clone())?;
+                    cx.replica.apply_log_page(cx.turn, cx.now, running.partition, known.clone())?;
                 }
                 Payload::ExistingState(ExistingState { entries: known, ..ExistingState::default() })
             }

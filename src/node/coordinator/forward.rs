@@ -9,7 +9,7 @@ use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::{Op, Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
@@ -163,7 +163,7 @@ fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) 
     Ok(relocate::may_be_misplaced(op)
         && !matches!(op, Op::Set { .. })
         && consistency.write != Level::LocalQuorum
-        && cx.options.planted != Planted::GenerationsUnordered
+        && cx.options.planted != InjectedBug::GenerationsUnordered
         && cx.replica.state(cx.turn, running.partition)?.ends
         && cx.replica.mask(cx.turn, key)?.has_any(&[Component::Deadline]))
 }

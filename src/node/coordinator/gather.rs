@@ -15,7 +15,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
 use crate::data::row::Row;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
@@ -52,10 +52,10 @@ impl Coordinator {
         };
         let best_effort = !needs_rows && (!meets || running.probe.for_anchor && !find_prior_attempt);
         running.timestamping.retry_read_is_quorum =
-            find_prior_attempt && meets && meets_quorums && cx.options.planted != Planted::StampedAgainLate;
+            find_prior_attempt && meets && meets_quorums && cx.options.planted != InjectedBug::StampedAgainLate;
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if owner {
-            let novice = cx.replica.is_novice(cx.turn, partition)?;
+            let novice = cx.replica.is_bootstrapping(cx.turn, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
@@ -102,8 +102,8 @@ impl Coordinator {
         let mut reads = Box::new(ReadPhase {
             quorum,
             write_quorum,
-            strict: strict && cx.options.planted != Planted::BootstrappingOwnersCount,
-            counts_empty: cx.options.planted != Planted::EmptyFallbacksIgnored,
+            strict: strict && cx.options.planted != InjectedBug::BootstrappingOwnersCount,
+            counts_empty: cx.options.planted != InjectedBug::EmptyFallbacksIgnored,
             has_own_hints: false,
             overdue: NodeSet::default(),
             overdue_at: OverdueTimes::default(),
@@ -418,7 +418,7 @@ impl Coordinator {
                         reads.hear(from, ack(cx, from, None, false), reading.novice);
                     }
                     Rows::Held { rows, context } => {
-                        if cx.options.planted == Planted::PeersSeenFromOneKey && reads.local.is_some() {
+                        if cx.options.planted == InjectedBug::PeersSeenFromOneKey && reads.local.is_some() {
                             cx.replica.state(cx.turn, running.partition)?.seen.join(&context);
                         }
                         reads.same.remove(from);

@@ -52,11 +52,11 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
-use crate::node::exchange::Exchange;
+use crate::node::anti_entropy::AntiEntropy;
 use crate::node::hints::Hints;
-use crate::node::repair::Repairs;
+use crate::node::io::{Outbox, RequestTicket, ShardOptions, Stats, Traffic};
+use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Replica, Turn};
-use crate::node::turn::{DoorTicket, Outbox, ShardOptions, Stats, Traffic};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
@@ -99,8 +99,8 @@ pub struct CoordinatorContext<'a, 'b> {
     pub options: &'a ShardOptions,
     pub replica: &'a mut Replica,
     pub hints: &'a mut Hints,
-    pub repairs: &'a mut Repairs,
-    pub exchange: &'a Exchange,
+    pub repairs: &'a mut RepairQueue,
+    pub exchange: &'a AntiEntropy,
     pub turn: &'a mut Turn<'b>,
     pub out: &'a mut Outbox,
     pub stats: &'a mut Stats,
@@ -118,7 +118,7 @@ impl CoordinatorContext<'_, '_> {
 pub enum Origin {
     /// A client of this node. `sole` is true if the client never retries the request at another node.
     Door {
-        ticket: DoorTicket,
+        ticket: RequestTicket,
         sole: bool,
     },
     Peer {
@@ -184,7 +184,7 @@ impl Coordinator {
     }
 
     /// Marks these client requests as cancelled, because their clients have disconnected.
-    pub fn handle_left(&mut self, tickets: &BTreeSet<DoorTicket>) {
+    pub fn handle_left(&mut self, tickets: &BTreeSet<RequestTicket>) {
         for running in self.running.values_mut() {
             running.cancelled |= matches!(&running.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
-use crate::wire::message::Strays;
+use crate::wire::message::PlacementReport;
 
 /// Capacity of each cache of recently reported or relocated dots. An entry is needed only while a write anchored to
 /// that dot is in flight.
@@ -64,7 +64,7 @@ impl ProvisionalWrites {
     }
 
     /// Records that this owner has reported `delta` to its coordinator as possibly misplaced.
-    pub fn tell(&mut self, partition: Partition, delta: &Delta, strays: &Strays) {
+    pub fn tell(&mut self, partition: Partition, delta: &Delta, strays: &PlacementReport) {
         let is_told = |entry: &Entry| self.told.known.get(&(partition, entry.dot)) == Some(&true);
         let stands = |entry: &Entry| Some(entry.life) == delta.life() && !is_told(entry);
         let is_alone = strays.gone && !strays.beside.iter().any(stands);

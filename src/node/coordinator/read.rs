@@ -17,8 +17,8 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::data::path::Component;
-use crate::node::repair::Lack;
-use crate::node::replica::objects::Mask;
+use crate::node::read_repair::MissingRows;
+use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
 use crate::storage::StoreError;
 use crate::wire::message::Scope;
@@ -247,7 +247,7 @@ impl Coordinator {
             if rows.is_empty() {
                 continue;
             }
-            let lack = Lack { node: *node, key: running.request.key.clone(), rows };
+            let lack = MissingRows { node: *node, key: running.request.key.clone(), rows };
             if cx.repairs.remember(due_us, lack) {
                 running.receipt.repaired.push(*node);
             } else {

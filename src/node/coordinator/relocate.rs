@@ -12,8 +12,8 @@ use crate::data::object::Object;
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
 use crate::data::path::{Component, Path};
 use crate::data::row::{Deadline, Put, Row};
-use crate::node::replica::Mint;
-use crate::wire::message::{BESIDE_MAX, Strays};
+use crate::node::replica::DotAllocator;
+use crate::wire::message::{BESIDE_MAX, PlacementReport};
 
 /// A decision to relocate a write, with the generation to move it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,7 @@ pub struct Move {
 /// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has seen or pre-removed
 /// a dot, and `leans` whether a dot belongs to a provisional write.
 pub fn decide(
-    strays: &Strays,
+    strays: &PlacementReport,
     delta: &Delta,
     here: &Object,
     knows: impl Fn(Dot) -> bool,
@@ -156,7 +156,7 @@ pub fn rewrite(
     facts: &Facts,
     delta: &mut Delta,
     ended: bool,
-    mint: &mut Mint,
+    mint: &mut DotAllocator,
 ) -> Option<(Vec<Mutation>, Reply)> {
     let life = delta.life()?;
     let rows = &facts.object.rows;
@@ -206,13 +206,13 @@ pub fn rewrite(
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.dot == dot && held.holds_only(dot.counter) =>
                 {
-                    plan::floor(&path, row)
+                    Effect::reset(&path, row)
                 }
                 // The total's other increments have already been relocated.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.added == dot.counter && delta.basis.as_ref().is_some_and(|basis| basis.added.is_none()) =>
                 {
-                    plan::floor(&path, row)
+                    Effect::reset(&path, row)
                 }
                 (
                     Some(Row::Counter { tally: Some(held), .. }),

@@ -18,10 +18,10 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
-use crate::node::planted::Planted;
-use crate::node::replica::Mint;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::DotAllocator;
 use crate::storage::StoreError;
-use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, Refusal, Role, Scope, Strays, Ticket};
+use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, PlacementReport, Refusal, Role, Scope, Ticket};
 
 /// How long the coordinator waits beyond the quorum for an owner whose acknowledgement could change the write. This is
 /// less than [`AWAITED_US`](super::AWAITED_US), so a further round is still allowed afterwards.
@@ -179,7 +179,7 @@ impl Coordinator {
                     && !running.timestamping.retry_read_is_quorum
                     // `GETDEL` removes only the value that it returns; a newer write comes after it.
                     && !matches!(running.request.op, Op::GetDelete)
-                    && cx.options.planted != Planted::NotStampedAgain
+                    && cx.options.planted != InjectedBug::NotStampedAgain
                     // If the quorum is already met, a late report of a newer write must not fail the request.
                     && (replicating.extra_wait_until_us.is_none() || running.is_waited_for(cx))
                     && replicating.payload.is_timestamped(&running.request.op) =>
@@ -191,9 +191,9 @@ impl Coordinator {
                 return self.finish(cx, running, Err(error));
             }
             Ok(kept) => {
-                let place = place.filter(|_| cx.options.planted != Planted::StandInsCountAsOwners);
+                let place = place.filter(|_| cx.options.planted != InjectedBug::StandInsCountAsOwners);
                 replicating.acks.insert(from, ack(cx, from, place, kept.fsynced));
-                if cx.options.planted == Planted::AnswersCountTwice
+                if cx.options.planted == InjectedBug::AnswersCountTwice
                     && let Some(other) = replicating.pending.nodes().next()
                 {
                     replicating.acks.insert(other, ack(cx, other, None, kept.fsynced));
@@ -233,9 +233,10 @@ impl Coordinator {
         cx.stats.add("stamped_again_total", 1);
         running.receipt.stamped_again = true;
         let owner = cx.view.is_owner(running.partition, cx.options.me);
-        let again = cx.replica.draw(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
-            retimestamped(&running.request.op, &delta, mint)
-        })?;
+        let again =
+            cx.replica.build_delta(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
+                retimestamped(&running.request.op, &delta, mint)
+            })?;
         if !self.store_locally(cx, &running, &again, owner)? {
             // The first round was already sent, so the outcome is unknown.
             let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
@@ -321,9 +322,10 @@ impl Coordinator {
         cx.stats.add("counts_reset_total", 1);
         running.counter_reset.applied = true;
         let floors = running.counter_reset.counts.take();
-        let again = cx.replica.draw(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, Hlc(0), |mint| {
-            floors.into_iter().map(|floor| Mutation { dot: mint.dot(), effects: vec![floor] }).collect()
-        })?;
+        let again =
+            cx.replica.build_delta(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, Hlc(0), |mint| {
+                floors.into_iter().map(|floor| Mutation { dot: mint.dot(), effects: vec![floor] }).collect()
+            })?;
         if !self.store_locally(cx, &running, &again, owner)? {
             let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
             return self.finish(cx, running, Err(error));
@@ -354,7 +356,7 @@ impl Coordinator {
         cx: &mut CoordinatorContext,
         running: &InFlightRequest,
         replicating: &Replicating,
-        strays: &Strays,
+        strays: &PlacementReport,
     ) -> Result<Option<Move>, StoreError> {
         let Payload::Delta(delta) = &replicating.payload else { return Ok(None) };
         if delta.basis.is_none()
@@ -422,7 +424,7 @@ impl Coordinator {
         if let Some(basis) = &mut whole.basis {
             basis.added = added;
         }
-        let again = cx.replica.draw(cx.turn, cx.now, &request.key, op_id, remember, above, |mint| {
+        let again = cx.replica.build_delta(cx.turn, cx.now, &request.key, op_id, remember, above, |mint| {
             let (mutations, told) = relocate::rewrite(&request.op, &facts, &mut whole, ended, mint).unzip();
             reply = told;
             mutations.unwrap_or_default()
@@ -432,7 +434,7 @@ impl Coordinator {
         }
         cx.stats.add("moved_over_total", 1);
         running.receipt.stamped_again = true;
-        cx.replica.take(cx.turn, cx.now, &again, true)?;
+        cx.replica.apply_delta(cx.turn, cx.now, &again, true)?;
         whole.basis = Some(Basis { added: relocate::previous_increment(&again, &object), ..Basis::default() });
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
@@ -494,7 +496,7 @@ pub(super) fn is_timestamped(op: &Op, mutation: &Mutation) -> bool {
 }
 
 /// Rebuilds the timestamped mutations of `delta` with new dots and the allocator's later timestamp.
-fn retimestamped(op: &Op, delta: &Delta, mint: &mut Mint) -> Vec<Mutation> {
+fn retimestamped(op: &Op, delta: &Delta, mint: &mut DotAllocator) -> Vec<Mutation> {
     let stamp = mint.stamp;
     delta
         .mutations

@@ -17,7 +17,7 @@ use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Condition, Op, Reply, Request, RequestError};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::wire::message::{LogRow, RepairRow, Scope};
 
 /// A request between admission and reply.
@@ -125,7 +125,7 @@ impl InFlightRequest {
     pub fn is_waited_for(&self, cx: &CoordinatorContext) -> bool {
         let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
         let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
-        (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == Planted::StampedAgainLate
+        (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == InjectedBug::StampedAgainLate
     }
 
     /// Returns true for a read whose client has disconnected. No further node is asked for such a read.
@@ -141,7 +141,7 @@ impl InFlightRequest {
     /// Returns true if the sender no longer waits for this request. An expired request must create no write and take no
     /// new timestamp: the client may already have written a newer value, which that write would replace.
     pub fn has_expired(&self, cx: &CoordinatorContext) -> bool {
-        self.remaining_us(cx) == 0 && cx.options.planted != Planted::ExpiredRequestsRun
+        self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
     }
 
     /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both a

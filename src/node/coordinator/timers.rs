@@ -9,7 +9,7 @@ use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, HEARS_US, gather};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
@@ -66,7 +66,7 @@ impl Coordinator {
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        if cx.options.planted == Planted::DeadlinesForgotten {
+        if cx.options.planted == InjectedBug::DeadlinesForgotten {
             running.wake_us = u64::MAX;
             self.park(ticket, running);
             return Ok(());

@@ -16,9 +16,9 @@ use crate::data::object::Object;
 use crate::data::op::{Op, Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
-use crate::node::planted::Planted;
-use crate::node::replica::Mint;
-use crate::node::replica::straying::EntryHeld;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::DotAllocator;
+use crate::node::replica::misplaced::EntryHeld;
 use crate::storage::StoreError;
 use crate::wire::message::{RepairRow, Scope};
 
@@ -111,13 +111,13 @@ impl Coordinator {
             wall_ms,
             siblings_max: cx.options.siblings_max,
             op_id: request.op_id,
-            fresh: request.fresh || cx.options.planted == Planted::RetriesCountedAgain,
+            fresh: request.fresh || cx.options.planted == InjectedBug::RetriesCountedAgain,
             counts_alone: running.counts_alone(cx),
             counts_on,
             planted: cx.options.planted,
         };
         let mut planned = Ok(Reply::Bool(false));
-        let make = |mint: &mut Mint| match plan::plan(&request.op, &facts, mint) {
+        let make = |mint: &mut DotAllocator| match plan::plan(&request.op, &facts, mint) {
             Ok((mutations, reply)) => {
                 planned = Ok(reply);
                 mutations
@@ -130,7 +130,8 @@ impl Coordinator {
         // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
         // write must stay earlier than the client's next one.
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
-        let mut delta = cx.replica.draw_as_of(cx.turn, cx.now, began, &request.key, op_id, remember, above, make)?;
+        let mut delta =
+            cx.replica.build_delta_at(cx.turn, cx.now, began, &request.key, op_id, remember, above, make)?;
         if owner && relocate::may_be_misplaced(&request.op) {
             let mut basis = plan::basis(&facts, &delta);
             if let Some(beside) = &mut basis.beside {
@@ -170,7 +171,7 @@ impl Coordinator {
             // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
             // this reply.
             let (op_id, remember) = (request.op_id, request.remember);
-            let note = cx.replica.draw(cx.turn, cx.now, &request.key, op_id, remember, Hlc(0), |mint| {
+            let note = cx.replica.build_delta(cx.turn, cx.now, &request.key, op_id, remember, Hlc(0), |mint| {
                 // The last, empty mutation records that the operation had no effect. The removals before it only repair
                 // replicas.
                 let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
@@ -212,7 +213,7 @@ impl Coordinator {
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
             if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
                 let rows = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
-                cx.replica.take_repair(cx.turn, cx.now, &running.request.key, rows)?;
+                cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows)?;
             }
         }
         self.release_key(cx, &mut running)?;
@@ -259,7 +260,7 @@ impl Coordinator {
         owner: bool,
     ) -> Result<bool, StoreError> {
         if owner {
-            cx.replica.take(cx.turn, cx.now, delta, true)?;
+            cx.replica.apply_delta(cx.turn, cx.now, delta, true)?;
             return Ok(true);
         }
         // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
@@ -268,7 +269,7 @@ impl Coordinator {
             return Ok(false);
         }
         cx.stats.add("stand_in_coordinated_total", 1);
-        cx.replica.spend(cx.turn, cx.now, delta)?;
+        cx.replica.reserve_dots(cx.turn, cx.now, delta)?;
         Ok(true)
     }
 
@@ -289,7 +290,7 @@ impl Coordinator {
         }
         let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
         if owner && !running.skip_local_apply {
-            cx.replica.take_repair(cx.turn, cx.now, &running.request.key, rows.clone())?;
+            cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows.clone())?;
         }
         Ok(Some(match note {
             // A delta alone can go to a fallback node as it is.
@@ -306,7 +307,7 @@ pub(super) fn is_syncing(
     dots: impl Iterator<Item = Dot>,
 ) -> Result<bool, StoreError> {
     let seen = &cx.replica.state(cx.turn, partition)?.seen;
-    Ok(cx.options.planted != Planted::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
+    Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
 }
 
 /// Returns true if the error is about the stored value not being a suitable number.

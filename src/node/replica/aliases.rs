@@ -10,7 +10,7 @@ use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::Key;
 use crate::data::row::Row;
 use crate::storage::StoreError;
-use crate::wire::message::{Counted, LogRow, RepairRow, Strays};
+use crate::wire::message::{Counted, LogRow, PlacementReport, RepairRow};
 
 #[doc(hidden)]
 pub use super::{ApplyOutcome as Taken, DotAllocator as Mint};
@@ -37,6 +37,7 @@ pub mod straying {
 
 impl Replica {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `build_delta`")]
     #[allow(clippy::too_many_arguments)]
     pub fn draw(
         &mut self,
@@ -52,6 +53,7 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `build_delta_at`")]
     #[allow(clippy::too_many_arguments)]
     pub fn draw_as_of(
         &mut self,
@@ -68,11 +70,13 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `mark_in_sync`")]
     pub fn is_level(&mut self, partition: Partition, all: bool) {
         self.mark_in_sync(partition, all)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `accepts_timestamp`")]
     pub fn believes(
         &mut self,
         turn: &Turn,
@@ -85,6 +89,7 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `build_and_apply`")]
     #[allow(clippy::too_many_arguments)]
     pub fn mint(
         &mut self,
@@ -100,36 +105,48 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `reserve_dots`")]
     pub fn spend(&mut self, turn: &mut Turn, now: Now, delta: &Delta) -> Result<(), StoreError> {
         self.reserve_dots(turn, now, delta)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `apply_delta`")]
     pub fn take(&mut self, turn: &mut Turn, now: Now, delta: &Delta, minted: bool) -> Result<Taken, StoreError> {
         self.apply_delta(turn, now, delta, minted)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_bootstrapping`")]
     pub fn is_novice(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
         self.is_bootstrapping(turn, partition)
     }
 
     #[doc(hidden)]
-    pub fn strays(&mut self, turn: &mut Turn, now: Now, delta: &Delta) -> Result<Option<Box<Strays>>, StoreError> {
+    #[deprecated(note = "renamed to `check_placement`")]
+    pub fn strays(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        delta: &Delta,
+    ) -> Result<Option<Box<PlacementReport>>, StoreError> {
         self.check_placement(turn, now, delta)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_first_arrival`")]
     pub fn comes_anew(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
         self.is_first_arrival(turn, delta)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `replaced_entries`")]
     pub fn met(&mut self, turn: &Turn, now: Now, delta: &Delta, anew: bool) -> Result<Option<Counted>, StoreError> {
         self.replaced_entries(turn, now, delta, anew)
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `apply_log_page`")]
     pub fn take_log_rows(
         &mut self,
         turn: &mut Turn,
@@ -141,6 +158,7 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `apply_repair`")]
     pub fn take_repair(
         &mut self,
         turn: &mut Turn,
@@ -152,6 +170,7 @@ impl Replica {
     }
 
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `apply_row_page`")]
     #[allow(clippy::too_many_arguments)]
     pub fn take_row_page(
         &mut self,

@@ -6,7 +6,7 @@ use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, OpId, Partition, mix64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::Key;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 
 /// Allocates dots and supplies the timestamp while a write planner builds the mutations of one delta.
@@ -83,7 +83,7 @@ impl Replica {
     ) -> Result<Delta, StoreError> {
         let partition = self.partition_of(key);
         let incarnation = self.incarnation;
-        let forgets = self.planted == Planted::PromiseForgotten;
+        let forgets = self.planted == InjectedBug::PromiseForgotten;
         let state = self.state(turn, partition)?;
         let next = state.seen.greatest(incarnation).max(state.spent) + 1;
         let promised = if forgets { Hlc(0) } else { state.promised };

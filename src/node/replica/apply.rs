@@ -11,7 +11,7 @@ use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Put, Row};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -62,7 +62,7 @@ impl Replica {
         let mut outcome = ApplyOutcome::default();
         // A newer expiry on the same TTL generation does not mean that the value lost to a newer write.
         let except = delta.puts_a_value().then_some(Component::Deadline);
-        let reserves = minted && self.planted != Planted::DotsUsedTwice;
+        let reserves = minted && self.planted != InjectedBug::DotsUsedTwice;
         let state = self.state(turn, partition)?;
         if reserves {
             // Applying one mutation can create another for counter deduplication, which must not reuse a dot of this
@@ -82,7 +82,7 @@ impl Replica {
                 tally: mutation.adds_to_a_tally(),
                 made: delta.made,
             };
-            if state.seen.contains(mutation.dot) && self.planted != Planted::SeenNotAsked {
+            if state.seen.contains(mutation.dot) && self.planted != InjectedBug::SeenNotAsked {
                 outcome.newer = outcome.newer.max(self.newer_timestamp(turn, &prefix, mutation, except)?);
                 if delta.op_id.is_some() {
                     let entry = entry();
@@ -96,7 +96,7 @@ impl Replica {
                 self.amnesia = true;
                 continue;
             }
-            let dead = state.dead.contains(&mutation.dot) && self.planted != Planted::DeadForgotten;
+            let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
             for effect in &mutation.effects {
                 let newer = self.apply_effect(turn, partition, &prefix, mutation.dot, effect, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
@@ -150,7 +150,7 @@ impl Replica {
         mutation: &Mutation,
         except: Option<Component>,
     ) -> Result<Option<Stamp>, StoreError> {
-        if self.planted == Planted::SeenNotJudged {
+        if self.planted == InjectedBug::SeenNotJudged {
             return Ok(None);
         }
         let mut newest = None;
@@ -176,7 +176,7 @@ impl Replica {
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by the caller");
         // A register write later than every row in the partition cannot lose, so the old row is not read (invariant 3).
         let blind = !dead
-            && (self.planted == Planted::BlindBelowNewest
+            && (self.planted == InjectedBug::BlindBelowNewest
                 || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
         let before = if blind { None } else { get_row(turn, &at)? };
@@ -185,10 +185,10 @@ impl Replica {
         }
         let mut wanted = Cow::Borrowed(effect);
         match self.planted {
-            Planted::RemovesUnseen if !effect.removes.is_empty() => {
+            InjectedBug::RemovesUnseen if !effect.removes.is_empty() => {
                 wanted.to_mut().removes = before.as_ref().map(Row::removable).unwrap_or_default();
             }
-            Planted::FloorsRemoveAll => {
+            InjectedBug::FloorsRemoveAll => {
                 if let (Some(Put::Floor { upto, total }), Some(Row::Counter { tally: Some(tally), .. })) =
                     (&mut wanted.to_mut().put, &before)
                 {
@@ -228,7 +228,7 @@ impl Replica {
     /// Records that a row of `component` is being written under the key `prefix`. Every row write must call this.
     pub(super) fn record_component(&mut self, partition: Partition, prefix: &[u8], component: Component) {
         self.objects.saw(prefix, component);
-        if component != Component::Register && self.planted != Planted::MixedForgotten {
+        if component != Component::Register && self.planted != InjectedBug::MixedForgotten {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
             let counts_first = component.counts() && !std::mem::replace(&mut state.counted, true);
             if state.mixed.add(prefix) | counts_first {

@@ -18,7 +18,7 @@ use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key};
-use crate::data::row::{Holds, Life, Put, Row, tally_holds};
+use crate::data::row::{Generation, Holds, Put, Row, tally_holds};
 use crate::storage::{Space, StoreError};
 
 /// The age in milliseconds beyond which an operation may have had an earlier attempt that is no longer in the in-memory
@@ -32,7 +32,7 @@ struct Duplicate {
     /// The dot that added the increment to the tally.
     tally: Dot,
     /// The tally's TTL generation.
-    life: Life,
+    life: Generation,
 }
 
 impl Replica {
@@ -197,8 +197,8 @@ impl Replica {
 
 /// Returns the TTL generations in which a counter has retry rows. Costs one seek per generation, however many rows each
 /// has.
-fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Life>, StoreError> {
-    let (mut lives, mut next) = (Vec::new(), Some(Life(0)));
+fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Generation>, StoreError> {
+    let (mut lives, mut next) = (Vec::new(), Some(Generation(0)));
     while let Some(from) = next {
         let from = row_key(prefix, &Path::retry(field, from, OpId([0; 16])));
         let mut life = None;
@@ -212,14 +212,14 @@ fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result
             },
         )?;
         lives.extend(life);
-        next = life.and_then(|life| life.0.checked_add(1)).map(Life);
+        next = life.and_then(|life| life.0.checked_add(1)).map(Generation);
     }
     Ok(lives)
 }
 
 /// Returns a counter's tally rows from all TTL generations.
 fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
-    let from = row_key(prefix, &Path::tally(field, Life(0), Incarnation(0)));
+    let from = row_key(prefix, &Path::tally(field, Generation(0), Incarnation(0)));
     let mut rows = BTreeMap::new();
     let mut failure = None;
     let end = end_of(prefix, [Component::Counter, Component::FieldCounter], field);

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, parse_row_key, row_key, row_prefix};
-use crate::data::row::{Life, Row};
+use crate::data::row::{Generation, Row};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -149,7 +149,7 @@ impl StoredRow {
         row_prefix(&self.at)
     }
 
-    fn generations(&self) -> Vec<Life> {
+    fn generations(&self) -> Vec<Generation> {
         match &self.row {
             Row::Register(register) => vec![register.life],
             Row::Field(entries) => entries.iter().map(|entry| entry.life).collect(),
@@ -230,7 +230,7 @@ fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128
 /// Loads the register, expiry and tally rows that determine whether `rows` are live. Only the referenced ones are read,
 /// because a key can have any number of expiry rows.
 fn load_liveness_rows(turn: &Turn, prefix: &[u8], rows: &[StoredRow], object: &mut Object) -> Result<(), StoreError> {
-    let lives: BTreeSet<Life> = rows.iter().flat_map(StoredRow::generations).collect();
+    let lives: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
     let register = Path::new(Component::Register, Bytes::new());
     let liveness_rows =
         lives.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
@@ -252,7 +252,7 @@ mod tests {
     use crate::data::id::{Dot, Incarnation};
     use crate::data::op::Key;
     use crate::data::path::key_prefix;
-    use crate::data::row::{Birth, Deadline};
+    use crate::data::row::{AddTag, Deadline};
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(2);
@@ -270,11 +270,11 @@ mod tests {
         for (life, at_ms) in [(1, NOW_MS + 1), (2, NOW_MS - 1)] {
             let stamp = Stamp { hlc: Hlc(life), incarnation };
             let row = Row::Deadline(Deadline { dot: dot(life), stamp, at_ms: Some(at_ms) });
-            turn.put(Space::Rows, row_key(&prefix, &Path::deadline(Life(life))), codec::encode(&row));
+            turn.put(Space::Rows, row_key(&prefix, &Path::deadline(Generation(life))), codec::encode(&row));
         }
         for number in (0..MEMBERS).filter(|number| number % 2 != 1 || !is_dropped(*number)) {
-            let life = Life(1 + number % 2);
-            let row = Row::Births(vec![Birth { dot: dot(10 + number), life, removes: Vec::new() }]);
+            let life = Generation(1 + number % 2);
+            let row = Row::Births(vec![AddTag { dot: dot(10 + number), life, removes: Vec::new() }]);
             let path = Path::new(Component::Member, format!("m{number}"));
             turn.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
         }

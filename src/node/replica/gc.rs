@@ -33,10 +33,9 @@ use crate::data::id::Partition;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
-use crate::data::row::{Deadline, Life, Put, Row, tally_holds, tally_is_live};
-use crate::node::coordinator::plan;
-use crate::node::floor::Cut;
-use crate::node::planted::Planted;
+use crate::data::row::{Deadline, Generation, Put, Row, tally_holds, tally_is_live};
+use crate::node::gc_watermark::Cut;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Scope;
@@ -75,7 +74,7 @@ struct Closing {
     note: Vec<u8>,
     mark: Option<Hlc>,
     key: Key,
-    life: Life,
+    life: Generation,
     mode: CloseMode,
     after: Option<Vec<u8>>,
     /// True if some row cannot be dropped yet, because not all owners have seen it.
@@ -104,7 +103,7 @@ enum NoteAction {
     /// Reschedule the note to this time, in Unix milliseconds.
     Later(u64),
     /// Scan the rows of this key's TTL generation.
-    Close(Key, Life, CloseMode),
+    Close(Key, Generation, CloseMode),
 }
 
 /// Counts of the items dropped by one garbage-collection step.
@@ -148,9 +147,9 @@ impl Replica {
         let clock_ms = self.clock.last().wall_ms();
         match row {
             Row::Register(register) if register.payload.is_none() => Some(0),
-            Row::Register(register) => register.deadline_ms.filter(|_| register.life != Life(0)),
+            Row::Register(register) => register.deadline_ms.filter(|_| register.life != Generation(0)),
             Row::Deadline(deadline) => {
-                let lasting = if path.life() == Some(Life(0)) { 0 } else { clock_ms + RETRY_AFTER_MS };
+                let lasting = if path.life() == Some(Generation(0)) { 0 } else { clock_ms + RETRY_AFTER_MS };
                 Some(deadline.at_ms.unwrap_or(lasting))
             }
             Row::Counter { tally, floor: Some(floor) } => {
@@ -234,7 +233,7 @@ impl Replica {
         let wall_ms = now.wall_ms;
         // The clock is normally past every promised watermark, and then no store read is needed.
         let is_behind = self.state(turn, partition)?.promised.wall_ms() > wall_ms;
-        let floor = match is_behind && self.planted != Planted::PromiseForgotten {
+        let floor = match is_behind && self.planted != InjectedBug::PromiseForgotten {
             true => self.agreed_watermark(turn, partition)?,
             false => Hlc(0),
         };
@@ -363,7 +362,7 @@ impl Replica {
         }
         let floor_ms = cut.floor.wall_ms();
         let prefix = key_prefix(partition, &key);
-        let deadline_of = |life: Life| get_row(turn, &row_key(&prefix, &Path::deadline(life)));
+        let deadline_of = |life: Generation| get_row(turn, &row_key(&prefix, &Path::deadline(life)));
         Ok(match &row {
             Row::Register(register) if register.payload.is_none() => {
                 let state = self.state(turn, partition)?;
@@ -377,11 +376,12 @@ impl Replica {
                 let ends_ms = match deadline_of(register.life)? {
                     // The expiry row overrides the register's expiry and has its own note.
                     Some(Row::Deadline(_)) => None,
-                    _ => register.deadline_ms.filter(|_| register.life != Life(0)),
+                    _ => register.deadline_ms.filter(|_| register.life != Generation(0)),
                 };
                 match ends_ms {
                     Some(ends_ms) if ends_ms < floor_ms && register.stamp.hlc < cut.floor => {
-                        let counted = register.life != Life(0) && self.has_live_counter(turn, &key, register.life)?;
+                        let counted =
+                            register.life != Generation(0) && self.has_live_counter(turn, &key, register.life)?;
                         match (counted, names) {
                             (false, _) => NoteAction::Close(key, register.life, CloseMode::Drop),
                             (true, true) => NoteAction::Close(key, register.life, CloseMode::RemoveByDot),
@@ -397,9 +397,9 @@ impl Replica {
                 match deadline.at_ms {
                     // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
-                    Some(_) if life != Life(0) => NoteAction::Close(key, life, CloseMode::Drop),
+                    Some(_) if life != Generation(0) => NoteAction::Close(key, life, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
-                    None if life == Life(0) => {
+                    None if life == Generation(0) => {
                         turn.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
                         NoteAction::Delete
@@ -462,7 +462,7 @@ impl Replica {
     /// Only the register stores their expiry. A node that has already collected the register can overwrite the value
     /// without resetting the counter, and the contributions would then stay forever. So one owner removes them with a
     /// replicated mutation before any owner drops the register.
-    fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Life) -> Result<bool, StoreError> {
+    fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Generation) -> Result<bool, StoreError> {
         let rows = self.read(turn, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
         Ok(parts.any(|part| part.counts && part.has_entries))
@@ -552,7 +552,7 @@ impl Replica {
                     }
                 }
                 CloseMode::RemoveByDot if !part.has_entries => {}
-                CloseMode::RemoveByDot if part.counts => floors.extend(plan::floor(&path, &row)),
+                CloseMode::RemoveByDot if part.counts => floors.extend(Effect::reset(&path, &row)),
                 _ => effects.push(Effect { path, removes: part.dots, put: None }),
             }
         }
@@ -640,7 +640,7 @@ impl Replica {
             // Ignore a mark that was set while the clock was ahead.
             CloseMode::RemoveByDot => match mark.filter(|mark| *mark <= self.clock.last()) {
                 // The generation was already empty before this round began, so all owners have seen the last removal.
-                mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == Planted::LifeReopenedEarly => {
+                mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == InjectedBug::LifeReopenedEarly => {
                     self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
                         let effect = Effect { path: Path::deadline(life), removes: Vec::new(), put };
@@ -701,7 +701,7 @@ fn reset_mark(row: &Row) -> Option<u64> {
 }
 
 /// Returns the dots of a row's entries that would be live if the TTL generation `life` had not expired.
-pub fn content_of(path: &Path, row: &Row, life: Life) -> Vec<crate::data::id::Dot> {
+pub fn content_of(path: &Path, row: &Row, life: Generation) -> Vec<crate::data::id::Dot> {
     generation_part(path, row, life).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
 }
 
@@ -716,12 +716,12 @@ struct GenerationPart {
     has_entries: bool,
 }
 
-fn generation_part(path: &Path, row: &Row, life: Life) -> Option<GenerationPart> {
+fn generation_part(path: &Path, row: &Row, life: Generation) -> Option<GenerationPart> {
     let (dots, stores_expiry, counts, has_entries) = match row {
         Row::Register(register) => {
             let mine = register.life == life && register.payload.is_some();
             // Generation 0 never stores its expiry in the register.
-            (mine.then_some(register.dot).into_iter().collect(), life != Life(0), false, true)
+            (mine.then_some(register.dot).into_iter().collect(), life != Generation(0), false, true)
         }
         Row::Deadline(deadline) => {
             let mine = path.life() == Some(life);
@@ -839,11 +839,11 @@ mod tests {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
-        let path = Path::deadline(Life(5));
+        let path = Path::deadline(Generation(5));
         put(&mut replica, &mut turn, after(0), &path, |stamp| Put::Deadline { stamp, at_ms: None });
         for number in 0..2 * STEP_MAX {
             let member = Path::new(Component::Member, number.to_string());
-            put(&mut replica, &mut turn, after(0), &member, |_| Put::Birth { life: Life(0) });
+            put(&mut replica, &mut turn, after(0), &member, |_| Put::Birth { life: Generation(0) });
         }
         let now = after(2 * RETRY_AFTER_MS);
         let (cut, mut position) = (cut(&replica, now), Position::default());
@@ -862,7 +862,7 @@ mod tests {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
-        let path = Path::tally(None, Life(0), Incarnation(1));
+        let path = Path::tally(None, Generation(0), Incarnation(1));
         let window_ms = replica.op_id_window_ms;
         for ms in [0, window_ms] {
             let total = Decimal::from_integer(1);

@@ -15,7 +15,7 @@ use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::Row;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
@@ -140,12 +140,12 @@ impl Replica {
                 while let Some((dot, entry)) = queue.pop() {
                     let mut one = log_row(turn, partition, dot, entry)?;
                     if was_collected(&one)
-                        && self.planted != Planted::DroppedRowsServed
+                        && self.planted != InjectedBug::DroppedRowsServed
                         && !has_later_tally(turn, partition, &one, have)?
                     {
                         return Ok(LogPage { trimmed: true, ..LogPage::default() });
                     }
-                    if self.planted == Planted::RemovalsUnnamed {
+                    if self.planted == InjectedBug::RemovalsUnnamed {
                         one.removes.clear();
                     }
                     let row_bytes = |(path, row): &(Path, Option<Row>)| {
@@ -435,7 +435,7 @@ mod tests {
     use super::*;
     use crate::data::clock::Now;
     use crate::data::mutation::{Effect, Mutation};
-    use crate::data::row::{Life, Put};
+    use crate::data::row::{Generation, Put};
     use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
@@ -461,7 +461,8 @@ mod tests {
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let key = Key::new("k");
         let path = |number: u64| Path::new(Component::Member, number.to_string());
-        let add = |number| Effect { path: path(number), removes: Vec::new(), put: Some(Put::Birth { life: Life(0) }) };
+        let add =
+            |number| Effect { path: path(number), removes: Vec::new(), put: Some(Put::Birth { life: Generation(0) }) };
         let added = change(&mut replica, &mut turn, &key, None, (0..1_500).map(add).collect());
         let page = replica.log_page(&turn, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
         assert!(page.more && page.entries.len() <= (32 << 10) / ENTRY_BYTES_MIN);
@@ -480,7 +481,7 @@ mod tests {
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let (key, op_id) = (Key::new("k"), OpId::new(NOW.wall_ms, [1; 10]));
         let path = |number: u64| Path::new(Component::Member, number.to_string());
-        let born = || Some(Put::Birth { life: Life(0) });
+        let born = || Some(Put::Birth { life: Generation(0) });
         let add = |number: u64| Effect { path: path(number), removes: Vec::new(), put: born() };
         let added = change(&mut replica, &mut turn, &key, Some(op_id), vec![add(0)])[0];
         let others = change(&mut replica, &mut turn, &key, None, (1..SEARCHED_MAX).map(add).collect());

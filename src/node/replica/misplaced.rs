@@ -16,9 +16,9 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::{Deadline, Row};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
-use crate::wire::message::{BESIDE_MAX, GLANCE, LogRow, Scope, Strays};
+use crate::wire::message::{BESIDE_MAX, GLANCE, LogRow, PlacementReport, Scope};
 
 /// The state of an entry on this replica, when another node asks about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,9 +45,9 @@ impl Replica {
         turn: &mut Turn,
         now: Now,
         delta: &Delta,
-    ) -> Result<Option<Box<Strays>>, StoreError> {
+    ) -> Result<Option<Box<PlacementReport>>, StoreError> {
         let (Some(basis), Some(life)) = (&delta.basis, delta.life()) else { return Ok(None) };
-        if self.planted == Planted::StraysNotTold {
+        if self.planted == InjectedBug::StraysNotTold {
             return Ok(None);
         }
         let partition = self.partition_of(&delta.key);
@@ -110,7 +110,7 @@ impl Replica {
         // coordinator relocate the write to a new generation, on which no client would set a TTL.
         if object.rows.len() >= GLANCE
             && !object.is_visible(now.wall_ms)
-            && self.planted != Planted::GenerationsUnordered
+            && self.planted != InjectedBug::GenerationsUnordered
         {
             let mut rows = self.read(turn, &delta.key, &Scope::Rest)?;
             rows.extend(self.read_visible(turn, &delta.key, now.wall_ms, BESIDE_MAX + delta.mutations.len())?);
@@ -133,7 +133,7 @@ impl Replica {
             seen.insert(dot);
         }
         let ended = news.is_some() && has_ended;
-        Ok(Some(Box::new(Strays { news, ended, beside, apart, gone, seen })))
+        Ok(Some(Box::new(PlacementReport { news, ended, beside, apart, gone, seen })))
     }
 
     /// Returns the state of `entry` on this replica. A counter contribution that a reset covers is reported as reset

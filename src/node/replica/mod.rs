@@ -51,7 +51,7 @@ use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::op::Key;
 use crate::data::path::{Component, key_prefix, split_row_key};
 use crate::data::row::Row;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::ring::slot;
 use crate::storage::{Overlay, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -98,7 +98,7 @@ pub struct Replica {
     /// The wall-clock time of the first request that this incarnation handled in this process.
     pub began_ms: Option<u64>,
     /// The bug injected by a simulator test, if any.
-    pub planted: Planted,
+    pub planted: InjectedBug,
     /// How long an operation ID is kept for deduplicating retries, in milliseconds.
     pub op_id_window_ms: u64,
 }
@@ -117,7 +117,7 @@ impl Replica {
             amnesia: false,
             now_us: 0,
             began_ms: None,
-            planted: Planted::None,
+            planted: InjectedBug::None,
             op_id_window_ms: 600_000,
         }
     }
@@ -149,7 +149,7 @@ impl Replica {
                 state.rows_version += 1;
                 is_all = component == Component::Register && !state.mixed.has(prefix);
             }
-            if self.planted != Planted::OldRowsHeld {
+            if self.planted != InjectedBug::OldRowsHeld {
                 self.objects.changed(prefix, component, member, value, is_all);
             }
         }

@@ -8,7 +8,7 @@ use super::recent_ops::Known;
 use super::{LogEntry, Replica, Turn, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -18,12 +18,12 @@ pub const RECENT_US: u64 = 60_000_000;
 impl Replica {
     /// Returns true if the operation is in the in-memory cache of recent operations.
     pub fn knows_recent(&self, op_id: OpId) -> bool {
-        self.planted != Planted::OperationsForgotten && self.recent.get(op_id).is_some()
+        self.planted != InjectedBug::OperationsForgotten && self.recent.get(op_id).is_some()
     }
 
     /// Returns the dot that an operation was applied as, if the operation ID is still known in memory or on disk.
     pub fn known_op(&self, turn: &Turn, partition: Partition, op_id: OpId) -> Result<Option<Known>, StoreError> {
-        if self.planted == Planted::OperationsForgotten {
+        if self.planted == InjectedBug::OperationsForgotten {
             return Ok(None);
         }
         if let Some(known) = self.recent.get(op_id) {

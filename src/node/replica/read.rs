@@ -471,7 +471,7 @@ mod tests {
     use super::*;
     use crate::data::id::{Dot, Incarnation, OpId};
     use crate::data::path::PLACES;
-    use crate::data::row::{Birth, Life};
+    use crate::data::row::{AddTag, Generation};
     use crate::storage::{MemoryStore, Storage};
     use crate::wire::codec;
     use crate::wire::message::Collection;
@@ -479,7 +479,7 @@ mod tests {
     fn path() -> impl Strategy<Value = Path> {
         let name = || proptest::sample::select(vec!["a", "b", "bb", "c"]);
         let field = || proptest::option::of(name());
-        let life = || (0..2_u64).prop_map(Life);
+        let life = || (0..2_u64).prop_map(Generation);
         prop_oneof![
             3 => Just(Path::new(Component::Register, "")),
             1 => life().prop_map(Path::deadline),
@@ -499,7 +499,7 @@ mod tests {
         prop_oneof![5 => Just(0), 1 => Just(400)].prop_map(|removes| {
             let dot = |counter| Dot { incarnation: Incarnation(1 << 40), counter };
             let removes = (0..removes).map(|number| dot(1 << 40 | number)).collect();
-            Row::Births(vec![Birth { dot: dot(1), life: Life(0), removes }])
+            Row::Births(vec![AddTag { dot: dot(1), life: Generation(0), removes }])
         })
     }
 

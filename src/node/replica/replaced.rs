@@ -15,8 +15,7 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Put, Row};
-use crate::node::coordinator::plan;
-use crate::node::planted::Planted;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{COUNTED_BYTES_MAX, COUNTED_MAX, Count, Counted, Scope};
 
@@ -81,7 +80,7 @@ impl Replica {
     ) -> Result<Option<Counted>, StoreError> {
         let puts = || delta.mutations.iter().flat_map(|mutation| &mutation.effects);
         let mut valued = puts().filter(|effect| effect.put.as_ref().is_some_and(Put::is_value)).peekable();
-        if valued.peek().is_none() || self.planted == Planted::CountsNotTold {
+        if valued.peek().is_none() || self.planted == InjectedBug::CountsNotTold {
             return Ok(None);
         }
         let mut counted = Counted::nothing(self.incarnation);
@@ -119,7 +118,7 @@ impl Replica {
         for entry in object.visible_entries(now.wall_ms).filter(is_replaced) {
             let Some(row) = object.rows.get(&entry.path) else { continue };
             let floor = match entry.path.component.counts() {
-                true => plan::floor(&entry.path, row),
+                true => Effect::reset(&entry.path, row),
                 false => Some(Effect { path: entry.path.clone(), removes: vec![entry.dot], put: None }),
             };
             let Some(floor) = floor else { continue };
@@ -190,12 +189,12 @@ mod tests {
     use crate::data::decimal::Decimal;
     use crate::data::id::{Dot, Incarnation};
     use crate::data::path::Path;
-    use crate::data::row::Life;
+    use crate::data::row::Generation;
 
     #[test]
     fn kept_report_is_bounded_and_marked_incomplete() {
         let count = |name_bytes: usize| {
-            let path = Path::tally(Some(&vec![b'f'; name_bytes]), Life(0), Incarnation(1));
+            let path = Path::tally(Some(&vec![b'f'; name_bytes]), Generation(0), Incarnation(1));
             let put = Some(Put::Floor { upto: 1, total: Decimal::from_integer(1) });
             let dot = Dot { incarnation: Incarnation(1), counter: name_bytes as u64 };
             Count { dot, later: false, floor: Effect { path, removes: Vec::new(), put } }

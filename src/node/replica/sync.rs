@@ -18,8 +18,8 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key, row_prefix};
-use crate::data::row::{Life, Row, merge};
-use crate::node::planted::Planted;
+use crate::data::row::{Generation, Row, merge};
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
@@ -65,7 +65,7 @@ impl Replica {
             let prefix = key_prefix(partition, &entry.key);
             let mut paths = Vec::with_capacity(entry.rows.len());
             for (path, row) in entry.rows {
-                if self.planted == Planted::AbsenceRemoves && row.is_none() {
+                if self.planted == InjectedBug::AbsenceRemoves && row.is_none() {
                     turn.delete(Space::Rows, row_key(&prefix, &path));
                 }
                 if !known {
@@ -242,7 +242,7 @@ impl Replica {
         let news: Vec<(Dot, Vec<Dot>)> = news.into_iter().map(|dot| (dot, row.removed_by(dot).to_vec())).collect();
         let removes: Vec<Dot> = news.iter().flat_map(|(_, removes)| removes.iter().copied()).collect();
         self.join_received_row(turn, partition, &key_prefix(partition, key), path, Some(row), &removes)?;
-        let news = if self.planted == Planted::RepairsNotSeen { Vec::new() } else { news };
+        let news = if self.planted == InjectedBug::RepairsNotSeen { Vec::new() } else { news };
         for (dot, removes) in news {
             let (key, paths) = (key.clone(), vec![path.clone()]);
             let entry = LogEntry { key, paths, removes, puts: true, op_id: None, remember: false, tally: false, made };
@@ -408,7 +408,7 @@ impl Replica {
         at: &[u8],
         path: &Path,
     ) -> Result<bool, StoreError> {
-        if path.component != Component::Deadline || path.life() == Some(Life(0)) {
+        if path.component != Component::Deadline || path.life() == Some(Generation(0)) {
             return Ok(false);
         }
         let as_of = self.as_of(turn, now, partition)?;
@@ -529,7 +529,7 @@ mod tests {
     use crate::data::clock::Stamp;
     use crate::data::id::Incarnation;
     use crate::data::row::Put;
-    use crate::node::floor::Cut;
+    use crate::node::gc_watermark::Cut;
     use crate::node::replica::gc::Position;
     use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
@@ -546,7 +546,7 @@ mod tests {
         let store = MemoryStore::default();
         let mut turn = Turn::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
-        let (key, life) = (Key::new("set"), Life(5));
+        let (key, life) = (Key::new("set"), Generation(5));
         let ends = |stamp: Stamp| (Path::deadline(life), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
         let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life });
         let minted = replica.build_and_apply(&mut turn, NOW, &key, None, false, Hlc(0), |mint| {

@@ -134,7 +134,7 @@ impl Shard {
             }
         }
         self.stats.add("logs_too_long_total", u64::from(is_long));
-        caught_up.into_iter().for_each(|(partition, all)| self.replica.is_level(partition, all));
+        caught_up.into_iter().for_each(|(partition, all)| self.replica.mark_in_sync(partition, all));
         if !self.trims.is_empty() {
             self.trim_at_us = self.trim_at_us.min(now.mono_us);
         }
@@ -344,7 +344,7 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let taken = entries.len() as u64;
         self.stats.add("exchange_rows_taken_total", taken);
-        self.replica.take_log_rows(turn, now, partition, entries.unpack())?;
+        self.replica.apply_log_page(turn, now, partition, entries.unpack())?;
         if trimmed {
             // A duplicate reply must not restart a running full sync.
             if self.anti_entropy.promised(partition).is_none() {
@@ -429,7 +429,8 @@ impl Shard {
             self.page_at_us = self.page_at_us.max(now.mono_us) + wait_us;
         }
         let bytes_max = self.options.page_bytes;
-        let next = self.replica.take_row_page(turn, now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
+        let next =
+            self.replica.apply_row_page(turn, now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
         let dead = if self.options.planted == InjectedBug::DeadNotSent { Vec::new() } else { dead };
         if self.options.planted == InjectedBug::SyncTrustedEarly {
             self.replica.finish_sync(turn, partition, &promised, &dead, left)?;

@@ -89,8 +89,8 @@ impl Shard {
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }
             Body::ReadReply { ticket, result } => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_read_reply(&mut desk, from, ticket, result)?;
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_read_reply(&mut cx, from, ticket, result)?;
             }
             Body::AskTallied { ticket, op_ids } => {
                 let mut dots = Vec::new();
@@ -101,16 +101,16 @@ impl Shard {
                 reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
             }
             Body::Tallied { ticket, dots } => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_tallied(&mut desk, from, ticket, dots)?;
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_request(&mut desk, Origin::Peer { node: from, ticket }, request)?;
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_request(&mut cx, Origin::Peer { node: from, ticket }, request)?;
             }
             Body::ForwardReply { ticket, response } => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_forward_reply(&mut desk, from, ticket, *response)?;
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_forward_reply(&mut cx, from, ticket, *response)?;
             }
             Body::Repair { ticket, key, rows, entries, note, sync } => {
                 let repair = Repair { awaited: ticket.is_some(), key, rows, entries, note, sync };
@@ -211,7 +211,7 @@ impl Shard {
         turn: &mut Turn,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
         let bound_ms = self.options.clock_ahead_max_ms;
-        let plausible = self.replica.believes(turn, now, partition, delta.made, bound_ms)?;
+        let plausible = self.replica.accepts_timestamp(turn, now, partition, delta.made, bound_ms)?;
         let checks_clock = role != Role::OwnerOfHint || self.options.planted == InjectedBug::HintsDoubted;
         if !plausible && checks_clock {
             self.stats.add("clock_ahead_refused_total", 1);
@@ -235,7 +235,7 @@ impl Shard {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
-        let strays = if role == Role::Owner { self.replica.strays(turn, now, delta)? } else { None };
+        let strays = if role == Role::Owner { self.replica.check_placement(turn, now, delta)? } else { None };
         // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
@@ -243,9 +243,9 @@ impl Shard {
         if let Some(strays) = &strays {
             self.coordinator.leaning.tell(partition, delta, strays);
         }
-        let anew = self.replica.comes_anew(turn, delta)?;
-        let taken = self.replica.take(turn, now, delta, false)?;
-        let counted = if role == Role::Owner { self.replica.met(turn, now, delta, anew)? } else { None };
+        let anew = self.replica.is_first_arrival(turn, delta)?;
+        let taken = self.replica.apply_delta(turn, now, delta, false)?;
+        let counted = if role == Role::Owner { self.replica.replaced_entries(turn, now, delta, anew)? } else { None };
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 
@@ -275,8 +275,8 @@ impl Shard {
             }
             return Ok(());
         }
-        let (coordinator, mut desk) = self.desk(now, turn, out);
-        coordinator.handle_ack(&mut desk, from, ticket, result)
+        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        coordinator.handle_ack(&mut cx, from, ticket, result)
     }
 
     /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
@@ -311,7 +311,7 @@ impl Shard {
         } else {
             Rows::Hinted { deltas: self.hints.of_key(turn, partition, &key)? }
         };
-        let novice = owner && self.replica.is_novice(turn, partition)?;
+        let novice = owner && self.replica.is_bootstrapping(turn, partition)?;
         let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(turn, &key)?.is_mixed();
         Ok(Reading { rows, op_known, novice, mixed })
     }
@@ -338,10 +338,10 @@ impl Shard {
         } else if awaited && self.replica.came_too_late(turn, now, &entries)? {
             Err(Refusal::Ended(Box::default()))
         } else {
-            self.replica.take_repair(turn, now, &key, rows)?;
-            self.replica.take_log_rows(turn, now, partition, entries)?;
+            self.replica.apply_repair(turn, now, &key, rows)?;
+            self.replica.apply_log_page(turn, now, partition, entries)?;
             if let Some(note) = &note {
-                self.replica.take(turn, now, note, false)?;
+                self.replica.apply_delta(turn, now, note, false)?;
             }
             self.stats.add("repairs_taken_total", 1);
             out.sync |= sync;

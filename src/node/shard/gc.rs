@@ -9,7 +9,7 @@ use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Outbox;
 use crate::node::replica::Turn;
-use crate::node::replica::collect::Position;
+use crate::node::replica::gc::Position;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question};
 

@@ -160,7 +160,7 @@ impl Shard {
             let waiting = others.iter().copied().filter(|node| *node != self.options.me).collect();
             let offload = Offload { waiting, deadline_us: now.mono_us + HINT_RETRY_US };
             if others.contains(&self.options.me) {
-                self.replica.take(turn, now, &delta, false)?;
+                self.replica.apply_delta(turn, now, &delta, false)?;
                 out.sync = true;
             }
             let delta = Arc::new(delta);
@@ -255,7 +255,7 @@ impl Shard {
         }
         if owner == self.options.me {
             for (at, delta) in self.hints.page(turn, owner, partition, self.options.page_bytes)? {
-                self.replica.take(turn, now, &delta, false)?;
+                self.replica.apply_delta(turn, now, &delta, false)?;
                 self.hints.drop_one(turn, &at)?;
             }
             return Ok(());

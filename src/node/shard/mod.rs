@@ -39,15 +39,15 @@ use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 
 use super::anti_entropy::AntiEntropy;
 use super::conditions::{NodeCondition, ShardConditions};
-use super::coordinator::{Coordinator, Desk, Origin};
+use super::coordinator::{Coordinator, CoordinatorContext, Origin};
 use super::fence::Fences;
 use super::gc_watermark::{GcBounds, GcRounds};
 use super::hints::Hints;
 use super::injected_bugs::InjectedBug;
 use super::io::{Input, Outbox, ShardOptions, Stats, Traffic};
 use super::read_repair::RepairQueue;
-use super::replica::collect::Position;
-use super::replica::objects::Objects;
+use super::replica::gc::Position;
+use super::replica::object_cache::Objects;
 use super::replica::{Replica, Turn};
 use super::scrub::Scrub;
 use anti_entropy::ROUND_PARTS;
@@ -223,8 +223,8 @@ impl Shard {
         }
         match input {
             Input::Request { ticket, request, sole } => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_request(&mut desk, Origin::Door { ticket, sole }, request)
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_request(&mut cx, Origin::Door { ticket, sole }, request)
             }
             Input::Left(tickets) => {
                 self.coordinator.handle_left(&tickets);
@@ -239,8 +239,8 @@ impl Shard {
             }
             Input::LinkUp(node) => self.handle_peer_up(now, node, turn, out),
             Input::LinkDown(node) => {
-                let (coordinator, mut desk) = self.desk(now, turn, out);
-                coordinator.handle_link_down(&mut desk, node)?;
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.handle_link_down(&mut cx, node)?;
                 self.anti_entropy.peer_left(node);
                 self.deliveries.abandon(|delivery| delivery.owner == node);
                 self.disconnect_scans(now, node, turn, out)
@@ -274,8 +274,8 @@ impl Shard {
         if self.fenced_out {
             return Ok(());
         }
-        let (coordinator, mut desk) = self.desk(now, turn, out);
-        coordinator.handle_timeout(&mut desk)?;
+        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        coordinator.handle_timeout(&mut cx)?;
         self.run_due_rounds(now, turn, out)?;
         if now.mono_us >= self.scrub_at_us {
             self.scrub_at_us = now.mono_us + self.options.scrub_interval_us;
@@ -346,6 +346,7 @@ impl Shard {
 
     /// The former name of [`Shard::take_data_loss_flag`].
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `take_data_loss_flag`")]
     pub fn take_amnesia(&mut self) -> bool {
         self.take_data_loss_flag()
     }
@@ -357,13 +358,13 @@ impl Shard {
     }
 
     /// Borrows the coordinator together with the rest of the shard state that it works on.
-    fn desk<'a, 'b>(
+    fn split_coordinator<'a, 'b>(
         &'a mut self,
         now: Now,
         turn: &'a mut Turn<'b>,
         out: &'a mut Outbox,
-    ) -> (&'a mut Coordinator, Desk<'a, 'b>) {
-        let desk = Desk {
+    ) -> (&'a mut Coordinator, CoordinatorContext<'a, 'b>) {
+        let cx = CoordinatorContext {
             now,
             view: &self.view,
             options: &self.options,
@@ -375,7 +376,7 @@ impl Shard {
             out,
             stats: &mut self.stats,
         };
-        (&mut self.coordinator, desk)
+        (&mut self.coordinator, cx)
     }
 }
 

@@ -72,7 +72,7 @@ impl Shard {
         }
         // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
-        let novice = up.contains(&me) && self.replica.is_novice(turn, partition)?;
+        let novice = up.contains(&me) && self.replica.is_bootstrapping(turn, partition)?;
         up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != novice));
         let owners = match self.options.planted {
             InjectedBug::PagesOfOne => 1,
@@ -159,8 +159,8 @@ impl Shard {
         for (place, key) in disputed {
             let consistency = Consistency { read: Level::Count(owners), ..Consistency::default() };
             let request = Request { consistency, timeout_us, ..Request::new(key, Op::Kind) };
-            let (coordinator, mut desk) = self.desk(now, turn, out);
-            coordinator.handle_request(&mut desk, Origin::Scan { ticket: asked, place }, request)?;
+            let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+            coordinator.handle_request(&mut cx, Origin::Scan { ticket: asked, place }, request)?;
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl Shard {
         let is_filling = self.anti_entropy.promised(scan.partition).is_some()
             || is_empty && self.anti_entropy.is_pulling(scan.partition);
         if !is_filling {
-            let novice = self.replica.is_novice(turn, scan.partition)?;
+            let novice = self.replica.is_bootstrapping(turn, scan.partition)?;
             return Ok(Ok(ToldPage { page: self.scan_here(now, scan, turn)?, novice }));
         }
         let missing = vec![self.view.name_of(self.options.me).to_string()];

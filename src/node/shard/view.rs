@@ -42,8 +42,8 @@ impl Shard {
                 }
                 (true, false) => {
                     self.anti_entropy.peer_left(peer);
-                    let (coordinator, mut desk) = self.desk(now, turn, out);
-                    coordinator.handle_link_down(&mut desk, peer)?;
+                    let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                    coordinator.handle_link_down(&mut cx, peer)?;
                 }
                 _ => {}
             }

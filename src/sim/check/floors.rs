@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
-use crate::data::row::{Life, Row};
+use crate::data::row::{Generation, Row};
 use crate::node::fence;
 use crate::node::gc_watermark::GcBounds;
-use crate::node::replica::collect::content_of;
+use crate::node::replica::gc::content_of;
 use crate::node::replica::{inspect, inspect_log};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
@@ -82,7 +82,7 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
     for op in batch {
         let Op::Put { space: Space::Log, key, value } = op else { continue };
         let Some((partition, dot, entry)) = inspect_log(key, value) else { continue };
-        let deadline = Path::deadline(Life(0));
+        let deadline = Path::deadline(Generation(0));
         if dot.incarnation != incarnation || entry.op_id.is_some() || entry.paths != [deadline.clone()] {
             continue;
         }
@@ -101,7 +101,7 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
         let owners = owners.owners(partition).filter_map(|owner| world.number_of(owner));
         for owner in owners.filter(|owner| *owner != at && !is_left_out(world, at, *owner)) {
             for (path, row) in rows_of(world, owner, &prefix) {
-                let mut dots = content_of(&path, &row, Life(0));
+                let mut dots = content_of(&path, &row, Generation(0));
                 dots.retain(|dot| seen.contains(*dot));
                 if !dots.is_empty() {
                     return Err(format!(

@@ -9,15 +9,15 @@ use crate::data::mutation::{Basis, Delta, Entry};
 use crate::data::object::Object;
 use crate::data::op::DeadlineCondition;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Life, Put, Row};
-use crate::node::planted::Planted;
+use crate::data::row::{Generation, Put, Row};
+use crate::node::injected_bugs::InjectedBug;
 
 use super::{Facts, Mutations};
 
 /// The TTL generation to which a misplaced write is relocated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TargetGeneration {
-    Life(Life),
+    Life(Generation),
     /// A new TTL generation, created for this write.
     New,
 }
@@ -32,17 +32,17 @@ const EMPTY_GENERATIONS_MAX: usize = 3;
 /// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
 /// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the value is
 /// relocated.
-pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) -> Life {
+pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
     let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
     if joins.is_some() || lags {
         return out.new_life();
     }
-    if !object.rows.contains_key(&Path::deadline(Life(0))) {
-        return Life(0);
+    if !object.rows.contains_key(&Path::deadline(Generation(0))) {
+        return Generation(0);
     }
     // An expired generation must not restart before it is garbage-collected. One without a TTL is collected soon
     // anyway. A collection may have entries that this node does not know.
-    let is_free = |(life, at_ms): &(Life, Option<u64>)| {
+    let is_free = |(life, at_ms): &(Generation, Option<u64>)| {
         others.rows.is_empty() && at_ms.is_some_and(|at_ms| at_ms > wall_ms && Some(*life) != replaced)
     };
     match object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX) {
@@ -61,7 +61,7 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Life>) 
 /// Chooses the generation for an addition: that of the key's live entries, so that the addition expires with them. Any
 /// other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
 /// `EXPIRE` finds it. If `named` is given, every attempt of that operation derives the same new generation.
-pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Life {
+pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {
         Some(TargetGeneration::Life(life)) => return life,
@@ -71,7 +71,7 @@ pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
             return start_generation(out, object, out.new_life());
         }
-        None if object.deadlines().next().is_none() => return Life(0),
+        None if object.deadlines().next().is_none() => return Generation(0),
         None => {}
     }
     let endless = || object.endless_life().filter(|_| !object.will_end(facts.wall_ms));
@@ -79,7 +79,7 @@ pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option
         Some(life) => life,
         None => {
             // A generation that has expired since the first attempt must not restart.
-            let named = named.map(|op_id| Life(hash64(&op_id.0) | 1));
+            let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
             match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
                 // Another attempt may have started the generation, and a TTL may have been set on it since. Leave its
                 // expiry row alone.
@@ -118,7 +118,7 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     Basis { deadline: stamp_of(life), beside: beside().filter(|entry| entry.life == life).map(Box::new), added }
 }
 
-fn start_generation(out: &mut Mutations, object: &Object, life: Life) -> Life {
+fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> Generation {
     let stamp = out.mint.stamp;
     out.put(Path::deadline(life), object, Put::Deadline { stamp, at_ms: None });
     life
@@ -139,9 +139,9 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
         let stamp = out.mint.stamp;
         let mut lives = lives(object, wall_ms);
         // A bounded probe may have been filled by expired rows, and so may have missed the rows of a live generation.
-        if facts.is_short && facts.planted != Planted::GenerationsUnordered {
+        if facts.is_short && facts.planted != InjectedBug::GenerationsUnordered {
             let unseen = object.deadlines().filter(|(life, at_ms)| at_ms.is_none() && !lives.contains(life));
-            let unseen: Vec<Life> = unseen.map(|(life, _)| life).collect();
+            let unseen: Vec<Generation> = unseen.map(|(life, _)| life).collect();
             lives.extend(unseen);
         }
         // An empty generation keeps its earlier expiry. If every new TTL extended it, its row would never be collected.
@@ -159,12 +159,12 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
 
 /// Returns the unexpired generations that may have live entries. For a collection that is all of them, because the
 /// probe reads only the first entries.
-fn lives(object: &Object, wall_ms: u64) -> Vec<Life> {
-    let mut lives: Vec<Life> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
+fn lives(object: &Object, wall_ms: u64) -> Vec<Generation> {
+    let mut lives: Vec<Generation> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
     let alone = [Component::Register, Component::Counter, Component::Retry];
     let collection = object.visible_entries(wall_ms).any(|entry| !alone.contains(&entry.path.component));
     if collection {
-        lives.push(Life(0));
+        lives.push(Generation(0));
         lives.extend(object.deadlines().map(|(life, _)| life));
     }
     lives.sort_unstable();

@@ -18,13 +18,12 @@ use crate::data::mutation::{Effect, Entry, Mutation, context_token, parse_contex
 use crate::data::object::Object;
 use crate::data::op::{Condition, DeadlineCondition, Key, Kind, Op, Reply, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, place_order};
-use crate::data::row::{Life, Put, Row, tally_is_live};
-use crate::node::planted::Planted;
-use crate::node::replica::Mint;
+use crate::data::row::{Generation, Put, Row, tally_is_live};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::DotAllocator;
 
 pub use duplicate_reply::{Traces, repeated};
 pub use generation::{TargetGeneration, basis, beside};
-pub use mutations::floor;
 pub use read_scope::{
     Reach, further, hides_some, is_blind, judges_kinds, needs_pre_read, own_components, prefers_first_owner, scope,
 };
@@ -35,6 +34,11 @@ use mutations::Mutations;
 
 #[doc(hidden)]
 pub use {TargetGeneration as Joins, needs_pre_read as gathers};
+
+#[doc(hidden)]
+pub fn floor(path: &Path, row: &Row) -> Option<Effect> {
+    Effect::reset(path, row)
+}
 
 /// The inputs for planning one write.
 pub struct Facts<'a> {
@@ -68,7 +72,7 @@ pub struct Facts<'a> {
     /// True if the coordinator's rows contain all of its own earlier increments, so it may extend its running total.
     pub counts_on: bool,
     /// The bug that the simulator has injected, if any.
-    pub planted: Planted,
+    pub planted: InjectedBug,
 }
 
 /// Returns `WrongType` if the key has live rows of another data type and none of the operation's own. `mine` is true if
@@ -129,7 +133,7 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
 }
 
 /// Computes the mutations and the reply of a write. The list is empty if the write has no effect.
-pub fn plan(op: &Op, facts: &Facts, mint: &mut Mint) -> Result<(Vec<Mutation>, Reply), RequestError> {
+pub fn plan(op: &Op, facts: &Facts, mint: &mut DotAllocator) -> Result<(Vec<Mutation>, Reply), RequestError> {
     let Facts { object, wall_ms, .. } = *facts;
     let mut out = Mutations { mint, list: Vec::new() };
     let reply = match op {
@@ -238,7 +242,7 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let counted = object.tallies(None, wall_ms).next().and_then(|(path, ..)| path.life());
     let kept = match register {
         Some(register) => Some((register.life, object.deadline_of(register.life, register.deadline_ms))),
-        None => counted.map(|life| (life, object.deadline_of(life, None).filter(|_| life != Life(0)))),
+        None => counted.map(|life| (life, object.deadline_of(life, None).filter(|_| life != Generation(0)))),
     };
     let (life, deadline_ms) = match (expiry, kept) {
         (SetExpiry::Keep, Some(kept)) => kept,
@@ -253,7 +257,7 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let floors = [Component::Counter, Component::Retry]
         .into_iter()
         .flat_map(|component| object.of(component))
-        .filter_map(|(path, row)| floor(path, row))
+        .filter_map(|(path, row)| Effect::reset(path, row))
         .collect();
     out.floors(floors);
     let mut others = facts.others.clone();
@@ -294,7 +298,7 @@ fn increment(
         None => generation_for_addition(out, facts, facts.op_id),
     };
     // A fallback coordinator has handed off its earlier increments. A new running total would overwrite them.
-    let apart = (!facts.counts_on && facts.planted != Planted::StandInsCountAnew).then(|| out.mint.op_id(wall_ms));
+    let apart = (!facts.counts_on && facts.planted != InjectedBug::StandInsCountAnew).then(|| out.mint.op_id(wall_ms));
     match facts.op_id.filter(|_| !(facts.fresh || facts.counts_alone) || apart.is_some()).or(apart) {
         Some(op_id) => {
             let path = Path::retry(field, life, op_id);
@@ -305,7 +309,7 @@ fn increment(
             // Do not extend a total that was reset completely: a replica may have garbage-collected it.
             let held = match object.rows.get(&path) {
                 Some(Row::Counter { tally, floor }) => {
-                    tally.filter(|_| tally_is_live(tally, floor) || facts.planted == Planted::FloorsCountedOn)
+                    tally.filter(|_| tally_is_live(tally, floor) || facts.planted == InjectedBug::FloorsCountedOn)
                 }
                 _ => None,
             };
@@ -336,7 +340,7 @@ fn hash_set(out: &mut Mutations, facts: &Facts, fields: &[(Bytes, Bytes)], absen
         let stamp = out.mint.stamp;
         let put = Put::Field { stamp, life, payload: value.clone() };
         out.put(Path::new(Component::Field, field.clone()), object, put);
-        out.floors(object.counts_of(field).filter_map(|(path, row)| floor(path, row)).collect());
+        out.floors(object.counts_of(field).filter_map(|(path, row)| Effect::reset(path, row)).collect());
     }
     Reply::Integer(added)
 }

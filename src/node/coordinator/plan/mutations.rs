@@ -6,14 +6,14 @@ use crate::data::id::{Dot, mix64};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Life, Put, Row, tally_is_live};
-use crate::node::replica::Mint;
+use crate::data::row::{Generation, Put, Row};
+use crate::node::replica::DotAllocator;
 
 /// The maximum number of rows in one removal mutation. A larger removal is split into several mutations.
 const REMOVALS_MAX: usize = 4096;
 
 pub struct Mutations<'a> {
-    pub mint: &'a mut Mint,
+    pub mint: &'a mut DotAllocator,
     pub list: Vec<Mutation>,
 }
 
@@ -73,7 +73,7 @@ impl Mutations<'_> {
             match row {
                 Row::Register(held) if path.component == Component::Register => register = held.payload.is_some(),
                 Row::Deadline(_) => {}
-                Row::Counter { .. } | Row::Retried(_) => floors.extend(floor(path, row)),
+                Row::Counter { .. } | Row::Retried(_) => floors.extend(Effect::reset(path, row)),
                 named => {
                     effects.push(Effect { path: path.clone(), removes: named.removable(), put: None });
                 }
@@ -83,7 +83,7 @@ impl Mutations<'_> {
         self.floors(floors);
         if register {
             let stamp = self.mint.stamp;
-            let put = Put::Register { stamp, life: Life(0), deadline_ms: None, payload: None };
+            let put = Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: None };
             self.put(Path::new(Component::Register, Bytes::new()), object, put);
         }
     }
@@ -93,23 +93,11 @@ impl Mutations<'_> {
     pub fn remove_fields(&mut self, object: &Object, fields: &[&Bytes]) {
         self.remove(fields.iter().map(|field| Path::new(Component::Field, (*field).clone())).collect(), object);
         let counts = fields.iter().flat_map(|field| object.counts_of(field));
-        self.floors(counts.filter_map(|(path, row)| floor(path, row)).collect());
+        self.floors(counts.filter_map(|(path, row)| Effect::reset(path, row)).collect());
     }
 
     /// Returns a TTL generation number that is unique to this write.
-    pub fn new_life(&self) -> Life {
-        Life(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1)
+    pub fn new_life(&self) -> Generation {
+        Generation(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1)
     }
-}
-
-/// Returns the effect that resets a counter row, or `None` if the row contributes nothing to the sum.
-pub fn floor(path: &Path, row: &Row) -> Option<Effect> {
-    let put = match row {
-        Row::Counter { tally: Some(tally), floor } if tally_is_live(&Some(*tally), floor) => {
-            Put::Floor { upto: tally.dot.counter, total: tally.total }
-        }
-        Row::Retried(retried) if !retried.removed => Put::RetriedRemoved { amount: retried.amount },
-        _ => return None,
-    };
-    Some(Effect { path: path.clone(), removes: Vec::new(), put: Some(put) })
 }
