@@ -26,7 +26,7 @@ pub struct LaneShared {
     pub unsynced: AtomicBool,
     pub disk: DiskUsage,
     /// Ongoing node conditions that have already been logged.
-    pub plights: Mutex<conditions::Shared>,
+    pub plights: Mutex<conditions::ConditionCounts>,
     pub commits: AtomicU64,
     pub commit_inputs: AtomicU64,
     /// True if the store may have lost writes of its own incarnation, which must then not be resumed.

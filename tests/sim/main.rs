@@ -144,6 +144,9 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
         &[9000396],
     ),
     ("checker error: a counter total may restart after a reset that exists only in hints", Aim::Hints, &[9100166]),
+    ("EXPIRE missed a generation that a retried increment had started", Aim::Limiters, &[27, 37]),
+    ("a write started a generation by relocation, but did not report an empty key", Aim::Limiters, &[21, 24, 43, 51]),
+    ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
 ];
 
 /// Number of new seeds for the general scenario family.
@@ -189,8 +192,7 @@ fn new_seeds_pass() {
 
 #[test]
 fn new_seeds_of_every_aim_pass() {
-    // Some `Limiters` seeds still lose a TTL; `docs/design/ttl.md` lists this under its limits.
-    for aim in Aim::ALL.into_iter().filter(|aim| !matches!(aim, Aim::Usual | Aim::Limiters)) {
+    for aim in Aim::ALL.into_iter().filter(|aim| *aim != Aim::Usual) {
         run_new_seeds(aim, AIMED);
     }
 }

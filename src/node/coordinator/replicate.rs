@@ -439,11 +439,13 @@ impl Coordinator {
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         *delta = Arc::new(whole);
+        // The write that starts a generation must report an empty key, or no client would set the generation's TTL.
+        let as_first = plan::reply_if_empty(&running.request.op).filter(|_| joins == TargetGeneration::New);
         // A sibling context must list the new dots, and a counter reply must leave out the expired generation.
-        if let Some(told) = reply
-            && (ended || matches!(told, Reply::Siblings { .. }))
-        {
-            replicating.reply = told;
+        let is_set = matches!(running.request.op, Op::Set { .. });
+        let recomputed = reply.filter(|reply| ended && !is_set || matches!(reply, Reply::Siblings { .. }));
+        if let Some(reply) = as_first.or(recomputed) {
+            replicating.reply = reply;
         }
         Ok(Relocation::Done)
     }

@@ -12,7 +12,7 @@
 //! mark is replaced by a later one. For the expiry row of generation 0, the mark is the time at which the generation
 //! was first found empty.
 //!
-//! This module does not decide *when* collection is safe; it is given a [`Cut`], the GC watermark and stable frontier
+//! This module does not decide *when* collection is safe; it is given a [`GcBounds`], the GC watermark and stable frontier
 //! that the owners agreed on (`node::gc_watermark`). Each owner then collects independently. No message is needed,
 //! because the merge rule treats a row as removed if a replica has seen its dots and does not store it.
 //!
@@ -34,7 +34,7 @@ use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Deadline, Generation, Put, Row, tally_holds, tally_is_live};
-use crate::node::gc_watermark::Cut;
+use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
@@ -247,7 +247,7 @@ impl Replica {
         turn: &mut Turn,
         now: Now,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         position: &mut Position,
         names: bool,
     ) -> Result<Collected, StoreError> {
@@ -317,7 +317,7 @@ impl Replica {
         &self,
         turn: &Turn,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         position: &Position,
     ) -> Result<Vec<Note>, StoreError> {
         let mut from = position.after.clone().unwrap_or_else(|| tagged(b'g', partition));
@@ -340,7 +340,7 @@ impl Replica {
         turn: &mut Turn,
         now: Now,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         (note, mark): (&[u8], Option<u64>),
         names: bool,
         collected: &mut Collected,
@@ -506,7 +506,7 @@ impl Replica {
         turn: &mut Turn,
         now: Now,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         position: &mut Position,
         collected: &mut Collected,
     ) -> Result<usize, StoreError> {
@@ -586,7 +586,7 @@ impl Replica {
         turn: &mut Turn,
         now: Now,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         closing: Closing,
         collected: &mut Collected,
     ) -> Result<(), StoreError> {
@@ -663,7 +663,7 @@ impl Replica {
         &mut self,
         turn: &mut Turn,
         partition: Partition,
-        cut: &Cut,
+        cut: &GcBounds,
         mut collected: Collected,
     ) -> Result<Collected, StoreError> {
         let until_ms = cut.floor.wall_ms().saturating_sub(self.op_id_window_ms);
@@ -824,12 +824,12 @@ mod tests {
     }
 
     /// Returns a cut in which all owners have seen everything that `replica` has.
-    fn cut(replica: &Replica, now: Now) -> Cut {
+    fn cut(replica: &Replica, now: Now) -> GcBounds {
         let floor = Hlc::from_wall_ms(now.wall_ms);
-        Cut { floor, began: floor, target: replica.loaded(P).unwrap().seen.clone() }
+        GcBounds { floor, began: floor, target: replica.loaded(P).unwrap().seen.clone() }
     }
 
-    fn collect_all(replica: &mut Replica, turn: &mut Turn, now: Now, cut: &Cut, mut position: Position) {
+    fn collect_all(replica: &mut Replica, turn: &mut Turn, now: Now, cut: &GcBounds, mut position: Position) {
         while !replica.collect(turn, now, P, cut, &mut position, true).unwrap().done {}
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
+use super::registers::is_ordered;
 use super::{Objects, meets, must_have_seen};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Key, Op, Reply};
@@ -127,7 +128,12 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
                 bounds.high += by * (1 + i64::from(world.ghost.may_be_nameless(add.op_id())));
             }
             let survives = add.end == End::Acked && !world.ghost.is_lost(add.op_id());
-            if survives && !resets.iter().any(|reset| reset.ended_us >= add.begun_us) {
+            // At levels that do not intersect, a second coordinator can repeat a reset after the client got its reply.
+            let last_us = |reset: &Call| match is_ordered(world, reset) {
+                true => reset.ended_us,
+                false => reset.ended_us.max(world.ghost.last_minted_us(reset.op_id())),
+            };
+            if survives && !resets.iter().any(|reset| last_us(reset) >= add.begun_us) {
                 bounds.low += by;
             }
         }

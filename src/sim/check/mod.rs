@@ -1,11 +1,10 @@
 //! The simulator's checkers, one file per guarantee. Each file begins with the rules that it does and does not verify.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::history::{Call, End};
-use super::plan::Kind;
 use super::world::World;
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::Partition;
@@ -126,14 +125,15 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && call.ended_us < read.begun_us
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
         && world.ghost.is_single(call.op_id())
-        && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_the_only_wipe(world, call))
+        && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_one_loss(world, read, call))
 }
 
-/// Returns true if the run's only faults are isolated nodes and one wiped disk, and two owners held the write before then.
-fn survives_the_only_wipe(world: &World, call: &Call) -> bool {
-    world.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Isolate | Kind::Wipe))
-        && call.owner_acks() > 1
-        && matches!(world.ghost.losses[..], [(at_us, _)] if at_us > call.ended_us)
+/// Returns true if two owners held the write, and at most one node lost data between then and the end of the read.
+fn survives_one_loss(world: &World, read: &Call, call: &Call) -> bool {
+    let losses = world.ghost.losses.iter().filter(|(at_us, _)| (call.ended_us..=read.ended_us).contains(at_us));
+    call.owner_acks() > 1
+        && !world.ghost.forgot_between(call.begun_us, call.ended_us)
+        && losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len() <= 1
 }
 
 /// Returns true if the removal is guaranteed to have observed every dot of the addition.

@@ -152,7 +152,7 @@ pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
 }
 
 /// Returns true if the write's order relative to other writes is guaranteed.
-fn is_ordered(world: &World, call: &Call) -> bool {
+pub(super) fn is_ordered(world: &World, call: &Call) -> bool {
     let asks = call.request.consistency;
     let replicas = world.plan.replicas;
     let is_local = asks.read == Level::LocalQuorum || asks.write == Level::LocalQuorum;

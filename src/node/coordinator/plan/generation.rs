@@ -81,9 +81,7 @@ pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option
             // A generation that has expired since the first attempt must not restart.
             let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
             match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
-                // Another attempt may have started the generation, and a TTL may have been set on it since. Leave its
-                // expiry row alone.
-                Some(life) if !facts.fresh => life,
+                Some(life) if !facts.fresh => rejoin_generation(out, facts, life),
                 Some(life) => start_generation(out, object, life),
                 None => start_generation(out, object, out.new_life()),
             }
@@ -121,6 +119,18 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
 fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> Generation {
     let stamp = out.mint.stamp;
     out.put(Path::deadline(life), object, Put::Deadline { stamp, at_ms: None });
+    life
+}
+
+/// Starts a generation that another attempt may have started already, and on which a TTL may have been set since.
+///
+/// The expiry row is needed, because a bounded probe finds the generation by it. The row is dated at the end of the
+/// previous generation, so it loses against any TTL of this one.
+fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Generation {
+    let Facts { object, wall_ms, .. } = *facts;
+    let ended_ms = object.deadlines().filter_map(|(_, at_ms)| at_ms).filter(|at_ms| *at_ms <= wall_ms).max();
+    let hlc = Hlc::from_wall_ms(ended_ms.unwrap_or(0).saturating_sub(1));
+    out.put(Path::deadline(life), object, Put::Deadline { stamp: Stamp { hlc, ..out.mint.stamp }, at_ms: None });
     life
 }
 

@@ -132,6 +132,26 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
     }
 }
 
+/// Returns the reply of an addition to an empty key, or `None` if the reply of `op` does not show whether the key was
+/// empty.
+pub(crate) fn reply_if_empty(op: &Op) -> Option<Reply> {
+    match op {
+        Op::Increment { by, integer } | Op::HashIncrement { by, integer, .. } => {
+            if *integer {
+                by.to_integer().map(Reply::Integer)
+            } else {
+                Some(Reply::Decimal(*by))
+            }
+        }
+        Op::SetAdd { members } => Some(Reply::Integer(distinct(members).count() as i64)),
+        Op::HashSet { fields, .. } => {
+            Some(Reply::Integer(fields.iter().map(|(field, _)| field).collect::<BTreeSet<_>>().len() as i64))
+        }
+        Op::FlagSet { on: true } => Some(Reply::Bool(false)),
+        _ => None,
+    }
+}
+
 /// Computes the mutations and the reply of a write. The list is empty if the write has no effect.
 pub fn plan(op: &Op, facts: &Facts, mint: &mut DotAllocator) -> Result<(Vec<Mutation>, Reply), RequestError> {
     let Facts { object, wall_ms, .. } = *facts;
