@@ -212,6 +212,8 @@ async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
         let mut cluster = Cluster::start_alone(3).await;
         let client = cluster.client().await;
         client.set("before", "x").await.expect("all are up");
+        // A new node counts as an owner only after it has heard from the other owners.
+        cluster.until_in_sync(&client).await;
 
         cluster.kill(2).await;
         cluster.kill(3).await;

@@ -146,6 +146,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("checker error: a counter total may restart after a reset that exists only in hints", Aim::Hints, &[9100166]),
     ("EXPIRE missed a generation that a retried increment had started", Aim::Limiters, &[27, 37]),
     ("a write started a generation by relocation, but did not report an empty key", Aim::Limiters, &[21, 24, 43, 51]),
+    ("a read counted an owner whose second, full reply was lost, and so missed a removal", Aim::FullSyncs, &[500123]),
     ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
 ];
 

@@ -80,6 +80,7 @@ impl Coordinator {
             receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
             holds_key_lock: false,
             skips_key_lock: false,
+            skips_digests: false,
             skip_local_apply: false,
             unanswered_forward: None,
             cancelled: false,

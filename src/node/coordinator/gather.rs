@@ -122,7 +122,7 @@ impl Coordinator {
             hedged: false,
             best_effort,
             find_prior_attempt,
-            reread: Reread::NotSent,
+            reread: if running.skips_digests { Reread::Sent { waiting: NodeSet::default() } } else { Reread::NotSent },
             scope,
         });
         if !alone && !request.op.is_read() && !running.holds_key_lock && !running.skips_key_lock {
@@ -435,7 +435,7 @@ impl Coordinator {
                     }
                 }
             }
-            Err(_) if is_reread => {}
+            Err(_) if is_reread => return self.restart(cx, running, Restart::RereadFailed),
             // Handle this like a key that is too large on the local replica.
             Err(Refusal::TooLarge { .. })
                 if matches!(running.request.op, Op::Delete)

@@ -73,7 +73,7 @@ pub struct LocalRead {
 /// The state of the second, full read of the owners that first replied only with a matching digest.
 pub enum Reread {
     NotSent,
-    /// No digest is offered from now on. If an owner in `waiting` does not reply again, its first reply is used.
+    /// No digest is offered from now on. If an owner in `waiting` does not reply again, the read phase restarts.
     Sent {
         waiting: NodeSet,
     },

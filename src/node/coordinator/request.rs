@@ -36,6 +36,8 @@ pub struct InFlightRequest {
     pub holds_key_lock: bool,
     /// True if the request has stopped waiting for the key lock and runs without it.
     pub skips_key_lock: bool,
+    /// True if the read phase asks every owner for its rows, instead of offering a digest of the local ones.
+    pub skips_digests: bool,
     /// True if a full sync in progress will deliver the operation's rows, so this owner must not apply them now.
     pub skip_local_apply: bool,
     /// An owner that left this request unanswered after it was forwarded, and may still apply it.

@@ -25,6 +25,9 @@ pub(super) enum Restart {
     TreatAsRetry,
     /// The local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
+    /// An owner that had replied with a matching digest did not send its rows and causal context. It may know of a removal
+    /// that no other reply shows, so its first reply must not count.
+    RereadFailed,
     /// The request has waited too long for the key lock.
     SkipKeyLock,
 }
@@ -52,6 +55,7 @@ impl Coordinator {
                 // The replica that reported the newer write may not reply again, and this node's clock may be behind.
                 running.timestamping.min = running.timestamping.min.max(timestamp);
             }
+            Restart::RereadFailed => running.skips_digests = true,
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::TreatAsRetry => running.request.fresh = false,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,

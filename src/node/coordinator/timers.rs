@@ -102,6 +102,7 @@ impl Coordinator {
                 running.stage = Stage::Forwarded { to, tried };
                 self.forward_on(cx, running, true)
             }
+            Stage::Reading(reads) if reads.reread.is_waiting() => self.restart(cx, running, Restart::RereadFailed),
             Stage::Reading(reads) if reads.best_effort => self.decide(cx, running, reads),
             Stage::Reading(reads) if reads.is_met() => self.decide(cx, running, reads),
             Stage::Reading(mut reads) => {
@@ -218,10 +219,11 @@ impl Coordinator {
                     }
                     self.forward_on(cx, running, true)?;
                 }
+                Stage::Reading(reads) if reads.reread.waits_for(node) => {
+                    self.restart(cx, running, Restart::RereadFailed)?;
+                }
                 Stage::Reading(mut reads) => {
-                    if !reads.reread.remove(node) {
-                        reads.failed.insert(node);
-                    }
+                    reads.failed.insert(node);
                     if let Some(nearer) = self.nearer(cx, &running, &reads.failed) {
                         reads.quorum = nearer;
                     }
