@@ -125,6 +125,28 @@ impl AntiEntropy {
         self.ready.retain(|(_, from)| *from != peer);
     }
 
+    /// Discards the reports and pulls of each partition and peer for which `keep` returns false.
+    pub(crate) fn retain(&mut self, keep: impl Fn(Partition, NodeId) -> bool) {
+        self.seen.iter_mut().for_each(|(peer, seen)| seen.retain(|partition, _| keep(*partition, *peer)));
+        self.reported.iter_mut().for_each(|(peer, sent)| sent.retain(|partition, _| keep(*partition, *peer)));
+        for contexts in [&mut self.withdrawn, &mut self.lacking, &mut self.lag_checks] {
+            contexts.retain(|(partition, peer), _| keep(*partition, *peer));
+        }
+        self.pulls.retain(|partition, pull| keep(*partition, pull.from));
+        self.ready.retain(|(partition, peer)| keep(*partition, *peer));
+    }
+
+    /// Queues a pull without waiting for the end of the round.
+    pub(crate) fn queue_pull(&mut self, partition: Partition, from: NodeId) {
+        self.ready.insert((partition, from));
+    }
+
+    /// Returns true if a pull of this partition is queued or in flight.
+    pub(crate) fn will_pull(&self, partition: Partition) -> bool {
+        let mut queued = self.ready.range((partition, NodeId(0))..=(partition, NodeId(u64::MAX)));
+        self.is_pulling(partition) || queued.next().is_some()
+    }
+
     /// Records that a peer went down or lost its connection, and cancels the pulls from it.
     pub fn peer_left(&mut self, peer: NodeId) {
         self.pulls.retain(|_, pull| pull.from != peer);

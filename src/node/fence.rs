@@ -156,8 +156,20 @@ impl Fences {
         announced.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
     }
 
+    /// Drops the records of former members. Their writes were handed over, or given up by an eviction.
+    pub(crate) fn forget_former_members(&mut self, turn: &mut Turn, view: &View) {
+        let former: Vec<NodeId> =
+            self.lost_since_sync.keys().copied().filter(|node| view.member(*node).is_none()).collect();
+        for node in former {
+            for (other, lane) in self.lost_since_sync.remove(&node).into_iter().flatten() {
+                turn.delete(Space::Meta, away_key(node, other, lane));
+            }
+        }
+    }
+
     /// Updates each peer's downtime from a new cluster view.
     pub fn observe(&mut self, view: &View, me: NodeId, now_us: u64) {
+        self.absent_since_us.retain(|node, _| view.member(*node).is_some());
         for member in view.peers_of(me) {
             let store = view.store_of(member.id);
             let was_here =
@@ -180,9 +192,9 @@ impl Fences {
         self.is_store_fenced(node, view.store_of(node))
     }
 
-    /// Returns true if the member's last known store is fenced.
+    /// Returns true if the member is evicted or its last known store is fenced.
     pub fn is_fenced(&self, view: &View, node: NodeId) -> bool {
-        self.is_store_fenced(node, self.store_of(view, node))
+        view.is_evicted(node) || self.is_store_fenced(node, self.store_of(view, node))
     }
 
     fn is_store_fenced(&self, node: NodeId, store: StoreId) -> bool {

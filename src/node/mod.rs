@@ -12,6 +12,7 @@
 //!                   ├── fence          excludes members that were down too long
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
+//! commands ───── control              agrees on the cluster record and advances layout changes
 //! datagrams ──┬── membership           detects which members are up (SWIM)
 //!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
@@ -27,6 +28,7 @@ pub mod anti_entropy;
 pub(crate) mod availability;
 pub mod clock_sync;
 pub mod conditions;
+pub(crate) mod control;
 pub mod coordinator;
 pub mod fence;
 pub mod gc_watermark;

@@ -93,6 +93,14 @@ impl Scrub {
         self.next_partition();
     }
 
+    /// Ends the running scrub, and counts its remaining partitions as skipped.
+    pub(crate) fn cancel(&mut self) {
+        self.report.skipped += self.queue.len() as u64 + u64::from(self.range.is_some());
+        self.queue.clear();
+        self.comparison = None;
+        self.next_partition();
+    }
+
     fn next_partition(&mut self) {
         self.range = self.queue.pop_front().map(|partition| RowRange { partition, from: Bytes::new() });
         (self.tries, self.mismatches) = (0, 0);

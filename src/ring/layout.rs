@@ -90,6 +90,11 @@ impl Layout {
         Ok(layout)
     }
 
+    /// Returns a copy with the version and parent of the next layout, for the caller to edit.
+    pub(crate) fn successor(&self) -> Self {
+        Self { version: self.version + 1, parent: self.hash(), ..self.clone() }
+    }
+
     /// Checks that a cluster can run with this layout. Call it on every layout read from a file or received from a
     /// node.
     pub fn validate(&self) -> Result<(), LayoutError> {

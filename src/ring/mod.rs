@@ -7,7 +7,8 @@
 //!  layout + table + liveness from SWIM       ------------->   view, used by the other layers
 //! ```
 //!
-//! Nodes need to agree only on the [`layout::Layout`]. The [`table::Table`] is computed from it with integer
+//! Nodes need to agree only on the [`layout::Layout`], which the cluster record (`record`) names once it has changed.
+//! The [`table::Table`] is computed from it with integer
 //! arithmetic, so every node and client gets the same table. A [`view::View`] adds liveness, on which nodes may
 //! disagree; liveness affects which nodes are contacted, never which nodes own a partition.
 //!
@@ -17,6 +18,7 @@
 //! Only `table` uses the `hashring` crate, and only to sort the tokens.
 
 pub mod layout;
+pub(crate) mod record;
 pub mod slot;
 #[doc(hidden)]
 pub mod table;
@@ -25,3 +27,4 @@ pub mod view;
 
 mod assign;
 mod fair;
+mod transition;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::layout::{Layout, Member};
 use super::slot;
 use super::table::Table;
+use super::transition::Epoch;
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::{Key, KeyLocation};
 
@@ -14,7 +15,8 @@ use crate::data::op::{Key, KeyLocation};
 pub struct View {
     pub layout: Arc<Layout>,
     lookup: Arc<Lookup>,
-    /// `up[i]` is the liveness of `layout.members[i]`.
+    pub(super) epoch: Arc<Epoch>,
+    /// `up[i]` is the liveness of `layout.members[i]`. The members of a change's other layout follow.
     up: Vec<bool>,
     /// Each member's store ID, or 0 if it is unknown.
     stores: Vec<StoreId>,
@@ -46,18 +48,25 @@ impl View {
         up.resize(layout.members.len(), false);
         let lookup = Arc::new(Lookup::new(&layout));
         let stores = vec![StoreId::default(); up.len()];
-        Self { layout, lookup, up, stores }
+        Self { layout, lookup, epoch: Arc::new(Epoch::FIRST), up, stores }
+    }
+
+    pub(super) fn with_epoch(mut self, epoch: Epoch) -> Self {
+        let members = self.layout.members.len() + epoch.extra_members.len();
+        self.up.resize(members, false);
+        self.stores.resize(members, StoreId::default());
+        Self { epoch: Arc::new(epoch), ..self }
     }
 
     /// Returns a copy in which every member is up.
     pub fn all_up(&self) -> Self {
-        Self { up: vec![true; self.up.len()], ..self.clone() }
+        self.with_flags(&vec![true; self.up.len()])
     }
 
     /// Returns a copy in which `up[i]` is the liveness of member `i`. Members beyond the end of `up` are down.
     pub fn with_flags(&self, up: &[bool]) -> Self {
-        let mut up = up.to_vec();
-        up.resize(self.up.len(), false);
+        let is_up = |(at, member): (usize, &Member)| up.get(at) == Some(&true) && !self.is_evicted(member.id);
+        let up = self.members().enumerate().map(is_up).collect();
         Self { up, ..self.clone() }
     }
 
@@ -65,7 +74,7 @@ impl View {
     pub fn with_up(&self, node: NodeId, up: bool) -> Self {
         let mut view = self.clone();
         if let Some(flag) = self.index_of(node).and_then(|at| view.up.get_mut(at)) {
-            *flag = up;
+            *flag = up && !self.is_evicted(node);
         }
         view
     }
@@ -103,7 +112,13 @@ impl View {
     pub fn stand_ins(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         let preference = self.lookup.table.preference(partition);
         let owners = self.owner_count().min(preference.len());
-        preference[owners..].iter().map(|at| self.layout.members[usize::from(*at)].id)
+        let nodes = preference[owners..].iter().map(|at| self.layout.members[usize::from(*at)].id);
+        // A node cannot be both a fallback node and a holder of one partition.
+        let co_owners = self.co_owners(partition);
+        let excluded = co_owners.iter().filter(|node| !self.is_owner(partition, **node));
+        let count = nodes.len() - excluded.filter(|node| self.layout.member(**node).is_some()).count();
+        let mut nodes = nodes.filter(move |node| !co_owners.contains(node));
+        (0..count).map(move |_| nodes.next().expect("the count leaves out exactly the filtered nodes"))
     }
 
     /// Returns true if `node` is a member and is up.
@@ -113,22 +128,22 @@ impl View {
 
     /// Returns the liveness of each member, in layout order.
     pub fn up(&self) -> &[bool] {
-        &self.up
+        &self.up[..self.layout.members.len()]
     }
 
     /// Returns the members that are up, in layout order.
     pub fn up_members(&self) -> impl Iterator<Item = &Member> + '_ {
-        self.layout.members.iter().zip(&self.up).filter(|(_, up)| **up).map(|(member, _)| member)
+        self.members().zip(&self.up).filter(|(_, up)| **up).map(|(member, _)| member)
     }
 
     /// Returns every member except `me`, in layout order.
     pub fn peers_of(&self, me: NodeId) -> impl Iterator<Item = &Member> + '_ {
-        self.layout.members.iter().filter(move |member| member.id != me)
+        self.members().filter(move |member| member.id != me)
     }
 
     /// Returns the member with this ID.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
-        self.index_of(node).map(|at| &self.layout.members[at])
+        self.index_of(node).and_then(|at| self.members().nth(at))
     }
 
     /// Returns a member's name, or `?` if `node` is not a member.
@@ -138,7 +153,8 @@ impl View {
 
     /// Returns the index of a member's zone among the sorted zone names, or `u16::MAX` if `node` is not a member.
     pub fn zone_of(&self, node: NodeId) -> u16 {
-        self.index_of(node).map_or(u16::MAX, |at| self.lookup.zones[at])
+        let Some(at) = self.index_of(node) else { return u16::MAX };
+        self.lookup.zones.get(at).copied().unwrap_or_else(|| self.co_owner_zone(node))
     }
 
     /// Returns the name of a member's zone, or `?` if `node` is not a member.
@@ -174,7 +190,7 @@ impl View {
         KeyLocation { slot, partition, layout: self.layout.version, nodes: nodes.map(describe).collect() }
     }
 
-    fn owner_ids(&self, partition: Partition) -> &[NodeId] {
+    pub(super) fn owner_ids(&self, partition: Partition) -> &[NodeId] {
         let count = self.owner_count();
         let from = usize::from(partition.0) * count;
         self.lookup.owners.get(from..from + count).unwrap_or_default()
@@ -182,8 +198,10 @@ impl View {
 
     fn index_of(&self, node: NodeId) -> Option<usize> {
         let index = &self.lookup.index;
-        let at = index.binary_search_by_key(&node, |(id, _)| *id).ok()?;
-        Some(usize::from(index[at].1))
+        match index.binary_search_by_key(&node, |(id, _)| *id) {
+            Ok(at) => Some(usize::from(index[at].1)),
+            Err(_) => Some(index.len() + self.epoch.extra_members.iter().position(|member| member.id == node)?),
+        }
     }
 }
 

@@ -52,6 +52,11 @@ impl SimDisk {
         *self.live.borrow_mut() = durable.clone();
     }
 
+    /// Returns a disk with the contents that would survive any power cut.
+    pub(crate) fn durable_copy(&self) -> Self {
+        Self { live: self.durable.clone(), ..Self::default() }
+    }
+
     /// Erases the disk, as if it had been replaced.
     pub fn wipe(&self) {
         *self.live.borrow_mut() = Spaces::default();

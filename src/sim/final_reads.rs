@@ -38,7 +38,7 @@ pub fn hold(world: &mut World) -> Result<(), String> {
     let mut asked = Vec::new();
     for key in &keys {
         let read = expected_read(&objects, key, world.true_ms());
-        for node in 0..world.nodes.len() {
+        for node in world.members() {
             if let Some((op, reply)) = &read {
                 asked.push((node, world.ask(node, key.clone(), op.clone()), Some(reply.clone())));
             }
@@ -67,7 +67,7 @@ pub fn hold(world: &mut World) -> Result<(), String> {
 
 /// Scans all keys through every node and checks that exactly the live keys are listed.
 fn check_scans(world: &mut World) -> Result<(), String> {
-    for node in 0..world.nodes.len() {
+    for node in world.members() {
         let mut listed = BTreeSet::new();
         for partition in (0..world.plan.partitions).map(Partition) {
             let mut after = None;

@@ -118,10 +118,12 @@ pub enum Aim {
     Partitions,
     /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
     LostCopies,
+    /// Chains of layout changes, with rival operators, aborts and evictions, under all other faults.
+    Moves,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 14] = [
+    pub const ALL: [Aim; 15] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -136,6 +138,7 @@ impl Aim {
         Aim::Limiters,
         Aim::Partitions,
         Aim::LostCopies,
+        Aim::Moves,
     ];
 
     pub fn name(self) -> &'static str {
@@ -154,6 +157,7 @@ impl Aim {
             Aim::Limiters => "limiters",
             Aim::Partitions => "partitions",
             Aim::LostCopies => "lost_copies",
+            Aim::Moves => "moves",
         }
     }
 }
@@ -255,6 +259,7 @@ impl Plan {
             Aim::Limiters => usual.of_limiters(&mut draw),
             Aim::Partitions => usual.of_partitions(&mut draw),
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
+            Aim::Moves => usual.of_moves(&mut draw),
         }
     }
 
@@ -496,6 +501,17 @@ impl Plan {
             hint_bytes_max: 1 << 20,
             ..aimed
         }
+    }
+
+    /// The plan's nodes are the machines from which the operator builds layouts (`world::operator`). A change waits for every
+    /// member, so most runs keep only some of their faults.
+    fn of_moves(mut self, draw: &mut Random) -> Self {
+        let (nodes, kept_ppm) = (draw.between(4, 6) as usize, *draw.pick(&[0, 200_000, 400_000, 1_000_000]));
+        self.faults.retain(|_| draw.chance(kept_ppm));
+        for fault in &mut self.faults {
+            [fault.node, fault.other] = [0; 2].map(|_: usize| draw.below(nodes as u64) as usize);
+        }
+        Self { nodes, replicas: 3, ..self }
     }
 
     fn of_lost_copies(self, draw: &mut Random) -> Self {

@@ -3,10 +3,12 @@
 //!
 //! Messages are encoded by position, so their fields and variants must not change. See `docs/compatibility.md`.
 
+pub(crate) mod admin;
 #[doc(hidden)]
 pub mod client;
 #[doc(hidden)]
 pub mod codec;
+pub(crate) mod control;
 #[doc(hidden)]
 pub mod counters;
 pub mod fault;

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
-use super::{Coordinator, CoordinatorContext, Origin, expiry};
+use super::{Coordinator, CoordinatorContext, Origin, expiry, not_in_layout};
 use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Op, Request, RequestError};
@@ -71,6 +71,7 @@ impl Coordinator {
         let mut running = Box::new(InFlightRequest {
             origin,
             partition,
+            epoch: cx.view.epoch(),
             started_us,
             // Garbage collection assumes that no request lives longer than `settle_us`.
             deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
@@ -118,6 +119,9 @@ impl Coordinator {
 
     fn admit(&self, cx: &CoordinatorContext, request: &Request) -> Result<(), RequestError> {
         let options = cx.options;
+        if !cx.view.takes_requests(options.me) {
+            return Err(not_in_layout(cx.view, options.me));
+        }
         let size = request.key.bytes.len() as u64;
         if size > options.key_size_max {
             return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });

@@ -62,7 +62,7 @@ impl Coordinator {
                 if takes {
                     cx.replica.apply_delta(cx.turn, cx.now, &delta, false)?;
                 } else if !owner {
-                    let away = cx.view.owners(running.partition);
+                    let away = cx.view.write_owners(running.partition);
                     if !cx.hints.keep(cx.turn, running.partition, away, &delta, cx.options.hint_bytes_max)? {
                         let error = RequestError::Overloaded("no room for another hint".into());
                         return self.finish(cx, running, Err(error));

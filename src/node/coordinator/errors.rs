@@ -27,6 +27,12 @@ impl Coordinator {
     }
 }
 
+/// Returns the error of a node that has not joined the layout yet, or has left it.
+pub(crate) fn not_in_layout(view: &View, me: NodeId) -> RequestError {
+    let node = view.member(me).map_or_else(|| me.to_string(), |member| member.name.clone());
+    RequestError::OutOfService { node, why: format!("it is not a member of layout {}", view.layout.version) }
+}
+
 /// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
 /// owner may have applied it.
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {

@@ -6,7 +6,7 @@ use super::node_set::NodeMap;
 use super::quorum::{Quorum, StandIns};
 use super::request::{InFlightRequest, Payload, Replicating, Stage};
 use super::write::is_too_large;
-use super::{Coordinator, CoordinatorContext, ack, owners, rebuild};
+use super::{Coordinator, CoordinatorContext, ack, rebuild, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::{NodeId, Partition};
@@ -20,7 +20,7 @@ use crate::wire::message::{Body, Role, Ticket};
 pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Partition, quorum: &Quorum) -> StandIns {
     let me = cx.options.me;
     let is_away = |node| node != me && !cx.view.is_up(node);
-    let first = (!cx.view.is_owner(partition, me)).then_some(me);
+    let first = (!cx.view.write_owners(partition).any(|owner| owner == me)).then_some(me);
     let others = cx.view.stand_ins(partition).filter(|node| *node != me && cx.view.is_up(*node));
     quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, cx.view.zone_of(node))))
 }
@@ -74,11 +74,11 @@ impl Coordinator {
         let is_there = |owner: NodeId| owner == me || cx.view.is_up(owner);
         // All owners together satisfy any level, unless the request also asks for zones or fsyncs.
         let asks_more = consistency.zones > 1 || consistency.durable.is_some();
-        if !asks_more && cx.view.owners(partition).all(is_there) {
+        if !asks_more && cx.view.write_owners(partition).all(is_there) {
             return Ok(());
         }
-        let quorum = Quorum::write(consistency, owners(cx.view, partition), running.zone(cx));
-        let there = cx.view.owners(partition).filter(|owner| is_there(*owner));
+        let quorum = write_quorum(cx, running);
+        let there = cx.view.write_owners(partition).filter(|owner| is_there(*owner));
         let mut expected_acks: NodeMap<Ack> = there.map(|owner| (owner, ack(cx, owner, None, true))).collect();
         let counts_stand_ins = !consistency.owners_only || consistency.write == Level::Any;
         if counts_stand_ins {

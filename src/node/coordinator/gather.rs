@@ -407,6 +407,10 @@ impl Coordinator {
         };
         let is_reread = reads.reread.remove(from);
         match result {
+            // The node has another layout, in which it has the other role.
+            Ok(reading) if matches!(reading.rows, Rows::Hinted { .. }) != place.is_some() => {
+                reads.failed.insert(from);
+            }
             Ok(reading) => {
                 reads.mixed |= reading.mixed;
                 if let Some(rows) = reading.op_known {

@@ -54,6 +54,7 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::hints::Hints;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Replica, Turn};
@@ -62,6 +63,7 @@ use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use admit::ForwardDedup;
 use errors::in_doubt;
+pub(crate) use errors::not_in_layout;
 use peer_latency::PeerLatency;
 use provisional::ProvisionalWrites;
 use request::{InFlightRequest, Stage};
@@ -162,6 +164,11 @@ impl Coordinator {
 
     pub fn under_way(&self) -> usize {
         self.running.len()
+    }
+
+    /// Returns true if a request that was admitted before `epoch` is still in flight.
+    pub(crate) fn has_requests_before(&self, epoch: u64) -> bool {
+        self.running.values().any(|running| running.epoch < epoch)
     }
 
     pub fn poll_timeout(&self) -> Option<u64> {
@@ -270,6 +277,16 @@ fn push_answer(out: &mut Outbox, origin: Origin, partition: Partition, response:
 
 fn owners(view: &View, partition: Partition) -> quorum::Owners {
     view.owners(partition).map(|node| (node, view.zone_of(node))).collect()
+}
+
+/// Returns the quorum of a write. During a layout change it covers the owners of both layouts.
+fn write_quorum(cx: &CoordinatorContext, running: &InFlightRequest) -> quorum::Quorum {
+    let (view, partition) = (cx.view, running.partition);
+    let quorum = quorum::Quorum::write(&running.request.consistency, owners(view, partition), running.zone(cx));
+    if !view.counts_co_owners() || cx.options.planted == InjectedBug::CoOwnersNotCounted {
+        return quorum;
+    }
+    quorum.jointly_with(view.co_owners(partition).iter().map(|node| (*node, view.co_owner_zone(*node))).collect())
 }
 
 fn missing(view: &View, partition: Partition, acks: &[Ack]) -> Vec<NodeId> {

@@ -23,12 +23,22 @@ pub struct Quorum {
     owners_only: bool,
     owners: Owners,
     my_zone: u16,
+    /// During a layout change, the quorum that a write needs among the owners of the other layout too.
+    joint: Option<Box<Quorum>>,
 }
 
 impl Quorum {
     /// The quorum for the read level. `my_zone` is the zone of the node that received the request from the client.
     pub fn read(consistency: &Consistency, owners: Owners, my_zone: u16) -> Self {
-        Self { level: consistency.read, durable: None, zones: 1, owners_only: consistency.owners_only, owners, my_zone }
+        Self {
+            level: consistency.read,
+            durable: None,
+            zones: 1,
+            owners_only: consistency.owners_only,
+            owners,
+            my_zone,
+            joint: None,
+        }
     }
 
     pub fn write(consistency: &Consistency, owners: Owners, my_zone: u16) -> Self {
@@ -39,7 +49,31 @@ impl Quorum {
             owners_only: consistency.owners_only,
             owners,
             my_zone,
+            joint: None,
         }
+    }
+
+    /// Requires the same level among `co_owners` too. The number of zones applies to the first set of owners only, because
+    /// the other layout may have fewer zones.
+    pub(crate) fn jointly_with(self, co_owners: Owners) -> Self {
+        Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
+    }
+
+    /// Returns the number of acknowledgements needed, and those that count, for a receipt. Of two sets of owners it describes
+    /// the one with fewer acknowledgements to spare, so the receipt shows a degraded quorum in either set.
+    pub(crate) fn summary(&self, acks: &NodeMap<Ack>) -> (u8, Vec<Ack>) {
+        let of = |quorum: &Self| (quorum.needed(), acks.values().filter(|ack| quorum.counts(ack)).cloned().collect());
+        let strength = |(needed, acks): &(u8, Vec<Ack>)| {
+            let owners = acks.iter().filter(|ack| ack.stand_in_for.is_none()).count() as i16;
+            (owners - i16::from(*needed), owners)
+        };
+        let first = of(self);
+        self.joint.as_deref().map(of).filter(|second| strength(second) < strength(&first)).unwrap_or(first)
+    }
+
+    /// Returns true if the acknowledgement fills the place of one of this set's owners.
+    fn counts(&self, ack: &Ack) -> bool {
+        self.owners.iter().any(|owner| owner.0 == ack.stand_in_for.unwrap_or(ack.node))
     }
 
     /// Returns true if fallback nodes do not count.
@@ -79,17 +113,21 @@ impl Quorum {
     /// Returns true if the acknowledgements satisfy the level and the zone and durability requirements.
     pub fn met(&self, acks: &NodeMap<Ack>) -> bool {
         let any = self.level == Level::Any || !self.owners_only;
-        let counted = || acks.values().filter(|ack| ack.stand_in_for.is_none() || any);
+        let counted = || acks.values().filter(|ack| (ack.stand_in_for.is_none() || any) && self.counts(ack));
         let zones = || self.zones <= 1 || distinct(counted(), |ack| ack.zone) >= usize::from(self.zones);
         let durable = |level| self.is_met_by(level, counted().filter(|ack| ack.fsynced));
-        self.is_met_by(self.level, counted()) && zones() && self.durable.is_none_or(durable)
+        self.is_met_by(self.level, counted())
+            && zones()
+            && self.durable.is_none_or(durable)
+            && self.joint.as_ref().is_none_or(|joint| joint.met(acks))
     }
 
     fn is_met_by<'a>(&self, level: Level, acks: impl Iterator<Item = &'a Ack> + Clone) -> bool {
         // Each owner's place counts once, whether the owner or a fallback node fills it. A node fills one place.
         let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
         let filled = |zone: u16, from_anywhere: bool| {
-            let fills = |ack: &Ack, owner| place(ack) == owner && (from_anywhere || ack.zone == zone);
+            let fills =
+                |ack: &Ack, owner| place(ack) == owner && (from_anywhere || ack.node == owner || ack.zone == zone);
             let here = self.owners.iter().filter(|owner| owner.1 == zone);
             here.filter(|owner| acks.clone().any(|ack| fills(ack, owner.0))).count() as u8
         };
@@ -115,7 +153,8 @@ impl Quorum {
         is_away: impl Fn(NodeId) -> bool,
         free: impl Iterator<Item = (NodeId, u16)> + Clone,
     ) -> StandIns {
-        let mut away: Owners = self.owners.iter().filter(|owner| is_away(owner.0)).copied().collect();
+        let owners = self.owners.iter().chain(self.joint.iter().flat_map(|joint| &joint.owners));
+        let mut away: Owners = owners.filter(|owner| is_away(owner.0)).copied().collect();
         away.sort_by_key(|owner| owner.1 != self.local_zone());
         let mut pairs = StandIns::new();
         for is_near in [true, false] {

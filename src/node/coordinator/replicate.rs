@@ -6,10 +6,10 @@ use super::errors::{refused, refused_among, timeout};
 use super::fallback::fallbacks_for_down_owners;
 use super::node_set::{NodeMap, NodeSet};
 use super::plan::{Facts, Reach, TargetGeneration};
-use super::quorum::Quorum;
 use super::relocate::Move;
 use super::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
-use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, owners, plan, relocate};
+use super::write::is_syncing;
+use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, plan, relocate, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
@@ -20,8 +20,9 @@ use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
+use crate::ring::record::Phase;
 use crate::storage::StoreError;
-use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, PlacementReport, Refusal, Role, Scope, Ticket};
+use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
 
 /// How long the coordinator waits beyond the quorum for an owner whose acknowledgement could change the write. This is
 /// less than [`AWAITED_US`](super::AWAITED_US), so a further round is still allowed afterwards.
@@ -41,7 +42,7 @@ impl Coordinator {
         let consistency = running.request.consistency;
         let sync = consistency.durable.is_some();
         cx.out.sync |= sync;
-        let quorum = Quorum::write(&consistency, owners(cx.view, partition), running.zone(cx));
+        let quorum = write_quorum(cx, &running);
         running.receipt.needed = quorum.needed();
         let owner = cx.view.is_owner(partition, me);
         let mut replicating = Box::new(Replicating {
@@ -62,6 +63,9 @@ impl Coordinator {
         let keeps = if owner { !running.skip_local_apply } else { !stands };
         if keeps && owner {
             replicating.acks.insert(me, ack(cx, me, None, sync));
+        } else if !owner && cx.view.write_owners(partition).any(|node| node == me) {
+            let is_stored = store_as_co_owner(cx, &running, &replicating.payload)?;
+            replicating.acks.extend(is_stored.then(|| (me, ack(cx, me, None, sync))));
         } else if keeps {
             let mut stand_ins = fallbacks_for_down_owners(cx, partition, &replicating.quorum).into_iter();
             let my_place = stand_ins.find(|(_, node)| *node == me).map(|(owner, _)| owner);
@@ -73,7 +77,15 @@ impl Coordinator {
             replicating.acks.extend(place.map(|owner| (me, ack(cx, me, Some(owner), sync))));
         }
         let ticket = self.ticket();
-        let others = cx.view.owners(partition).filter(|node| *node != me);
+        if cx.view.phase() == Some(Phase::Copy) {
+            // The new owners stay current this way, but no request waits for them.
+            let new_owners = cx.view.holders(partition).skip(cx.view.owner_count());
+            for node in new_owners.filter(|node| *node != me && cx.view.is_up(*node)).collect::<Vec<_>>() {
+                let unawaited = self.ticket();
+                self.send_payload(cx, unawaited, partition, &running.request.key, &replicating, node);
+            }
+        }
+        let others = cx.view.write_owners(partition).filter(|node| *node != me);
         let (others, away): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| cx.view.is_up(*node));
         for node in others {
             self.send_payload(cx, ticket, partition, &running.request.key, &replicating, node);
@@ -456,7 +468,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
-        running.receipt.acks = replicating.acks.values().cloned().collect();
+        (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
         self.finish(cx, running, Ok(replicating.reply))
     }
 
@@ -467,7 +479,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
-        running.receipt.acks = replicating.acks.values().cloned().collect();
+        (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
         let short = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
         let error = match replicating.refused {
             Some(refused) => refused_among(short, refused),
@@ -475,6 +487,37 @@ impl Coordinator {
         };
         self.finish(cx, running, Err(error))
     }
+}
+
+/// Applies a write on a coordinator that is an owner in the other layout only. Returns false if a running full sync will
+/// deliver the write instead.
+fn store_as_co_owner(
+    cx: &mut CoordinatorContext,
+    running: &InFlightRequest,
+    payload: &Payload,
+) -> Result<bool, StoreError> {
+    let (delta, rows, entries) = match payload {
+        Payload::Delta(delta) => (Some(&**delta), &[][..], &[][..]),
+        Payload::ExistingState(state) => (state.note.as_ref(), &state.rows[..], &state.entries[..]),
+    };
+    let written = delta.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
+    let existing = rows.iter().flat_map(|row| row.row.dots()).chain(entries.iter().flat_map(LogRow::dots));
+    if is_syncing(cx, running.partition, written.chain(existing))? {
+        return Ok(false);
+    }
+    // Apply the checks of every other owner. The hint for this node delivers a write that fails them.
+    let is_misplaced = match delta {
+        Some(delta) => cx.replica.check_placement(cx.turn, cx.now, delta)?.is_some(),
+        None => cx.replica.came_too_late(cx.turn, cx.now, entries)?,
+    };
+    if is_misplaced {
+        return Ok(false);
+    }
+    cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows.to_vec())?;
+    cx.replica.apply_log_page(cx.turn, cx.now, running.partition, entries.to_vec())?;
+    let newer = delta.map(|delta| cx.replica.apply_delta(cx.turn, cx.now, delta, false)).transpose()?;
+    // A write that loses to a newer one counts only where the loss is reported, so that it gets a later timestamp.
+    Ok(newer.is_none_or(|outcome| outcome.newer.is_none()))
 }
 
 /// The outcome of an attempt to move a write to another TTL generation of its key.

@@ -25,6 +25,8 @@ pub struct InFlightRequest {
     pub origin: Origin,
     pub request: Request,
     pub partition: Partition,
+    /// The epoch of the cluster record when the request was admitted.
+    pub epoch: u64,
     pub started_us: u64,
     pub deadline_us: u64,
     /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such time.
@@ -169,6 +171,7 @@ impl InFlightRequest {
             op_id.wall_ms() <= cx.now.wall_ms + OP_ID_AHEAD_MS && cx.replica.began_ms.is_some_and(is_after)
         };
         self.request.alike
+            && (cx.view.phase().is_none() || cx.options.planted == InjectedBug::FirstOwnerTrusted)
             && cx.view.owners(self.partition).next() == Some(cx.options.me)
             && self.request.op_id.is_some_and(begins)
     }

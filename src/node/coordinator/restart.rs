@@ -1,9 +1,10 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
 use super::plan::Reach;
-use super::request::{InFlightRequest, ProbeState};
+use super::request::{InFlightRequest, ProbeState, Stage};
 use super::{Coordinator, CoordinatorContext};
 use crate::data::clock::Hlc;
+use crate::data::id::Partition;
 use crate::storage::StoreError;
 use crate::wire::message::Scope;
 
@@ -11,6 +12,8 @@ use crate::wire::message::Scope;
 pub(super) enum Restart {
     /// The local partition was reset during the read.
     PartitionReset,
+    /// The partition has new owners.
+    OwnersChanged,
     /// A random pick, a probe or a deletion needs another part of the key.
     ReadMore(Reach),
     /// The result depends on the key's rows of other data types, which the local replica may not know.
@@ -33,6 +36,22 @@ pub(super) enum Restart {
 }
 
 impl Coordinator {
+    /// Restarts the read phases of the partitions whose owners have changed.
+    pub(crate) fn restart_reads(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        has_new_owners: impl Fn(Partition) -> bool,
+    ) -> Result<(), StoreError> {
+        let reading = self.running.iter().filter(|(_, running)| matches!(running.stage, Stage::Reading(_)));
+        let moved = reading.filter(|(_, running)| has_new_owners(running.partition));
+        for ticket in moved.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            let Some(mut running) = self.unpark(ticket) else { continue };
+            running.stage = Stage::Starting;
+            self.restart(cx, running, Restart::OwnersChanged)?;
+        }
+        Ok(())
+    }
+
     /// Starts the read phase of a request again.
     pub(super) fn restart(
         &mut self,
@@ -41,7 +60,7 @@ impl Coordinator {
         reason: Restart,
     ) -> Result<(), StoreError> {
         match reason {
-            Restart::PartitionReset => {}
+            Restart::PartitionReset | Restart::OwnersChanged => {}
             Restart::ReadMore(reach) => running.paging.reach = reach,
             Restart::CheckType => running.probe.state = ProbeState::Reading(Scope::Glance),
             Restart::FindAnchor => {

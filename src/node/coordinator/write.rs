@@ -264,7 +264,7 @@ impl Coordinator {
             return Ok(true);
         }
         // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
-        let away = cx.view.owners(running.partition);
+        let away = cx.view.write_owners(running.partition);
         if !cx.hints.keep(cx.turn, running.partition, away, delta, cx.options.hint_bytes_max)? {
             return Ok(false);
         }

@@ -222,7 +222,7 @@ impl Replica {
         Ok(())
     }
 
-    fn agreed_watermark(&self, turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
+    pub(super) fn agreed_watermark(&self, turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
         let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
         Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
     }

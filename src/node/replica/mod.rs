@@ -31,6 +31,7 @@ mod checkpoint;
 mod counter_dedup;
 pub mod digest;
 pub mod gc;
+mod handover;
 mod keys;
 mod log;
 pub mod misplaced;

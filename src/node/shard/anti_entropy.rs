@@ -97,12 +97,12 @@ impl Shard {
         // writes (its disk may be full) and may stay that way for days.
         let is_longest = self.replica.log_entries / 2 > self.options.log_entries_max;
         for (partition, state) in self.replica.partitions_loaded() {
-            if !is_in(partition) || !view.is_owner(partition, me) {
+            if !is_in(partition) || !view.is_holder(partition, me) {
                 continue;
             }
             let mut digest = None;
             // Report an empty context too: peers may remember a larger one from before this node lost its disk.
-            for peer in view.owners(partition).filter(|peer| *peer != me && view.is_up(*peer)) {
+            for peer in view.holders(partition).filter(|peer| *peer != me && view.is_up(*peer)) {
                 let waits = state.novice || state.behind || state.tail_lost || self.fences.waits();
                 let answer = self.anti_entropy.doubts(peer, partition, &state.seen)
                     || waits && self.anti_entropy.told_by(peer, partition).is_none();
@@ -128,7 +128,7 @@ impl Shard {
                     let is_kept_for = !is_long || view.is_up(*peer) && !is_longest;
                     *peer != me && !early && !self.fences.is_fenced(&view, *peer) && is_kept_for
                 };
-                let others = view.owners(partition).filter(waits_for);
+                let others = view.holders(partition).filter(waits_for);
                 let cut = || (self.anti_entropy.stable(partition, &state.seen, others), now.mono_us);
                 self.trim_frontiers.entry(partition).or_insert_with(cut);
             }
@@ -159,7 +159,7 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if !self.view.is_owner(partition, self.options.me) {
+        if !self.view.is_holder(partition, self.options.me) {
             return Ok(());
         }
         let state = self.replica.state(turn, partition)?;
@@ -196,7 +196,7 @@ impl Shard {
     fn has_caught_up(&self, partition: Partition, state: &PartitionState, up: bool) -> bool {
         let (me, view) = (self.options.me, &self.view);
         let counts = |peer: &NodeId| !self.fences.is_fenced(view, *peer) && (!up || view.is_up(*peer));
-        let mut others = view.owners(partition).filter(|peer| *peer != me && counts(peer));
+        let mut others = view.holders(partition).filter(|peer| *peer != me && counts(peer));
         let knows = |peer| self.anti_entropy.told_by(peer, partition).is_some_and(|theirs| state.seen.covers(theirs));
         !state.unsure && others.all(knows)
     }
@@ -212,6 +212,7 @@ impl Shard {
         self.update_conditions();
         self.start_gc_rounds(now, turn, out)?;
         self.schedule_leftover_rows(now);
+        self.find_old_copies(now);
         self.deliveries.abandon_overdue(now.mono_us);
         self.offloads.retain(|_, offload| offload.deadline_us > now.mono_us);
         let offloads = &self.offloads;
@@ -264,7 +265,7 @@ impl Shard {
         while let Some(missing) = self.read_repairs.next(now.mono_us) {
             let partition = self.replica.partition_of(&missing.key);
             let still = missing.still(self.anti_entropy.seen_by(missing.node, partition));
-            if still.is_empty() || !self.view.is_up(missing.node) || !self.view.is_owner(partition, missing.node) {
+            if still.is_empty() || !self.view.is_up(missing.node) || !self.view.is_holder(partition, missing.node) {
                 continue;
             }
             let rows = self.replica.rows_at(turn, &missing.key, still)?;
@@ -284,7 +285,10 @@ impl Shard {
     pub(super) fn schedule_leftover_rows(&mut self, now: Now) {
         let anti_entropy = &self.anti_entropy;
         let left = |(partition, state): &(Partition, &PartitionState)| {
-            state.unsure && !anti_entropy.is_pulling(*partition) && self.options.planted != InjectedBug::SyncRowsNotSeen
+            state.unsure
+                && self.view.is_holder(*partition, self.options.me)
+                && !anti_entropy.is_pulling(*partition)
+                && self.options.planted != InjectedBug::SyncRowsNotSeen
         };
         let left: Vec<Partition> = self.replica.partitions_loaded().filter(left).map(|(at, _)| at).collect();
         for partition in left {

@@ -121,7 +121,7 @@ impl Shard {
             }
             Body::ReportDigest { digest, answer } => self.handle_digest(from, partition, digest, answer, turn, out)?,
             Body::Report { seen, answer } => {
-                if self.view.is_owner(partition, self.options.me) {
+                if self.view.is_holder(partition, self.options.me) {
                     let state = self.replica.state(turn, partition)?;
                     self.anti_entropy.take_report(from, partition, seen, &state.seen);
                     if answer {
@@ -170,7 +170,7 @@ impl Shard {
             Body::Compare { number, seen, from: first, to, standing, wall_ms } => {
                 let is_behind = self.replica.as_of(turn, now, partition)?.is_behind();
                 let mine = &self.replica.state(turn, partition)?.seen;
-                let digest = if *mine == seen && !is_behind && self.view.is_owner(partition, self.options.me) {
+                let digest = if *mine == seen && !is_behind && self.view.is_holder(partition, self.options.me) {
                     Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms)?
                 } else {
                     None
@@ -218,6 +218,10 @@ impl Shard {
             return Ok(Err(Refusal::ClockAhead { bound_ms }));
         }
         if let Role::StandInFor(owner) = role {
+            // A departing member must get rid of its hints.
+            if !self.view.takes_requests(self.options.me) {
+                return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
+            }
             let limit = self.options.hint_bytes_max;
             let kept = self.options.planted == InjectedBug::HintsNotKept
                 || self.hints.keep(turn, partition, std::iter::once(owner), delta, limit)?;
@@ -228,8 +232,11 @@ impl Shard {
                 Err(Refusal::HintsFull)
             });
         }
-        if !self.view.is_owner(partition, self.options.me) {
+        if !self.view.is_holder(partition, self.options.me) {
             return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
+        }
+        if self.awaits_copy(partition) && role == Role::Owner {
+            return Ok(Err(Refusal::Syncing));
         }
         if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
             self.stats.add("syncing_refused_total", 1);
@@ -294,7 +301,7 @@ impl Shard {
             Some(op_id) => self.replica.op_rows(turn, partition, op_id)?,
             None => None,
         };
-        let owner = self.view.is_owner(partition, self.options.me);
+        let owner = self.view.is_holder(partition, self.options.me);
         let rows = if owner {
             if theirs.is_some() && theirs == self.replica.held_digest(turn, &key, &scope) {
                 self.replica.objects.hits += 1;
@@ -333,7 +340,7 @@ impl Shard {
         let result = if self.conflicts_with_full_sync(turn, partition, dots.into_iter())? {
             self.stats.add("syncing_refused_total", 1);
             Err(Refusal::Syncing)
-        } else if !self.view.is_owner(partition, self.options.me) {
+        } else if !self.view.is_holder(partition, self.options.me) {
             Err(Refusal::NotOwner { layout: self.view.layout.version })
         } else if awaited && self.replica.came_too_late(turn, now, &entries)? {
             Err(Refusal::Ended(Box::default()))

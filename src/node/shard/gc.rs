@@ -27,6 +27,9 @@ impl Shard {
         let me = self.options.me;
         // Persist the store IDs of the initial view too, which arrived without a view change.
         self.update_fence_records(turn);
+        if view.is_changing() {
+            return Ok(());
+        }
         let without = self.fences.without(turn, &view, me, now.mono_us)?;
         let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
         self.gc_rounds.leave_out(&without, &all);
@@ -101,6 +104,9 @@ impl Shard {
         out: &mut Outbox,
     ) -> Result<Answer, StoreError> {
         let keeps = self.hints.has_any(partition) && self.options.planted != InjectedBug::HintsHoldNothing;
+        // A round must know every node that has data of the partition. It waits while that set is changing.
+        let has_old_copy = self.has_old_copy(partition) && self.options.planted != InjectedBug::OldCopiesIgnoredByGc;
+        let keeps = keeps || has_old_copy || self.view.is_changing();
         Ok(match question {
             Question::Floor { without, .. } if !self.fence(now, &without, turn, out)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {

@@ -1,11 +1,12 @@
 //! Hinted handoff: delivers stored hints to their intended owners, or offloads them to the other owners when the
-//! intended owner is fenced or hint storage is nearly full.
+//! intended owner is gone or hint storage is nearly full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
+use crate::data::mutation::Delta;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Outbox;
 use crate::node::replica::{Turn, upper_bound};
@@ -95,7 +96,13 @@ impl Shard {
         self.hints.bytes > self.options.hint_bytes_max / 4 * 3
     }
 
-    /// Starts offloading hints to other owners, up to the in-flight limit. Hints for fenced owners are always eligible.
+    /// Returns true if `owner` will never accept its hints for the partition: it is fenced, or no longer a holder.
+    fn is_gone(&self, owner: NodeId, partition: Partition) -> bool {
+        self.fences.is_fenced(&self.view, owner)
+            || !self.view.is_holder(partition, owner) && self.options.planted != InjectedBug::OrphanHintsKept
+    }
+
+    /// Starts offloading hints to other owners, up to the in-flight limit. Hints whose owner is gone are always eligible.
     /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
     /// full disk).
     pub(super) fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
@@ -109,9 +116,9 @@ impl Shard {
         if bytes >= OFFLOAD_BYTES_MAX {
             return Ok(());
         }
-        let (view, is_short) = (self.view.clone(), self.hints_nearly_full());
+        let is_short = self.hints_nearly_full();
         let is_due = |page: &(NodeId, Partition)| {
-            (is_short || self.fences.is_fenced(&view, page.0)) && !self.deliveries.offloading.contains_key(page)
+            (is_short || self.is_gone(page.0, page.1)) && !self.deliveries.offloading.contains_key(page)
         };
         let mut due: Vec<(NodeId, Partition)> = self.hints.owed().filter(is_due).collect();
         // Go round-robin, so that a page that keeps being refused does not starve the others.
@@ -142,14 +149,22 @@ impl Shard {
         // Require a quorum of recipients, so that no acknowledged write ends up with fewer copies. With two replicas
         // there is no quorum without the intended owner.
         let needed = view.owner_count() / 2 + 1;
+        if self.options.planted == InjectedBug::OrphanHintsDropped && !view.is_holder(partition, owner) {
+            for (at, _) in self.hints.page(turn, owner, partition, usize::MAX)? {
+                self.hints.drop_one(turn, &at)?;
+            }
+            return Ok(0);
+        }
+        // An evicted owner never returns, so the remaining owners are all that a write can have.
+        let needed = needed.min(view.owners(partition).filter(|node| !view.is_evicted(*node)).count()).max(1);
         let others: Vec<NodeId> = others().filter(|node| view.is_up(*node)).collect();
         if others.len() < needed {
             return Ok(0);
         }
         // A write may have been acknowledged because it had a copy in this zone. Give up that copy only if the intended
-        // owner is fenced.
+        // owner is gone.
         let is_here = |node: &NodeId| view.zone_of(*node) == view.zone_of(self.options.me);
-        if !self.fences.is_fenced(&view, owner) && !others.iter().any(is_here) {
+        if !self.is_gone(owner, partition) && !others.iter().any(is_here) {
             return Ok(0);
         }
         let page = self.hints.page(turn, owner, partition, self.options.page_bytes)?;
@@ -159,9 +174,8 @@ impl Shard {
         for (at, delta) in page {
             let waiting = others.iter().copied().filter(|node| *node != self.options.me).collect();
             let offload = Offload { waiting, deadline_us: now.mono_us + HINT_RETRY_US };
-            if others.contains(&self.options.me) {
-                self.replica.apply_delta(turn, now, &delta, false)?;
-                out.sync = true;
+            if others.contains(&self.options.me) && !self.apply_own_hint(now, partition, &delta, turn, out)? {
+                continue;
             }
             let delta = Arc::new(delta);
             for to in &offload.waiting {
@@ -179,6 +193,24 @@ impl Shard {
             }
         }
         Ok(bytes)
+    }
+
+    /// Applies a hint on this node, which has become a holder since it stored the hint. Returns false if a running full sync
+    /// will deliver the write, so that the hint must wait.
+    fn apply_own_hint(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        delta: &Delta,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<bool, StoreError> {
+        if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
+            return Ok(false);
+        }
+        self.replica.apply_delta(turn, now, delta, false)?;
+        out.sync = true;
+        Ok(true)
     }
 
     /// Records one owner's reply to an offloaded hint. Deletes the hint once every recipient has accepted it, and
@@ -250,13 +282,15 @@ impl Shard {
         if !self.deliveries.may_send(owner, partition)
             || !self.view.is_up(owner)
             || self.fences.is_fenced(&self.view, owner)
+            || !self.view.is_holder(partition, owner)
         {
             return Ok(());
         }
         if owner == self.options.me {
             for (at, delta) in self.hints.page(turn, owner, partition, self.options.page_bytes)? {
-                self.replica.apply_delta(turn, now, &delta, false)?;
-                self.hints.drop_one(turn, &at)?;
+                if self.apply_own_hint(now, partition, &delta, turn, out)? {
+                    self.hints.drop_one(turn, &at)?;
+                }
             }
             return Ok(());
         }

@@ -12,6 +12,7 @@
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
 //! | `handoff` | delivers and offloads hints |
+//! | `handover` | moves partitions to their new owners during a layout change |
 //! | `gc` | agrees on GC watermarks, collects garbage and fences members |
 //! | `scrub` | compares stored rows with the other owners |
 //! | `scans` | lists the keys of a partition |
@@ -21,6 +22,7 @@ mod dispatch;
 mod gc;
 mod gc_pacer;
 mod handoff;
+mod handover;
 mod scans;
 mod scrub;
 mod status;
@@ -52,6 +54,8 @@ use super::replica::{Replica, Turn};
 use super::scrub::Scrub;
 use anti_entropy::ROUND_PARTS;
 use handoff::{Deliveries, Offload};
+use handover::Handover;
+pub(crate) use handover::Progress;
 use scans::PendingScan;
 pub use status::ShardStatus;
 
@@ -101,6 +105,7 @@ pub struct Shard {
     /// Monotonic time of the last client request or replica read or write. Catch-up is throttled while this is recent.
     last_request_us: u64,
     scans: BTreeMap<Ticket, PendingScan>,
+    handover: Handover,
     deliveries: Deliveries,
     /// Hints being offloaded to other owners, by the hint's storage key.
     offloads: BTreeMap<Vec<u8>, Offload>,
@@ -139,7 +144,7 @@ impl Shard {
         replica.recent.divide(options.lanes);
         replica.op_id_window_ms = options.op_id_window_ms;
         let mine = |partition: &Partition| partition.0 % options.lanes == options.lane;
-        for partition in view.partitions_owned(options.me).filter(mine) {
+        for partition in (0..partitions).map(Partition).filter(|at| mine(at) && view.is_holder(*at, options.me)) {
             replica.state(turn, partition)?.tail_lost = options.tail_lost;
         }
         let hints = Hints::load(turn, (0..partitions).map(Partition).filter(mine))?;
@@ -156,7 +161,7 @@ impl Shard {
         gc_rounds.planted = options.planted;
         let mut fences = Fences::load(turn, options.horizon_us, options.lane, options.lanes)?;
         fences.observe(&view, options.me, now.mono_us);
-        Ok(Self {
+        let mut shard = Self {
             coordinator: Coordinator::new(tickets),
             replica,
             hints,
@@ -183,6 +188,7 @@ impl Shard {
             page_at_us: 0,
             last_request_us: 0,
             scans: BTreeMap::new(),
+            handover: Handover::default(),
             deliveries: Deliveries::default(),
             offloads: BTreeMap::new(),
             offload_tickets: BTreeMap::new(),
@@ -196,7 +202,9 @@ impl Shard {
             stats: Stats::default(),
             view,
             options,
-        })
+        };
+        shard.plan_handover(now, turn)?;
+        Ok(shard)
     }
 
     /// Starts a batch and detects whether the process was stalled. Call it once before the batch's first input.
@@ -292,6 +300,7 @@ impl Shard {
         self.request_sync_pages(now, out);
         self.adopt_leftover_rows(now, turn)?;
         self.send_read_repairs(now, turn, out)?;
+        self.step_handover(now, turn, out)?;
         self.handle_scan_timeouts(now, turn, out)
     }
 
@@ -313,6 +322,7 @@ impl Shard {
             self.read_repairs.due_us(),
             Some(self.adopt_at_us),
             Some(self.trim_at_us),
+            self.handover.step_at_us,
         ];
         others.into_iter().flatten().fold(self.round_at_us, u64::min)
     }

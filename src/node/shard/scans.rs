@@ -18,6 +18,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
 
 use super::{Shard, reply};
+use crate::node::coordinator::not_in_layout;
 
 /// A page ends after this many rows have been examined, even if it contains no live key yet.
 const SCAN_ROWS_MAX: usize = 20_000;
@@ -28,6 +29,8 @@ const LARGE_ROWS: usize = 256;
 pub(super) struct PendingScan {
     ticket: RequestTicket,
     scan: ScanRequest,
+    /// The epoch in which the scan started.
+    pub epoch: u64,
     asked_us: u64,
     deadline_us: u64,
     /// The next time this scan needs attention: when the awaited owners count as slow, or at its deadline.
@@ -64,6 +67,10 @@ impl Shard {
             out.pages.push((ticket, Err(error)));
             return Ok(());
         }
+        if !self.view.takes_requests(self.options.me) {
+            out.pages.push((ticket, Err(not_in_layout(&self.view, self.options.me))));
+            return Ok(());
+        }
         let mut up: Vec<NodeId> = self.view.owners(partition).filter(|node| self.view.is_up(*node)).collect();
         if up.is_empty() {
             let missing = self.view.owners(partition).map(|node| self.view.name_of(node).to_string()).collect();
@@ -82,6 +89,7 @@ impl Shard {
         let scanning = PendingScan {
             ticket,
             scan,
+            epoch: self.view.epoch(),
             asked_us: now.mono_us,
             deadline_us,
             due_us: deadline_us.min(now.mono_us + self.options.stand_in_after_us),
@@ -277,7 +285,7 @@ impl Shard {
         let is_empty = self.replica.state(turn, scan.partition)?.seen == Context::default();
         let is_filling = self.anti_entropy.promised(scan.partition).is_some()
             || is_empty && self.anti_entropy.is_pulling(scan.partition);
-        if !is_filling {
+        if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let novice = self.replica.is_bootstrapping(turn, scan.partition)?;
             return Ok(Ok(ToldPage { page: self.scan_here(now, scan, turn)?, novice }));
         }

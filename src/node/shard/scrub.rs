@@ -27,7 +27,8 @@ impl Shard {
         let others: Vec<NodeId> = self.view.owners(partition).filter(|owner| *owner != me).collect();
         // Rows legitimately differ during a pull or an unfinished full sync. They also differ after clocks were set
         // back: some owners have collected values that expired early, and others keep them until they expire again.
-        let busy = self.anti_entropy.is_pulling(partition)
+        let busy = self.view.is_changing()
+            || self.anti_entropy.is_pulling(partition)
             || self.replica.state(turn, partition)?.unsure
             || self.replica.as_of(turn, now, partition)?.is_behind();
         if busy || !others.iter().all(|owner| self.view.is_up(*owner)) {

@@ -24,7 +24,11 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
-        let peers: Vec<NodeId> = self.view.peers_of(self.options.me).map(|member| member.id).collect();
+        if before.epoch() != self.view.epoch() {
+            self.change_epoch(now, &before, turn, out)?;
+        }
+        let former = before.peers_of(self.options.me).filter(|member| self.view.member(member.id).is_none());
+        let peers: Vec<NodeId> = self.view.peers_of(self.options.me).chain(former).map(|member| member.id).collect();
         for peer in peers {
             // A changed store ID means that the peer was wiped. Treat the peer as newly returned: if its old store was
             // fenced, messages that arrived before this view were refused.
@@ -57,19 +61,20 @@ impl Shard {
     /// and which peers this replica has caught up with since.
     pub(super) fn update_fence_records(&mut self, turn: &mut Turn) {
         let (view, me) = (self.view.clone(), self.options.me);
+        self.fences.forget_former_members(turn, &view);
         let (replica, anti_entropy) = (&self.replica, &self.anti_entropy);
         let knows = |peer| {
             let mut shared =
-                replica.partitions_loaded().filter(|(at, _)| view.is_owner(*at, me) && view.is_owner(*at, peer));
+                replica.partitions_loaded().filter(|(at, _)| view.is_holder(*at, me) && view.is_holder(*at, peer));
             shared.all(|(at, state)| anti_entropy.told_by(peer, at).is_some_and(|theirs| state.seen.covers(theirs)))
         };
         // Comparing every partition is expensive, so do it only while a record is waiting to be cleared.
         let waits = self.fences.waits();
         let caught_up: Vec<NodeId> =
             view.peers_of(me).map(|peer| peer.id).filter(|peer| waits && view.is_up(*peer) && knows(*peer)).collect();
-        let novice = replica.partitions_loaded().filter(|(at, state)| state.novice && view.is_owner(*at, me));
+        let novice = replica.partitions_loaded().filter(|(at, state)| state.novice && view.is_holder(*at, me));
         let owners: BTreeSet<NodeId> =
-            novice.flat_map(|(at, _)| view.owners(at)).filter(|owner| *owner != me).collect();
+            novice.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect();
         let unknown: Vec<NodeId> = owners.into_iter().filter(|owner| !knows(*owner)).collect();
         self.fences.gone_since(turn, unknown.into_iter(), me);
         if self.fences.learn(turn, &view, me, |peer| caught_up.contains(&peer)) {
@@ -92,7 +97,7 @@ impl Shard {
         self.coordinator.heard(peer, now.mono_us);
         self.anti_entropy.peer_returned(peer);
         let view = self.view.clone();
-        self.replica.may_lack(|partition| view.is_owner(partition, peer));
+        self.replica.may_lack(|partition| view.is_holder(partition, peer));
         self.send_fences(peer, out);
         self.deliver_all(now, peer, turn, out)?;
         // Run a whole round now instead of waiting for the timer.

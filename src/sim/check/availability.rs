@@ -33,6 +33,7 @@ pub(crate) fn check(
         && !plan::is_conditional(call.op())
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
+        && world.moves.is_none()
         && run.zones == 1
         && run.weather == NetworkConditions::FAIR
         && run.one_time

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::super::plan::Kind;
 use super::super::world::{Node, World};
-use super::rows;
+use super::{layouts, rows};
 use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::object::Object;
@@ -22,8 +22,9 @@ use crate::wire::codec;
 
 /// Checks that the owners of every partition have equal causal contexts and equal live rows.
 pub fn equal(world: &World) -> Result<(), String> {
-    let view = world.view_of(0);
+    let view = world.placement();
     let wall_ms = world.true_ms();
+    layouts::ended(world)?;
     for partition in (0..world.plan.partitions).map(Partition) {
         let owners: Vec<usize> = view.owners(partition).filter_map(|owner| world.number_of(owner)).collect();
         let Some((&first, others)) = owners.split_first() else { continue };
@@ -59,7 +60,7 @@ pub fn equal(world: &World) -> Result<(), String> {
 
 /// Returns the rows of a node's own partitions that will not be garbage at wall-clock time `at_ms`.
 pub fn standing(world: &World, node: usize, at_ms: u64) -> Vec<(Bytes, Row)> {
-    let view = world.view_of(0);
+    let view = world.placement();
     let mut standing = Vec::new();
     for partition in view.partitions_owned(world.nodes[node].id) {
         for (key, rows_of_key) in essence(&rows(world, node, partition), at_ms) {
@@ -107,7 +108,7 @@ pub fn idle(world: &World) -> Result<(), String> {
     const FENCED: &str = "members_fenced_total";
     let fences = |shard: &Shard| shard.status().stats.get(FENCED) > 0;
     let fenced = || world.coverage.contains_key(FENCED) || world.nodes.iter().flat_map(Node::shards).any(fences);
-    let may_lack = LOSING.iter().any(suffered) || fenced();
+    let may_lack = LOSING.iter().any(suffered) || fenced() || world.moves.is_some();
     for (at, node) in world.nodes.iter().enumerate() {
         if !node.is_running() {
             return Err(format!("node {at} is down"));
@@ -121,7 +122,7 @@ pub fn idle(world: &World) -> Result<(), String> {
 
 /// Checks that one shard of a node has no background work left.
 fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<(), String> {
-    let (view, node, status) = (world.view_of(0), &world.nodes[at], shard.status());
+    let (view, node, status) = (world.placement(), &world.nodes[at], shard.status());
     // Log entries above a gap in the causal context are kept, because a late hint may fill the gap.
     let above_holes: usize = (0..world.plan.partitions)
         .map(Partition)

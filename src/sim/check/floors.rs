@@ -30,7 +30,12 @@ use crate::wire::codec;
 pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since_us: u64) -> Result<(), String> {
     let ghost = &world.ghost;
     let forgot = |node: usize| ghost.forgot_since(node, since_us);
-    let all = 0..world.nodes.len();
+    let view = world.view_of_shard(at, partition);
+    // A node that lost its record collects by a layout that the others have left.
+    if view.epoch() < world.placement().settled() {
+        return Ok(());
+    }
+    let all = (0..world.nodes.len()).filter(|node| view.is_active(world.nodes[*node].id));
     let fences_of = |node: usize| -> BTreeSet<NodeId> {
         let fences = read(world, node, |disk| fence::inspect(disk));
         fences.into_iter().map(|(member, _)| member).collect()
@@ -64,7 +69,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
             }
         }
     }
-    for owner in world.view_of(0).owners(partition).filter_map(|owner| world.number_of(owner)) {
+    for owner in view.owners(partition).filter_map(|owner| world.number_of(owner)) {
         let seen = read(world, owner, |disk| inspect(disk, partition)).seen;
         if asked.contains(&owner) && !forgot(owner) && !seen.covers(&cut.target) {
             return Err(format!(
@@ -97,7 +102,7 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
         if !is_reopened {
             continue;
         }
-        let owners = world.view_of(0);
+        let owners = world.view_of_shard(at, partition);
         let owners = owners.owners(partition).filter_map(|owner| world.number_of(owner));
         for owner in owners.filter(|owner| *owner != at && !is_left_out(world, at, *owner)) {
             for (path, row) in rows_of(world, owner, &prefix) {

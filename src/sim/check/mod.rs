@@ -22,6 +22,7 @@ pub mod counters;
 pub mod expiry;
 pub mod floors;
 pub(crate) mod late_writes;
+pub(crate) mod layouts;
 pub(crate) mod limiters;
 pub mod reads;
 pub mod receipts;
@@ -171,7 +172,7 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
 pub type Objects = BTreeMap<Key, Object>;
 
 pub fn objects(world: &World) -> Objects {
-    let view = world.view_of(0);
+    let view = world.placement();
     let mut objects = Objects::new();
     for partition in (0..world.plan.partitions).map(Partition) {
         let Some(owner) = view.owners(partition).next().and_then(|owner| world.number_of(owner)) else { continue };

@@ -29,14 +29,15 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         .iter()
         .filter(|ack| ack.stand_in_for.is_none() || !consistency.owners_only || consistency.write == Level::Any)
         .collect();
-    meets(world, at, call, consistency.write, &counted)?;
+    let replicas = world.fewest_owners_around(receipt.layout);
+    meets(world, at, call, (consistency.write, replicas), &counted)?;
     if let Some(level) = consistency.durable {
         let fsynced: Vec<&Ack> = counted.iter().copied().filter(|ack| ack.fsynced).collect();
-        meets(world, at, call, level, &fsynced)
+        meets(world, at, call, (level, replicas), &fsynced)
             .map_err(|message| format!("counting only fsynced copies: {message}"))?;
     }
     let zones = counted.iter().map(|ack| ack.zone).collect::<BTreeSet<_>>().len();
-    if zones < usize::from(consistency.zones) {
+    if zones < usize::from(consistency.zones) && world.has_first_layout() {
         return Err(format!("{} zones were needed, got {:?} for {call:?}", consistency.zones, receipt.acks));
     }
     if receipt.duplicate {
@@ -63,15 +64,18 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
 
 /// Checks that the acknowledgements satisfy a consistency level. Each node, and each owner that is represented, counts
 /// once.
-fn meets(world: &World, at: usize, call: &Call, level: Level, acks: &[&Ack]) -> Result<(), String> {
+fn meets(world: &World, at: usize, call: &Call, (level, replicas): (Level, u8), acks: &[&Ack]) -> Result<(), String> {
     let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
     if !matches!(level, Level::LocalQuorum | Level::EachQuorum) {
-        let needed = usize::from(level.needed(world.plan.replicas));
+        let needed = usize::from(level.needed(replicas).min(replicas));
         let places = acks.iter().map(|ack| place(ack)).collect::<BTreeSet<_>>().len();
         let nodes = acks.iter().map(|ack| ack.node).collect::<BTreeSet<_>>().len();
         if places < needed || nodes < needed {
             return Err(format!("{needed} acknowledgements were needed, got {acks:?} for {call:?}"));
         }
+        return Ok(());
+    }
+    if !world.has_first_layout() {
         return Ok(());
     }
     let view = world.view_of(at);
@@ -81,7 +85,7 @@ fn meets(world: &World, at: usize, call: &Call, level: Level, acks: &[&Ack]) -> 
         zones.entry(view.zone_name(*owner)).or_default().push(*owner);
     }
     if level == Level::LocalQuorum {
-        let asked = view.layout.members[at].zone.as_str();
+        let asked = view.zone_name(world.nodes[at].id);
         let local = if zones.contains_key(asked) { asked } else { view.zone_name(owners[0]) };
         zones.retain(|zone, _| *zone == local);
     }

@@ -32,8 +32,8 @@ pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), Strin
         is_settled.then_some(seen)
     };
     let Some(seen) = settled(at) else { return Ok(()) };
-    let view = world.view_of(0);
-    let owners: Vec<usize> = view.owners(partition).filter_map(|owner| world.number_of(owner)).collect();
+    let view = world.placement();
+    let owners: Vec<usize> = view.holders(partition).filter_map(|owner| world.number_of(owner)).collect();
     if !owners.contains(&at) {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
 use crate::node::io::Input;
-use crate::sim::check::availability;
+use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
 use crate::sim::load;
 
@@ -19,17 +19,40 @@ pub(super) struct Attempt {
     admitted_us: u64,
     /// The time after which the attempt must have no effect.
     deadline_us: u64,
+    /// The epoch of the shard that admitted the attempt.
+    epoch: u64,
+    /// The lowest epoch that all other nodes then accepted messages from.
+    settled: u64,
 }
 
 impl World {
-    /// Records the requests among the inputs that a node handles now.
-    pub(super) fn note_admitted(&mut self, inputs: &[Input]) {
+    /// Records the requests among the inputs that node `at` handles now, and returns their tickets.
+    pub(super) fn note_admitted(&mut self, at: usize, inputs: &[Input]) -> Vec<u64> {
+        let mut tickets = Vec::new();
         for input in inputs {
             let Input::Request { ticket, request, sole } = input else { continue };
             // A Redis client has no deadline of its own: it waits until the node replies.
             let deadline_us = if *sole { u64::MAX } else { self.now_us + request.timeout_us };
-            self.attempts.insert(*ticket, Attempt { admitted_us: self.now_us, deadline_us });
+            let partition = self.partition_of(&request.key);
+            let others = (0..self.nodes.len()).filter(|other| *other != at);
+            let settled = others.map(|other| self.view_of_shard(other, partition).settled()).min().unwrap_or(0);
+            self.attempts.insert(*ticket, Attempt { admitted_us: self.now_us, deadline_us, epoch: u64::MAX, settled });
+            self.excuse_if_stale(at, partition);
+            tickets.push(*ticket);
         }
+        tickets
+    }
+
+    /// Records the epoch in which the batch that admitted these attempts has ended.
+    pub(super) fn note_epoch(&mut self, tickets: &[u64], epoch: u64) {
+        for ticket in tickets {
+            self.attempts.entry(*ticket).and_modify(|attempt| attempt.epoch = epoch);
+        }
+    }
+
+    /// Returns the epoch of each attempt that node `at` has admitted and not answered.
+    pub(crate) fn epochs_in_flight(&self, at: usize) -> impl Iterator<Item = u64> {
+        self.nodes[at].pending_requests.keys().filter_map(|ticket| Some(self.attempts.get(ticket)?.epoch))
     }
 
     /// Records and checks the reply of node `at` to an attempt.
@@ -37,6 +60,12 @@ impl World {
         let Some(attempt) = self.attempts.get_mut(&ticket) else { return };
         let (call, admitted_us) = (&self.history.calls[(ticket >> 8) as usize], attempt.admitted_us);
         attempt.deadline_us = attempt.deadline_us.min(self.now_us.max(admitted_us + call.request.timeout_us));
+        let settled = attempt.settled;
+        if response.result.is_ok()
+            && let Err(message) = layouts::reply(self, at, call, &response.receipt, (admitted_us, settled))
+        {
+            return self.violate("layouts", message);
+        }
         if let Err(error) = &response.result
             && let Err(message) = availability::check(self, at, call, admitted_us, error)
         {
@@ -110,7 +139,12 @@ impl World {
     }
 
     pub(super) fn send_try(&mut self, call: usize) {
-        let node = self.load.below(self.nodes.len() as u64) as usize;
+        let mut node = self.load.below(self.nodes.len() as u64) as usize;
+        // Most clients know the current layout.
+        if self.moves.is_some() && self.load.chance(900_000) {
+            let members = self.members();
+            node = *self.load.pick(&members);
+        }
         let held = &mut self.history.calls[call];
         held.tries += 1;
         held.given_up = false;

@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 
+use super::control::NewMessage;
 use crate::data::id::StoreId;
 use crate::data::op::Response;
 use crate::node::io::Input;
@@ -14,8 +15,22 @@ pub(super) enum Event {
         process: u64,
         from: usize,
         store: StoreId,
+        /// The epoch of the sending shard.
+        epoch: u64,
         message: PeerMessage,
     },
+    DeliverNew {
+        to: usize,
+        process: u64,
+        from: usize,
+        message: Box<NewMessage>,
+    },
+    ControlTick {
+        node: usize,
+        process: u64,
+    },
+    /// The operator's next action is due.
+    Operate,
     Input {
         to: usize,
         process: u64,

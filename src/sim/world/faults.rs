@@ -45,7 +45,7 @@ impl World {
             }
             Kind::Wipe => {
                 // Wipe a disk only while all nodes are running, to stay within the tolerated failures.
-                if self.nodes.iter().all(|node| node.is_running()) {
+                if self.nodes.iter().all(|node| node.is_running()) && self.may_lose_disk() {
                     self.kill(node, false, down_us);
                     self.wipe(node);
                 }

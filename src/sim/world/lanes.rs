@@ -8,12 +8,14 @@ use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::node::io::Input;
 use crate::node::shard::{Shard, ShardStatus};
+use crate::wire::control::HandoverMessage;
 
 pub struct Lane {
     pub shard: Shard,
     /// The incarnation under which this lane allocates dots: the node's, until the lane detects data loss.
     pub(super) incarnation: Incarnation,
     pub(super) inbox: VecDeque<Input>,
+    pub(super) handovers: Vec<(NodeId, HandoverMessage)>,
     pub(super) turn_due: bool,
     pub(super) wake_at: u64,
     /// The partition and start time of the last GC round that was checked, so that each round is checked once.
@@ -22,7 +24,15 @@ pub struct Lane {
 
 impl Lane {
     pub(super) fn new(shard: Shard, incarnation: Incarnation) -> Self {
-        Self { shard, incarnation, inbox: VecDeque::new(), turn_due: false, wake_at: u64::MAX, cut: None }
+        Self {
+            shard,
+            incarnation,
+            inbox: VecDeque::new(),
+            handovers: Vec::new(),
+            turn_due: false,
+            wake_at: u64::MAX,
+            cut: None,
+        }
     }
 }
 

@@ -4,11 +4,13 @@
 //! them, the batch is committed, and only then are its messages sent.
 
 mod clients;
+mod control;
 mod events;
 mod faults;
 mod lanes;
 mod network;
 mod nodes;
+mod operator;
 mod promises;
 mod scans;
 
@@ -27,14 +29,17 @@ use super::trace::Trace;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId, hash64};
 use crate::data::op::{Key, Op};
 use crate::data::row::{Register, Row};
+use crate::node::control::Control;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Input;
 use crate::ring::layout::{Layout, Member};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
 use crate::wire::message::{Body, Ticket};
 use clients::Attempt;
+pub(crate) use control::Moves;
 use events::{Event, Item};
 use lanes::Lane;
 pub use scans::{Scan, Scans};
@@ -61,6 +66,10 @@ pub struct Node {
     pub store: StoreId,
     /// The node's lanes. Empty while its process is not running.
     lanes: Vec<Lane>,
+    /// The control plane, while the process runs in a scenario with layout changes.
+    pub(crate) control: Option<Control>,
+    /// The placement of the node's record, without liveness.
+    pub(crate) placement: View,
     /// The incarnation (writer ID) with which the node's lanes start.
     incarnation: Incarnation,
     /// True if a lane found that the disk lost some of its own writes, so the incarnation must not be resumed.
@@ -94,8 +103,10 @@ pub struct World {
     pub plan: Plan,
     pub now_us: u64,
     pub nodes: Vec<Node>,
-    /// A view of the shared layout. Each node adds its own liveness information to it.
+    /// The placement of the first layout.
     base: View,
+    /// Set if the layout changes during the run.
+    pub(crate) moves: Option<Moves>,
     pub history: History,
     pub ghost: Oracle,
     pub coverage: BTreeMap<String, u64>,
@@ -140,12 +151,19 @@ struct Client {
 
 impl World {
     pub fn new(seed: u64, plan: Plan, trace: Trace, planted: InjectedBug) -> Self {
+        Self::start_all(seed, plan, trace, planted, false)
+    }
+
+    /// Starts the nodes and clients. With `has_moves`, the first layout has only some of the nodes, and an operator changes it.
+    pub(crate) fn start_all(seed: u64, plan: Plan, trace: Trace, planted: InjectedBug, has_moves: bool) -> Self {
         let random = Random::new(seed);
         let mut chaos = random.fork("chaos");
         let mut identity = random.fork("identity");
         let mut drifts = random.fork("drifts");
-        let base = View::new(Arc::new(layout(&plan)));
-        let ids: Vec<NodeId> = base.layout.members.iter().map(|member| member.id).collect();
+        let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
+        let moves = has_moves.then(|| Moves::new(Record::first(first.clone()), random.fork("moves")));
+        let base = View::new(Arc::new(first));
+        let ids: Vec<NodeId> = layout(&plan).members.iter().map(|member| member.id).collect();
         let count = ids.len();
         let nodes = ids
             .into_iter()
@@ -154,6 +172,8 @@ impl World {
                 disk: SimDisk::default(),
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
+                control: None,
+                placement: base.clone(),
                 incarnation: Incarnation(identity.draw()),
                 lost_own_writes: false,
                 clean: false,
@@ -184,6 +204,7 @@ impl World {
             now_us: 0,
             nodes,
             base,
+            moves,
             history: History::default(),
             ghost: Oracle::default(),
             coverage: BTreeMap::new(),
@@ -218,6 +239,9 @@ impl World {
             world.after(client as u64 * 1_000, Event::Client { client });
         }
         world.after(0, Event::Scan);
+        if has_moves {
+            world.after(100_000, Event::Operate);
+        }
         for fault in 0..world.plan.faults.len() {
             let at_us = world.plan.faults[fault].at_us;
             world.after(at_us, Event::Fault(fault));
@@ -282,7 +306,7 @@ impl World {
     /// Silently corrupts one row on a random node and returns that node. Returns `None` if the node has no suitable
     /// row, or if there are too few replicas to identify the corrupt one.
     pub fn damage(&mut self) -> Option<usize> {
-        if self.plan.replicas < 3 {
+        if self.placement().owner_count() < 3 {
             return None;
         }
         let victim = self.chaos.below(self.nodes.len() as u64) as usize;
@@ -348,9 +372,11 @@ impl World {
     /// Returns the cluster view of one node: the layout with that node's beliefs about liveness and store IDs.
     pub fn view_of(&self, node: usize) -> Arc<View> {
         let node = &self.nodes[node];
-        let members = node.stores.iter().zip(&self.nodes);
-        let view = self.base.with_flags(&node.up);
-        Arc::new(members.fold(view, |view, (store, member)| view.with_store(member.id, *store)))
+        let members = self.nodes.iter().zip(node.up.iter().zip(&node.stores));
+        let add = |view: View, (member, (up, store)): (&Node, (&bool, &StoreId))| {
+            view.with_up(member.id, *up).with_store(member.id, *store)
+        };
+        Arc::new(members.fold(node.placement.clone(), add))
     }
 
     /// Adds every node's counters to the coverage. Call it once at the end of a run.
@@ -368,7 +394,7 @@ impl World {
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Deliver { to, process, from, store, message } => {
+            Event::Deliver { to, process, from, store, epoch, message } => {
                 let emptied = self.nodes[from].store != store;
                 let sender = self.nodes[from].id;
                 // Messages from a fenced store are lost with its connection, which closes before the node rejoins.
@@ -385,9 +411,21 @@ impl World {
                 let digest = hash64(&codec::encode(&message));
                 self.trace.mark(&[self.now_us, 1, to as u64, from as u64, digest]);
                 self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
-                let from = self.nodes[from].id;
-                self.push_input(to, Input::Message { from, message });
+                if self.admits(to, sender, epoch, &message) {
+                    self.push_input(to, Input::Message { from: sender, message });
+                }
             }
+            Event::DeliverNew { to, process, from, message } => {
+                if self.nodes[to].is_running() && self.nodes[to].process == process {
+                    self.deliver_new(from, to, *message);
+                }
+            }
+            Event::ControlTick { node, process } => {
+                if self.nodes[node].is_running() && self.nodes[node].process == process {
+                    self.tick_control(node);
+                }
+            }
+            Event::Operate => self.operate(),
             Event::Input { to, process, input } => {
                 if self.nodes[to].is_running() && self.nodes[to].process == process {
                     self.push_input(to, input);
@@ -449,7 +487,10 @@ impl World {
             }
             Event::Restore { node, down_us } => {
                 // Restore a disk only while all nodes are healthy, to stay within the tolerated failures.
-                if !self.healed && self.nodes.iter().all(|node| node.is_running() && !node.failed) {
+                if !self.healed
+                    && self.nodes.iter().all(|node| node.is_running() && !node.failed)
+                    && self.may_restore_disk()
+                {
                     self.kill(node, false, down_us);
                     self.restore(node);
                 }

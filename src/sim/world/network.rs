@@ -4,6 +4,7 @@
 use super::World;
 use super::events::Event;
 use crate::node::io::Input;
+use crate::node::shard::Shard;
 use crate::wire::message::{Body, PeerMessage, Refusal};
 
 impl World {
@@ -32,6 +33,7 @@ impl World {
             return;
         }
         let (process, store) = (self.nodes[to].process, self.nodes[from].store);
+        let epoch = self.nodes[from].shard(message.partition).map_or(0, Shard::epoch);
         // A real connection never duplicates, so this is stricter than reality. Forwarded requests are exempt: a
         // duplicate could execute a request that the client was informed had been refused.
         let may_double = !matches!(message.body, Body::Forward { .. });
@@ -43,10 +45,10 @@ impl World {
                 _ => {}
             }
             let wait = self.delay() + self.net.below(2_000_000);
-            self.after(wait, Event::Deliver { to, process, from, store, message: message.clone() });
+            self.after(wait, Event::Deliver { to, process, from, store, epoch, message: message.clone() });
         }
         let wait = self.delay();
-        self.after(wait, Event::Deliver { to, process, from, store, message });
+        self.after(wait, Event::Deliver { to, process, from, store, epoch, message });
     }
 
     pub(super) fn delay(&mut self) -> u64 {

@@ -1,6 +1,7 @@
 //! The life cycle of a simulated node: starting, running batches as the host does, store failures, crashes and data
 //! loss.
 
+use super::control::NewMessage;
 use super::events::Event;
 use super::lanes::Lane;
 use super::{COLLECT_REST_US, INPUTS_MAX, World};
@@ -35,6 +36,8 @@ impl World {
         let node = &mut self.nodes[at];
         node.stores = reality.iter().zip(stores).map(|(up, store)| if *up { store } else { StoreId(0) }).collect();
         node.up = reality;
+        node.disk.set_broken(Broken::Nothing);
+        self.start_control(at);
         let view = self.view_of(at);
         let now = self.now_of(at);
         let mut options = ShardOptions::new(self.nodes[at].id);
@@ -56,7 +59,6 @@ impl World {
         node.lost_own_writes = false;
         node.paused_until = 0;
         node.failed = false;
-        node.disk.set_broken(Broken::Nothing);
         node.pending_requests.clear();
         let process = node.process;
         // The number of lanes may change across restarts.
@@ -152,12 +154,13 @@ impl World {
             };
             self.ghost.saw_page(at, *partition, seen);
         }
-        self.note_admitted(&inputs);
+        let admitted = self.note_admitted(at, &inputs);
+        let old_copies = self.old_copies(at, lane);
         let node = &mut self.nodes[at];
         let broken = node.disk.set_broken(Broken::Nothing);
         let facts = Facts::gather(&node.disk, &inputs).expect("injected errors are disabled");
         node.disk.set_broken(broken);
-        let Lane { shard, incarnation, .. } = &mut node.lanes[lane];
+        let Lane { shard, incarnation, handovers, .. } = &mut node.lanes[lane];
         let incarnation = *incarnation;
         let mut turn = Turn::new(&node.disk as &dyn Storage);
         let mut out = Outbox::default();
@@ -170,6 +173,9 @@ impl World {
                 break;
             }
         }
+        for (from, message) in handovers.drain(..) {
+            result = result.and_then(|()| shard.handle_handover(now, from, message, &mut turn, &mut out));
+        }
         let result = result.and_then(|()| shard.handle_timeout(now, &mut turn, &mut out));
         if let Err(error) = result {
             let left: Vec<Input> = left.collect();
@@ -178,6 +184,7 @@ impl World {
             return self.fail(at, &error);
         }
         shard.finish(&mut turn, &mut out);
+        let (epoch, handovers) = (shard.epoch(), shard.take_handover_sends());
         let batch = turn.into_batch();
         let crash = !self.healed && self.chaos.chance(self.plan.crash_at_turn_ppm);
         if crash && self.planted == InjectedBug::RepliesBeforeCommit {
@@ -204,6 +211,8 @@ impl World {
             }
         }
         self.check_batch((at, lane), incarnation, &facts, &batch, &out);
+        self.note_epoch(&admitted, epoch);
+        self.check_releases(at, lane, old_copies);
         if crash {
             self.count("crash_between_commit_and_send", 1);
             let down_us = self.chaos.between(10_000, 3_000_000);
@@ -231,6 +240,9 @@ impl World {
         }
         let fenced_out = self.nodes[at].lanes[lane].shard.fenced_out().is_some();
         self.flush_outbox(at, out);
+        for (to, message) in handovers {
+            self.send_new(at, to, NewMessage::Handover(epoch, message));
+        }
         self.check_deadlines(at);
         if fenced_out {
             // Act as the operator would: wipe the fenced node and restart it.
@@ -361,6 +373,7 @@ impl World {
         }
         self.collect_counts(at);
         self.nodes[at].lanes.clear();
+        self.nodes[at].control = None;
         self.trace.mark(&[self.now_us, 4, at as u64]);
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
         self.nodes[at].pending_requests.clear();

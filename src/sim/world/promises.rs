@@ -1,10 +1,11 @@
 //! Runs the checkers that apply while the simulation is in progress: after every commit and for every message sent.
 
 use super::World;
+use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
 use crate::node::io::Outbox;
 use crate::sim::check::answers::Facts;
-use crate::sim::check::{floors, rows};
+use crate::sim::check::{floors, layouts, rows};
 use crate::storage::{Batch, Op, Space};
 use crate::wire::message::{Body, PeerMessage};
 
@@ -44,6 +45,27 @@ impl World {
             };
             if last.replace(partition) != Some(partition) {
                 self.check_rows(at, partition);
+            }
+        }
+    }
+
+    /// Returns the causal context of each partition that a lane stores and may delete in its next batch.
+    pub(super) fn old_copies(&self, at: usize, lane: usize) -> Vec<(Partition, Context)> {
+        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
+        let partitions = (0..self.plan.partitions).map(Partition).filter(|_| self.moves.is_some());
+        let old = partitions.filter(|partition| !node.placement.is_holder(*partition, node.id));
+        old.filter_map(|partition| Some((partition, shard.seen(partition).filter(|seen| !seen.is_empty())?.clone())))
+            .collect()
+    }
+
+    /// Checks each of the `old_copies` that the lane's batch has deleted.
+    pub(super) fn check_releases(&mut self, at: usize, lane: usize, old_copies: Vec<(Partition, Context)>) {
+        for (partition, seen) in old_copies {
+            let shard = &self.nodes[at].lanes[lane].shard;
+            if shard.seen(partition).is_some_and(Context::is_empty)
+                && let Err(message) = layouts::released(self, at, shard.epoch(), partition, &seen)
+            {
+                self.violate("layouts", message);
             }
         }
     }

@@ -54,6 +54,7 @@ impl World {
         let key = self.scans.random.pick(&self.history.calls).request.key.clone();
         let after = self.scans.random.chance(500_000).then(|| key_hash(&key));
         let limit = self.scans.random.between(1, 4) as u32;
+        self.excuse_if_stale(node, self.base.partition_of(&key.bytes));
         self.ask_page(node, self.base.partition_of(&key.bytes), after, limit);
     }
 

@@ -1,0 +1,80 @@
+//! Follows an operator's command from its submission to its outcome.
+
+use super::{Control, ControlOutbox};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
+
+/// A command fails if it is not decided within this time.
+pub(crate) const COMMAND_TIMEOUT_US: u64 = 8_000_000;
+/// A member that has not reported its version within this time blocks the finalization of an upgrade.
+const SURVEY_TIMEOUT_US: u64 = 3_000_000;
+
+/// A command whose outcome is not known yet.
+pub(super) struct PendingCommand {
+    pub command: Command,
+    submitted_us: u64,
+    /// True once a voter may have accepted the command's record. Another proposer can then complete it.
+    pub may_be_chosen: bool,
+}
+
+impl Control {
+    /// Starts a command, or refuses it at once. If it starts, its outcome appears in this or a later outbox.
+    pub(crate) fn submit(
+        &mut self,
+        now_us: u64,
+        command: Command,
+        out: &mut ControlOutbox,
+    ) -> Result<(), CommandError> {
+        if self.command.is_some() {
+            return Err(CommandError::Busy);
+        }
+        if self.state.is_retired || !self.state.record.voters().any(|node| node == self.me) {
+            return Err(CommandError::NotAVoter);
+        }
+        if command == Command::Finalize && !self.state.record.reflects(&command) {
+            // An earlier answer may come from a node that has been rolled back since.
+            self.survey = None;
+            self.start_survey(out);
+        }
+        self.command = Some(PendingCommand { command, submitted_us: now_us, may_be_chosen: false });
+        self.drive(now_us, out);
+        // A single voter decides at once.
+        self.review_command(now_us, out);
+        Ok(())
+    }
+
+    /// Ends the pending command if its outcome is known. Otherwise returns the record to propose for it, if it is ready.
+    pub(super) fn review_command(&mut self, now_us: u64, out: &mut ControlOutbox) -> Option<Record> {
+        let pending = self.command.as_ref()?;
+        let outcome = if self.state.record.reflects(&pending.command) {
+            Ok(())
+        } else {
+            let may_be_chosen = pending.may_be_chosen && self.state.vote.accepted.is_some();
+            match self.record_for(pending, now_us.saturating_sub(pending.submitted_us)) {
+                Ok(record) => return record,
+                Err(_) if may_be_chosen && now_us < pending.submitted_us + COMMAND_TIMEOUT_US => return None,
+                Err(_) if may_be_chosen => Err(CommandError::Undecided),
+                Err(error) => Err(error),
+            }
+        };
+        // A ballot that is still in its first round must not go on to propose the failed command.
+        self.proposal.take_if(|proposal| outcome.is_err() && !proposal.is_accepting);
+        (self.command, out.outcome) = (None, Some(outcome));
+        None
+    }
+
+    fn record_for(&self, pending: &PendingCommand, waited_us: u64) -> Result<Option<Record>, CommandError> {
+        if pending.command == Command::Finalize && self.bug != InjectedBug::FinalizeUnchecked {
+            let version = |node| self.survey.as_ref().and_then(|survey| survey.versions.get(&node).copied());
+            let old = self.state.record.active().filter(|member| version(member.id) < Some(LATEST_VERSION));
+            let old: Vec<String> = old.map(|member| member.name.clone()).collect();
+            if !old.is_empty() {
+                return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::NotUpgraded(old)) };
+            }
+        }
+        if waited_us >= COMMAND_TIMEOUT_US {
+            return Err(CommandError::NoMajority);
+        }
+        self.state.record.after(&pending.command, |node| node == self.me || self.up.contains(&node)).map(Some)
+    }
+}

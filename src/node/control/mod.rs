@@ -1,0 +1,243 @@
+//! The control plane: agrees with the other nodes on the cluster record, and advances layout changes.
+//!
+//! ```text
+//!  operator's command ──┐
+//!                       ├─> proposal ─> Paxos among the voters ─> record of the next epoch ─> every node
+//!  all members done ────┘
+//! ```
+//!
+//! Each node runs one [`Control`], beside its shards. Requests never wait for it. The caller passes in messages and
+//! ticks, and then acts on the [`ControlOutbox`]. Every message carries the sender's epoch, so any contact between two nodes
+//! brings the older one up to date. See `docs/design/membership.md`.
+
+mod commands;
+mod paxos;
+mod proposer;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::data::id::{NodeId, mix64};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
+use crate::wire::control::{ControlBody, ControlMessage, Vote};
+use commands::PendingCommand;
+use paxos::Proposal;
+pub(crate) use state::ControlState;
+
+/// The caller must call [`Control::tick`] at about this interval.
+pub(crate) const TICK_US: u64 = 50_000;
+/// The interval between repetitions of a report or a survey.
+const REPEAT_US: u64 = 500_000;
+
+/// The results of one call. The caller must handle them in the order of the fields.
+#[derive(Default)]
+pub(crate) struct ControlOutbox {
+    /// True if [`Control::state`] has changed and must be fsynced. Its record must then be passed to the shards.
+    pub must_store: bool,
+    pub sends: Vec<(NodeId, ControlMessage)>,
+    /// The outcome of the command that was submitted last.
+    pub outcome: Option<Result<(), CommandError>>,
+}
+
+/// A question to all active members, for their votes and versions.
+struct Survey {
+    nonce: u64,
+    /// The newest cluster version that each member that has answered supports.
+    versions: BTreeMap<NodeId, u16>,
+}
+
+/// One node's part of the control plane.
+pub(crate) struct Control {
+    me: NodeId,
+    state: ControlState,
+    /// The source of nonces and retry delays.
+    random: u64,
+    /// The members that are up, as of the latest tick.
+    up: BTreeSet<NodeId>,
+    /// The active members, this node included, that have finished the current epoch.
+    done: BTreeSet<NodeId>,
+    report_at_us: u64,
+    /// Selects the peer that gets the next periodic report.
+    reports_sent: usize,
+    survey: Option<Survey>,
+    proposal: Option<Proposal>,
+    /// The earliest time for the next ballot.
+    propose_at_us: u64,
+    /// The highest round of any ballot that this node has seen in this epoch.
+    highest_round: u64,
+    command: Option<PendingCommand>,
+    bug: InjectedBug,
+}
+
+impl Control {
+    /// Creates the control plane of a process. `seed` must differ between processes.
+    pub(crate) fn new(me: NodeId, mut state: ControlState, seed: u64, bug: InjectedBug) -> Self {
+        state.may_vote |= bug == InjectedBug::WipedNodesVote;
+        Self {
+            me,
+            state,
+            random: seed,
+            up: BTreeSet::new(),
+            done: BTreeSet::new(),
+            report_at_us: 0,
+            reports_sent: 0,
+            survey: None,
+            proposal: None,
+            propose_at_us: 0,
+            highest_round: 0,
+            command: None,
+            bug,
+        }
+    }
+
+    pub(crate) fn state(&self) -> &ControlState {
+        &self.state
+    }
+
+    pub(crate) fn record(&self) -> &Record {
+        &self.state.record
+    }
+
+    /// Returns true if this node has finished the current phase.
+    pub(crate) fn is_done(&self) -> bool {
+        self.done.contains(&self.me)
+    }
+
+    /// Runs the timers. `up` lists the members that are up. `finished` is the epoch whose work all shards have finished
+    /// and committed, if there is one.
+    pub(crate) fn tick(&mut self, now_us: u64, up: BTreeSet<NodeId>, finished: Option<u64>, out: &mut ControlOutbox) {
+        if self.state.is_retired {
+            return;
+        }
+        self.up = up;
+        self.up.insert(self.me);
+        let record = &self.state.record;
+        // A member that cannot vote yet is not done: the next epoch may depend on its vote.
+        let is_done = finished == Some(record.epoch) && self.state.may_vote && record.is_active(self.me);
+        let has_changed = if is_done { self.done.insert(self.me) } else { self.done.remove(&self.me) };
+        if !self.state.may_vote && record.epoch > 0 && record.is_active(self.me) {
+            self.start_survey(out);
+        }
+        if has_changed || now_us >= self.report_at_us {
+            self.report_at_us = now_us + REPEAT_US;
+            self.report(out);
+            self.repeat_survey(out);
+        }
+        self.drive(now_us, out);
+    }
+
+    /// Sends this node's epoch to a peer that has just connected, or whose messages show that it has another epoch.
+    pub(crate) fn greet(&self, peer: NodeId, out: &mut ControlOutbox) {
+        if !self.state.is_retired {
+            self.send(peer, ControlBody::Report { done: self.is_done() }, out);
+        }
+    }
+
+    /// Handles a message. The sender need not be a member: a removed node learns of its removal this way.
+    pub(crate) fn handle(&mut self, now_us: u64, from: NodeId, message: ControlMessage, out: &mut ControlOutbox) {
+        let epoch = self.state.record.epoch;
+        match message.body {
+            _ if self.state.is_retired => return,
+            ControlBody::Record(record) if record.epoch > epoch && record.origin == self.state.record.origin => {
+                self.install(now_us, *record, out);
+            }
+            ControlBody::Record(_) => {}
+            _ if message.epoch < epoch => self.send_record(from, out),
+            _ if message.epoch > epoch => self.greet(from, out),
+            _ if !self.state.record.is_active(from) => {}
+            ControlBody::Report { done: true } => drop(self.done.insert(from)),
+            ControlBody::Report { done: false } => drop(self.done.remove(&from)),
+            ControlBody::Survey { nonce } => {
+                let vote = Box::new(self.state.vote.clone());
+                self.send(from, ControlBody::Surveyed { nonce, version: LATEST_VERSION, vote }, out);
+                // A vote may follow the first survey of a cluster.
+                if !self.state.may_vote {
+                    self.start_survey(out);
+                }
+            }
+            ControlBody::Surveyed { nonce, version, vote } => self.take_survey_answer(from, nonce, version, *vote, out),
+            ControlBody::Prepare { ballot } => self.vote(now_us, from, |vote| paxos::promise(vote, ballot), out),
+            ControlBody::Accept { ballot, record } => {
+                self.vote(now_us, from, |vote| paxos::accept(vote, ballot, *record), out);
+            }
+            ControlBody::Voted(vote) => self.count_vote(now_us, from, *vote, out),
+        }
+        self.drive(now_us, out);
+    }
+
+    /// Adopts a decided record.
+    fn install(&mut self, now_us: u64, record: Record, out: &mut ControlOutbox) {
+        let (before, me) = (&self.state.record, self.me);
+        // A store without a record was emptied, and belongs to whichever member has its name now.
+        let was_replaced = before.epoch > 0 && before.joined.get(&me) != record.joined.get(&me);
+        let has_left = before.is_active(me) && (!record.is_active(me) || was_replaced);
+        let has_released_all = before.phase() == Some(Phase::Release) && before.layout.member(me).is_none();
+        self.state.is_retired = has_left && !(has_released_all && self.is_done());
+        self.state.record = record;
+        self.state.vote = Vote::default();
+        out.must_store = true;
+        self.done.clear();
+        (self.survey, self.proposal, self.highest_round) = (None, None, 0);
+        (self.report_at_us, self.propose_at_us) = (now_us, now_us);
+    }
+
+    /// Reports to the member that advances the phases, and to one further peer in turn.
+    fn report(&mut self, out: &mut ControlOutbox) {
+        let record = &self.state.record;
+        let peers: Vec<NodeId> = record.active().map(|member| member.id).filter(|node| *node != self.me).collect();
+        let in_turn = self.reports_sent.checked_rem(peers.len()).map(|at| peers[at]);
+        let driver = self.driver().filter(|driver| *driver != self.me && !record.is_stable());
+        self.reports_sent += 1;
+        for peer in driver.into_iter().chain(in_turn).collect::<BTreeSet<_>>() {
+            self.greet(peer, out);
+        }
+    }
+
+    /// Returns the member that collects the reports: the first voter that is up.
+    fn driver(&self) -> Option<NodeId> {
+        self.state.record.voters().find(|node| self.up.contains(node))
+    }
+
+    /// Starts asking all active members for their votes and versions, unless a survey is running.
+    fn start_survey(&mut self, out: &mut ControlOutbox) {
+        if self.survey.is_none() {
+            let nonce = self.draw();
+            self.survey = Some(Survey { nonce, versions: BTreeMap::new() });
+            self.take_survey_answer(self.me, nonce, LATEST_VERSION, Vote::default(), out);
+            self.repeat_survey(out);
+        }
+    }
+
+    fn repeat_survey(&self, out: &mut ControlOutbox) {
+        let Some(survey) = &self.survey else { return };
+        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
+            self.send(member.id, ControlBody::Survey { nonce: survey.nonce }, out);
+        }
+    }
+
+    /// Records an answer to the survey. A store may have voted before it was emptied, so it votes again only after it has
+    /// copied the votes of all active members.
+    fn take_survey_answer(&mut self, from: NodeId, nonce: u64, version: u16, vote: Vote, out: &mut ControlOutbox) {
+        let Some(survey) = self.survey.as_mut().filter(|survey| survey.nonce == nonce) else { return };
+        survey.versions.insert(from, version);
+        if !self.state.may_vote {
+            paxos::merge(&mut self.state.vote, vote);
+            self.state.may_vote = self.state.record.active().all(|member| survey.versions.contains_key(&member.id));
+            out.must_store |= self.state.may_vote;
+        }
+    }
+
+    fn send_record(&self, to: NodeId, out: &mut ControlOutbox) {
+        self.send(to, ControlBody::Record(Box::new(self.state.record.clone())), out);
+    }
+
+    fn send(&self, to: NodeId, body: ControlBody, out: &mut ControlOutbox) {
+        out.sends.push((to, ControlMessage { epoch: self.state.record.epoch, body }));
+    }
+
+    fn draw(&mut self) -> u64 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        mix64(self.random)
+    }
+}

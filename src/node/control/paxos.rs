@@ -1,0 +1,104 @@
+//! Single-decree Paxos, which chooses the record of one epoch.
+//!
+//! The caller stores its [`Vote`] durably before it sends any message, and a proposer votes first for its own proposal.
+//! The proposer's disk therefore knows of every vote that another node has cast for it. [`merge`] relies on that to restore
+//! the vote of a node that lost its disk.
+
+use std::collections::BTreeSet;
+
+use crate::data::id::NodeId;
+use crate::ring::record::Record;
+use crate::wire::control::{Ballot, Vote};
+
+/// Promises to accept no ballot below `ballot`, unless a higher one was promised.
+pub(super) fn promise(vote: &mut Vote, ballot: Ballot) {
+    vote.promised = vote.promised.max(Some(ballot));
+}
+
+/// Accepts a proposal, unless a higher ballot was promised.
+pub(super) fn accept(vote: &mut Vote, ballot: Ballot, record: Record) {
+    if vote.promised <= Some(ballot) {
+        *vote = Vote { promised: Some(ballot), accepted: Some((ballot, record)) };
+    }
+}
+
+/// Raises `vote` to the promise and the accepted proposal of `other`, where those are higher.
+pub(super) fn merge(vote: &mut Vote, other: Vote) {
+    vote.promised = vote.promised.max(other.promised);
+    if accepted_ballot(&other) > accepted_ballot(vote) {
+        vote.accepted = other.accepted;
+    }
+}
+
+fn accepted_ballot(vote: &Vote) -> Option<Ballot> {
+    vote.accepted.as_ref().map(|(ballot, _)| *ballot)
+}
+
+/// One ballot of a proposer.
+pub(super) struct Proposal {
+    pub ballot: Ballot,
+    /// The record to propose. The first round replaces it if a voter has already accepted another.
+    pub record: Record,
+    /// False during the first round and true during the second.
+    pub is_accepting: bool,
+    /// The highest ballot that a voter had accepted when it promised.
+    inherited: Option<Ballot>,
+    /// The voters that have agreed in the current round.
+    agreed: BTreeSet<NodeId>,
+}
+
+/// The proposer's next action after a vote.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Next {
+    Wait,
+    /// A majority has promised: start the second round.
+    Accept,
+    /// A majority has accepted: the record is chosen.
+    Decide,
+}
+
+impl Proposal {
+    pub(super) fn new(ballot: Ballot, record: Record) -> Self {
+        Self { ballot, record, is_accepting: false, inherited: None, agreed: BTreeSet::new() }
+    }
+
+    /// Counts a voter's state. `voters` is the number of voters.
+    pub(super) fn count(&mut self, from: NodeId, vote: Vote, voters: usize) -> Next {
+        let agrees = if self.is_accepting { accepted_ballot(&vote) } else { vote.promised } == Some(self.ballot);
+        if !agrees {
+            return Next::Wait;
+        }
+        if let Some((ballot, record)) = vote.accepted.filter(|(ballot, _)| Some(*ballot) > self.inherited) {
+            (self.inherited, self.record) = (Some(ballot), record);
+        }
+        self.agreed.insert(from);
+        if self.agreed.len() <= voters / 2 {
+            return Next::Wait;
+        }
+        self.agreed.clear();
+        if std::mem::replace(&mut self.is_accepting, true) { Next::Decide } else { Next::Accept }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::record::tests::layout;
+
+    #[test]
+    fn a_later_ballot_keeps_a_record_that_a_voter_has_accepted() {
+        let record = |name| Record::first(layout(1, &[name]));
+        let ballot = |round| Ballot { round, proposer: NodeId(round) };
+        let mut votes = [Vote::default(), Vote::default()];
+        accept(&mut votes[0], ballot(1), record("first"));
+        let mut rival = Proposal::new(ballot(2), record("second"));
+        votes.iter_mut().for_each(|vote| promise(vote, ballot(2)));
+        assert_eq!(rival.count(NodeId(1), votes[1].clone(), 3), Next::Wait);
+        assert_eq!(rival.count(NodeId(1), votes[1].clone(), 3), Next::Wait, "a voter counts once");
+        assert_eq!(rival.count(NodeId(0), votes[0].clone(), 3), Next::Accept);
+        assert_eq!(rival.record, record("first"));
+        assert_eq!(rival.count(NodeId(0), votes[0].clone(), 3), Next::Wait, "a promise is not an acceptance");
+        accept(&mut votes[1], ballot(1), record("first"));
+        assert_eq!(votes[1].accepted, None, "the voter has promised a higher ballot");
+    }
+}

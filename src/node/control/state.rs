@@ -1,0 +1,48 @@
+//! The stored state of the control plane.
+//!
+//! ```text
+//! Meta  'L'  ->  ControlState
+//! ```
+//! The first release never reads this key, so a store that has it can still be rolled back.
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::replica::{Turn, decode};
+use crate::ring::record::Record;
+use crate::storage::{Batch, Space, Storage, StoreError};
+use crate::wire::codec;
+use crate::wire::control::Vote;
+
+const KEY: &[u8] = b"L";
+
+/// The part of the control plane that must survive a restart.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ControlState {
+    pub record: Record,
+    /// This node's vote on the record of the next epoch.
+    pub vote: Vote,
+    /// False until this store has made sure that it contradicts no vote of an earlier store of the same node.
+    pub may_vote: bool,
+    /// True if the cluster has dropped this member while its store still held data. That data could bring deleted values
+    /// back, so the store never takes part again.
+    pub is_retired: bool,
+}
+
+impl ControlState {
+    /// Returns the state of a store that knows only `record`: the configured layout, or a record fetched from a member.
+    pub(crate) fn new(record: Record) -> Self {
+        Self { record, vote: Vote::default(), may_vote: false, is_retired: false }
+    }
+
+    /// Reads the stored state, if there is one.
+    pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
+        store.get(Space::Meta, KEY)?.map(|bytes| decode(&bytes, "the cluster record")).transpose()
+    }
+
+    /// Returns the batch that stores this state. The commit must be fsynced.
+    pub(crate) fn batch(&self, store: &dyn Storage) -> Batch {
+        let mut turn = Turn::new(store);
+        turn.put(Space::Meta, KEY.to_vec(), codec::encode(self));
+        turn.into_batch()
+    }
+}

@@ -1,0 +1,370 @@
+//! The shard's side of a layout change: installs a new epoch, catches up on new partitions, and deletes old copies.
+//!
+//! Anti-entropy moves the rows. This file decides when enough has moved:
+//!
+//! - **Catch-up.** A new owner asks the other holders for their causal contexts, and waits until it has applied them all.
+//! - **Release.** A node with a copy of a partition that it does not hold offers its causal context to the holders. It
+//!   deletes the copy once each holder has fsynced all of it. This rule applies in every phase, and also without a change.
+
+use std::collections::BTreeMap;
+
+use super::{Shard, background};
+use crate::data::clock::Now;
+use crate::data::context::Context;
+use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::op::RequestError;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Outbox;
+use crate::node::replica::Turn;
+use crate::ring::record::Phase;
+use crate::ring::view::View;
+use crate::storage::StoreError;
+use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
+use crate::wire::message::{Body, Ticket};
+
+/// The interval between two steps while this shard has work for the current epoch.
+const STEP_US: u64 = 20_000;
+/// A question that gets no answer within this time is asked again.
+const QUESTION_TIMEOUT_US: u64 = 1_000_000;
+/// The pause before a holder is asked again, if its last answer was not sufficient.
+const ASK_AGAIN_US: u64 = 200_000;
+/// The maximum number of questions in flight. An answer may contain a page of operation IDs.
+const QUESTIONS_MAX: usize = 16;
+
+/// One shard's progress in the current epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Progress {
+    pub epoch: u64,
+    /// True if the shard has finished the epoch's phase.
+    pub is_done: bool,
+    /// The number of partitions on which the shard must catch up in this phase, and the number that remain.
+    pub partitions: u32,
+    pub partitions_left: u32,
+    /// The number of old copies that the shard has not deleted yet.
+    pub copies_left: u32,
+}
+
+/// One shard's unfinished work for the current epoch.
+#[derive(Default)]
+pub(super) struct Handover {
+    /// The partitions on which this node is catching up, with each holder that it still depends on.
+    incoming: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
+    /// The partitions of which this node has an old copy, with each holder that has not confirmed the copy's writes yet.
+    outgoing: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
+    /// The size of `incoming` at the start of the epoch.
+    incoming_total: usize,
+    /// The questions in flight, each with its partition, its recipient and the time at which it expires.
+    questions: BTreeMap<Ticket, (Partition, NodeId, u64)>,
+    is_done: bool,
+    /// The time of the next step; `None` if there is no work.
+    pub step_at_us: Option<u64>,
+    sends: Vec<(NodeId, HandoverMessage)>,
+}
+
+/// The state of the exchange with one other holder of a partition.
+#[derive(Default)]
+struct Peer {
+    ask_at_us: u64,
+    /// The next page of operation IDs to fetch from the holder, if any.
+    operations_from: Option<OpId>,
+    /// The dots to fetch: those in the holder's first answer of this epoch that it still had in its latest.
+    target: Option<Context>,
+}
+
+impl Shard {
+    /// Returns the epoch of this shard's view. The host attaches it to the messages of each batch.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.view.epoch()
+    }
+
+    /// Returns true if a message that `from` sent in `epoch` may be passed to this shard.
+    ///
+    /// A node that has lost its record would work with an old layout, so its requests are ignored until it has the current
+    /// record. Its replies state only what it stores, and are safe.
+    pub(crate) fn admits(&self, from: NodeId, epoch: u64, body: Option<&Body>) -> bool {
+        let is_reply = matches!(
+            body,
+            Some(Body::ReplicateAck { .. } | Body::ReadReply { .. } | Body::ForwardReply { .. } | Body::Tallied { .. })
+        );
+        let bug = self.options.planted;
+        (self.view.is_active(from) || bug == InjectedBug::EvictedNodesHeard)
+            && self.view.is_active(self.options.me)
+            && (is_reply || epoch >= self.view.settled() || bug == InjectedBug::StaleEpochsHeard)
+    }
+
+    /// Returns this shard's progress. It may be reported once the current batch is committed.
+    pub(crate) fn progress(&self) -> Progress {
+        Progress {
+            epoch: self.view.epoch(),
+            is_done: self.handover.is_done && !self.fenced_out,
+            partitions: self.handover.incoming_total as u32,
+            partitions_left: self.handover.incoming.len() as u32,
+            copies_left: self.handover.outgoing.len() as u32,
+        }
+    }
+
+    /// Returns the handover messages of the current batch. Like the outbox, they are sent after the commit.
+    pub(crate) fn take_handover_sends(&mut self) -> Vec<(NodeId, HandoverMessage)> {
+        std::mem::take(&mut self.handover.sends)
+    }
+
+    /// Adapts the shard to the epoch of its new view. `before` is the previous view.
+    pub(super) fn change_epoch(
+        &mut self,
+        now: Now,
+        before: &View,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let (view, me) = (self.view.clone(), self.options.me);
+        if before.epoch() < view.settled() || !view.is_active(me) {
+            // The cluster did not wait for these requests, so their quorums may belong to a layout that is gone.
+            let missing = vec!["the current layout".to_string()];
+            let error = |mutation| RequestError::Timeout { needed: 0, got: 0, missing: missing.clone(), mutation };
+            self.fail_all(now, out, error);
+        }
+        // Garbage collection and scrubs rely on a fixed set of owners.
+        self.gc_rounds.begin_anew();
+        self.collecting = None;
+        self.scrub.cancel();
+        self.trim_frontiers.clear();
+        self.trims.clear();
+        // Another node may have been the first owner, and have counted an earlier operation ID.
+        if self.options.planted != InjectedBug::FirstOwnerTrusted {
+            self.replica.began_ms = None;
+        }
+        let shares = |view: &View, partition, peer| view.is_holder(partition, me) && view.is_holder(partition, peer);
+        self.anti_entropy.retain(|partition, peer| {
+            shares(before, partition, peer) && shares(&view, partition, peer) && view.is_active(peer)
+        });
+        self.adopting.retain(|partition, _| view.is_holder(*partition, me));
+        self.plan_handover(now, turn)?;
+        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
+    }
+
+    /// Determines this shard's work for the epoch of its view.
+    pub(super) fn plan_handover(&mut self, now: Now, turn: &Turn) -> Result<(), StoreError> {
+        let sends = std::mem::take(&mut self.handover.sends);
+        self.handover = Handover { sends, ..Handover::default() };
+        if self.view.epoch() == 0 {
+            return Ok(());
+        }
+        let partitions = (self.options.lane..self.view.layout.partitions).step_by(self.options.lanes.into());
+        for partition in partitions.map(Partition) {
+            self.replica.state(turn, partition)?;
+            let sources = self.catch_up_sources(partition);
+            self.handover.incoming.extend(sources.map(|sources| (partition, sources)));
+        }
+        self.handover.incoming_total = self.handover.incoming.len();
+        self.handover.step_at_us = Some(now.mono_us);
+        Ok(())
+    }
+
+    /// Returns the holders with which this node must catch up in the current phase, or `None` if it need not.
+    fn catch_up_sources(&self, partition: Partition) -> Option<BTreeMap<NodeId, Peer>> {
+        let (view, me, bug) = (&self.view, self.options.me, self.options.planted);
+        let new_owners = view.co_owners(partition);
+        let is_newcomer = |node: NodeId| !view.is_owner(partition, node);
+        let has_newcomer = new_owners.iter().any(|node| is_newcomer(*node));
+        let is_moving = has_newcomer || new_owners.len() != view.owner_count();
+        let (sources, needs_operations) = match view.phase()? {
+            _ if !is_moving || !new_owners.contains(&me) => return None,
+            Phase::Copy if is_newcomer(me) => (view.owner_count(), false),
+            Phase::CatchUp if bug == InjectedBug::CatchUpSkipped => return None,
+            // An owner that stays may have missed a write too. It has most operation IDs from the writes themselves.
+            Phase::CatchUp => (usize::MAX, (is_newcomer(me) || !has_newcomer) && bug != InjectedBug::OperationsLeft),
+            _ => return None,
+        };
+        let source = |node| {
+            let operations_from = (needs_operations && !is_newcomer(node)).then_some(OpId([0; 16]));
+            (node, Peer { operations_from, ..Peer::default() })
+        };
+        Some(
+            view.holders(partition)
+                .take(sources)
+                .filter(|node| *node != me && view.is_active(*node))
+                .map(source)
+                .collect(),
+        )
+    }
+
+    /// Returns true if this node is a new owner that has not started to copy the partition. It must not apply writes yet:
+    /// each would stay in its causal context as a separate dot until the copy arrives.
+    pub(super) fn awaits_copy(&self, partition: Partition) -> bool {
+        self.view.phase() == Some(Phase::Copy)
+            && self.handover.incoming.contains_key(&partition)
+            && !self.anti_entropy.is_pulling(partition)
+            && self.replica.loaded(partition).is_none_or(|state| state.seen.is_empty())
+    }
+
+    /// Returns true if this node stores data of a partition that it does not hold.
+    pub(super) fn has_old_copy(&self, partition: Partition) -> bool {
+        !self.view.is_holder(partition, self.options.me)
+            && self.replica.loaded(partition).is_some_and(|state| state.unsure || !state.seen.is_empty())
+    }
+
+    /// Finds the copies of partitions that this node does not hold, and schedules their release.
+    pub(super) fn find_old_copies(&mut self, now: Now) {
+        let (view, me) = (self.view.clone(), self.options.me);
+        if view.epoch() == 0 || !view.is_active(me) {
+            return;
+        }
+        let loaded = self.replica.partitions_loaded().map(|(partition, _)| partition);
+        for partition in loaded.filter(|partition| self.has_old_copy(*partition)).collect::<Vec<_>>() {
+            let waits = self.options.planted != InjectedBug::CopiesDeletedEarly;
+            let holders = view.holders(partition).filter(|node| waits && view.is_active(*node));
+            let holders = || holders.map(|node| (node, Peer::default())).collect();
+            self.handover.outgoing.entry(partition).or_insert_with(holders);
+            self.handover.step_at_us.get_or_insert(now.mono_us);
+        }
+    }
+
+    /// Ends the catch-ups and releases that are complete, asks the questions that are due, and updates the progress.
+    pub(super) fn step_handover(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        if self.handover.step_at_us.is_none_or(|at_us| now.mono_us < at_us) {
+            return Ok(());
+        }
+        self.find_old_copies(now);
+        self.finish_catch_ups(out);
+        self.finish_releases(turn)?;
+        self.ask_holders(now, out);
+        let is_done = self.handover.incoming.is_empty() && self.has_finished_phase();
+        self.handover.is_done = is_done;
+        self.handover.step_at_us = (!is_done || !self.handover.outgoing.is_empty()).then_some(now.mono_us + STEP_US);
+        Ok(())
+    }
+
+    /// Returns true if no request of an earlier epoch is in flight and, in the last phase, no data is left to hand over.
+    fn has_finished_phase(&self) -> bool {
+        let (epoch, bug) = (self.view.epoch(), self.options.planted);
+        let has_older =
+            self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch);
+        let is_departing = self.view.layout.member(self.options.me).is_none();
+        let must_give_up_hints = is_departing && self.hints.count > 0 && bug != InjectedBug::DepartingKeepsHints;
+        (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
+            && (self.view.phase() != Some(Phase::Release) || self.handover.outgoing.is_empty() && !must_give_up_hints)
+    }
+
+    fn finish_catch_ups(&mut self, out: &mut Outbox) {
+        let (replica, is_final) = (&mut self.replica, self.view.phase() == Some(Phase::CatchUp));
+        self.handover.incoming.retain(|partition, sources| {
+            let Some(state) = replica.loaded(*partition) else { return true };
+            let is_covered = |source: &Peer| source.target.as_ref().is_some_and(|target| state.seen.covers(target));
+            let is_complete =
+                !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
+            if is_complete && is_final {
+                replica.mark_in_sync(*partition, true);
+                out.sync = true;
+            }
+            !is_complete
+        });
+    }
+
+    fn finish_releases(&mut self, turn: &mut Turn) -> Result<(), StoreError> {
+        let (view, outgoing) = (&self.view, &self.handover.outgoing);
+        // If every holder is evicted, this copy is the last one.
+        let has_holder = |partition| view.holders(partition).any(|node| view.is_active(node));
+        let released = outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && has_holder(**partition));
+        for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            self.handover.outgoing.remove(&partition);
+            self.replica.discard_partition(turn, partition)?;
+            self.stats.add("partitions_released_total", 1);
+        }
+        Ok(())
+    }
+
+    /// Asks the holders whose answers are missing or insufficient, up to the limit on questions in flight.
+    fn ask_holders(&mut self, now: Now, out: &mut Outbox) {
+        let Handover { incoming, outgoing, questions, sends, .. } = &mut self.handover;
+        questions.retain(|_, (.., expires_us)| *expires_us > now.mono_us);
+        let incoming = incoming.iter_mut().map(|(partition, peers)| (*partition, peers, false));
+        for (partition, peers, is_release) in incoming.chain(outgoing.iter_mut().map(|(at, peers)| (*at, peers, true)))
+        {
+            let Some(state) = self.replica.loaded(partition) else { continue };
+            for (node, peer) in peers.iter_mut().filter(|(node, _)| self.view.is_up(**node)) {
+                // While a pull is queued or running, a repeated answer would add nothing.
+                let is_busy = |target| state.seen.covers(target) || self.anti_entropy.will_pull(partition);
+                let is_needed = peer.operations_from.is_some() || !peer.target.as_ref().is_some_and(is_busy);
+                if !is_needed || now.mono_us < peer.ask_at_us {
+                    continue;
+                }
+                if questions.len() >= QUESTIONS_MAX {
+                    return;
+                }
+                peer.ask_at_us = now.mono_us + QUESTION_TIMEOUT_US;
+                let ticket = self.next_ticket;
+                self.next_ticket += 1;
+                questions.insert(ticket, (partition, *node, peer.ask_at_us));
+                if is_release {
+                    background(out, *node, partition, Body::Report { seen: state.seen.clone(), answer: false });
+                }
+                let durable = is_release && self.options.planted != InjectedBug::ReleaseNotSynced;
+                let body = HandoverBody::Ask { durable, operations_from: peer.operations_from };
+                sends.push((*node, HandoverMessage { partition, ticket, body }));
+            }
+        }
+    }
+
+    /// Handles a handover message. An error means that the store failed, as in [`Shard::handle`].
+    pub(crate) fn handle_handover(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        HandoverMessage { partition, ticket, body }: HandoverMessage,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if self.fenced_out || partition.0 >= self.view.layout.partitions || self.fences.refuses(&self.view, from) {
+            return Ok(());
+        }
+        match body {
+            HandoverBody::Ask { durable, operations_from } => {
+                out.sync |= durable;
+                let state = self.replica.handover_state(turn, partition, operations_from, self.options.page_bytes)?;
+                let body = HandoverBody::State(Box::new(state));
+                self.handover.sends.push((from, HandoverMessage { partition, ticket, body }));
+            }
+            HandoverBody::State(state) => {
+                let asked = self.handover.questions.remove(&ticket);
+                if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
+                    self.take_holder_state(now, from, partition, *state, turn, out)?;
+                    self.ask_holders(now, out);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_holder_state(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        partition: Partition,
+        theirs: HandoverState,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if let Some(waiting) = self.handover.outgoing.get_mut(&partition) {
+            if theirs.seen.covers(&self.replica.state(turn, partition)?.seen) {
+                waiting.remove(&from);
+            }
+            return Ok(());
+        }
+        let Some(source) = self.handover.incoming.get_mut(&partition).and_then(|sources| sources.get_mut(&from)) else {
+            return Ok(());
+        };
+        self.replica.take_handover_state(turn, partition, &theirs)?;
+        // A holder that has lost data since its first answer can no longer supply all of it.
+        let target = source.target.take().map_or_else(|| theirs.seen.clone(), |target| target.meet(&theirs.seen));
+        source.operations_from = source.operations_from.and(theirs.next_operation);
+        source.ask_at_us = now.mono_us + if source.operations_from.is_some() { 0 } else { ASK_AGAIN_US };
+        let mine = &self.replica.state(turn, partition)?.seen;
+        if !mine.covers(source.target.insert(target)) {
+            self.anti_entropy.take_report(from, partition, theirs.seen, mine);
+            self.anti_entropy.queue_pull(partition, from);
+            self.pull_next(now, turn, out)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,408 @@
+//! The cluster record: the agreed protocol version and layout, and the progress of a layout change.
+//!
+//! The members agree on one record per epoch (`node::control`). Every operator command and every phase of a change is a
+//! new epoch. This file computes the next record and involves no communication. See `docs/design/membership.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::layout::{Layout, Member};
+use super::view::View;
+use crate::data::id::{NodeId, Partition};
+
+/// The cluster version of a cluster without a stored record. Nodes of the first release support only this version.
+pub(crate) const FIRST_VERSION: u16 = 5;
+/// The newest cluster version that this program supports. Version 6 adds the record and layout changes.
+pub(crate) const LATEST_VERSION: u16 = 6;
+
+/// A step of a layout change. A phase ends when every member that is not evicted has finished it, so the members are at
+/// most one phase apart. In adjacent phases, every write reaches the owners that the other phase reads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    /// The new owners copy their partitions. Requests still depend on the old owners alone.
+    Copy,
+    /// Writes must satisfy their consistency level among both the old and the new owners.
+    Dual,
+    /// The new owners fetch every write that was acknowledged before [`Phase::Dual`].
+    CatchUp,
+    /// Reads go to the new owners. Writes still go to both sets.
+    Switch,
+    /// Requests depend on the new owners alone. The old owners still accept writes from members in the previous phase.
+    Drain,
+    /// The old owners hand over their last writes and hints, and delete their copies.
+    Release,
+}
+
+impl Phase {
+    /// The phases in order.
+    pub(crate) const ALL: [Phase; 6] =
+        [Phase::Copy, Phase::Dual, Phase::CatchUp, Phase::Switch, Phase::Drain, Phase::Release];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Phase::Copy => "copy",
+            Phase::Dual => "dual",
+            Phase::CatchUp => "catch-up",
+            Phase::Switch => "switch",
+            Phase::Drain => "drain",
+            Phase::Release => "release",
+        }
+    }
+}
+
+/// A layout change in progress.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Change {
+    pub phase: Phase,
+    /// The layout that does not serve reads: the new one before [`Phase::Switch`], and the old or aborted one afterwards.
+    pub other: Layout,
+}
+
+/// The state on which the members agree.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The placement hash of the cluster's first layout. Nodes with different origins refuse each other.
+    pub origin: u64,
+    /// 0 for the record that the configuration file implies, which is never stored.
+    pub epoch: u64,
+    /// The latest epoch that every member is known to have reached. A message from an earlier epoch comes from a node that
+    /// lost its record, and is ignored.
+    pub settled: u64,
+    /// The cluster version. Nodes send and store only the forms that this version allows.
+    pub version: u16,
+    /// The layout that serves reads, and that clients see.
+    pub layout: Layout,
+    pub change: Option<Change>,
+    /// Members that were declared dead. No phase waits for them, and their messages are ignored.
+    pub evicted: BTreeSet<NodeId>,
+    /// The epoch in which each member joined, unless it belongs to the first layout. It distinguishes a member from an
+    /// earlier one of the same name.
+    pub joined: BTreeMap<NodeId, u64>,
+}
+
+/// An operator's request for a new record.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Raises the cluster version to [`LATEST_VERSION`].
+    Finalize,
+    /// Starts the change to this layout, which must be the direct successor of the current one.
+    Apply(Layout),
+    /// Abandons the change to the layout with this version.
+    Abort { version: u64 },
+    /// Declares a member dead. The cluster then removes it from the layout.
+    Evict { node: NodeId, accept_data_loss: bool },
+}
+
+/// The reason why a [`Command`] was not carried out.
+#[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
+pub(crate) enum CommandError {
+    #[error(
+        "the cluster runs at version {FIRST_VERSION}, which has a fixed layout; run `tidewater upgrade finalize` first"
+    )]
+    NotFinalized,
+    #[error("another layout change is in progress; wait for it, or run `tidewater layout abort`")]
+    InProgress,
+    #[error("the plan is stale: the layout is now version {current}; make a new plan")]
+    Stale { current: u64 },
+    #[error("the layout is not valid: {0}")]
+    Invalid(String),
+    #[error("no layout change is in progress")]
+    NothingToAbort,
+    #[error("reads have already moved to the new layout; let the change finish, then apply the reverse change")]
+    TooLateToAbort,
+    #[error("that node is not a member of the cluster")]
+    NotAMember,
+    #[error("{0} is up; stop it first, or take it out with `tidewater layout remove`")]
+    StillUp(String),
+    #[error("evicting {0} would leave no member")]
+    LastMember(String),
+    #[error(
+        "{name} may hold the only copies of writes to {partitions} partitions; add --accept-data-loss to evict it anyway"
+    )]
+    DataLoss { name: String, partitions: u32 },
+    #[error("these members are down: {}; start them, or evict them if they are lost", .0.join(", "))]
+    MembersDown(Vec<String>),
+    #[error("these members are down or do not run a release that supports version {LATEST_VERSION}: {}", .0.join(", "))]
+    NotUpgraded(Vec<String>),
+    #[error("this node has no vote on the layout; ask a current member")]
+    NotAVoter,
+    #[error("this node is still working on another command; try again")]
+    Busy,
+    #[error("a majority of the members did not answer; nothing was changed")]
+    NoMajority,
+    #[error(
+        "the members stopped answering during the vote, so the command may still take effect; check `tidewater layout show`"
+    )]
+    Undecided,
+}
+
+impl Record {
+    /// Returns the record of a cluster that has only its configured layout.
+    pub(crate) fn first(layout: Layout) -> Self {
+        Self {
+            origin: layout.hash(),
+            epoch: 0,
+            settled: 0,
+            version: FIRST_VERSION,
+            layout,
+            change: None,
+            evicted: BTreeSet::new(),
+            joined: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn phase(&self) -> Option<Phase> {
+        self.change.as_ref().map(|change| change.phase)
+    }
+
+    /// Returns true if no change is in progress and no evicted member waits to be removed.
+    pub(crate) fn is_stable(&self) -> bool {
+        self.change.is_none() && self.evicted.is_empty()
+    }
+
+    /// Returns the layout that the cluster will have when the current change ends.
+    pub(crate) fn target(&self) -> &Layout {
+        match &self.change {
+            Some(change) if change.phase < Phase::Switch => &change.other,
+            _ => &self.layout,
+        }
+    }
+
+    /// Returns the members of both layouts, each once, evicted ones included.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
+        let others = self.change.iter().flat_map(|change| &change.other.members);
+        self.layout.members.iter().chain(others.filter(|member| self.layout.member(member.id).is_none()))
+    }
+
+    /// Returns the members that are not evicted. Each phase waits for all of them.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| !self.evicted.contains(&member.id))
+    }
+
+    pub(crate) fn is_active(&self, node: NodeId) -> bool {
+        self.active().any(|member| member.id == node)
+    }
+
+    /// Returns the members that vote on the next record.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.layout.members.iter().map(|member| member.id).filter(|node| !self.evicted.contains(node))
+    }
+
+    /// Returns true if the record already reflects the command. A repeated command therefore succeeds.
+    pub(crate) fn reflects(&self, command: &Command) -> bool {
+        match command {
+            Command::Finalize => self.version >= LATEST_VERSION,
+            Command::Apply(layout) => self.target() == layout,
+            Command::Abort { version } => self.target().version < *version,
+            Command::Evict { node, .. } => !self.is_active(*node),
+        }
+    }
+
+    /// Returns the record that carries out a command. `is_up` reports the liveness of a member.
+    pub(crate) fn after(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+        match command {
+            Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
+            _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
+            Command::Apply(layout) => self.after_apply(layout, is_up),
+            Command::Abort { version } => self.after_abort(*version, is_up),
+            Command::Evict { node, accept_data_loss } => self.after_evict(*node, *accept_data_loss, is_up),
+        }
+    }
+
+    fn successor(&self) -> Self {
+        Self { epoch: self.epoch + 1, ..self.clone() }
+    }
+
+    fn after_apply(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+        if !self.is_stable() {
+            return Err(CommandError::InProgress);
+        }
+        if layout.version != self.layout.version + 1 || layout.parent != self.layout.hash() {
+            return Err(CommandError::Stale { current: self.layout.version });
+        }
+        layout.validate().map_err(|error| CommandError::Invalid(error.to_string()))?;
+        if layout.partitions != self.layout.partitions {
+            return Err(CommandError::Invalid("the number of partitions cannot change".into()));
+        }
+        // New addresses move no data, and the node that has them may be unreachable until they are applied.
+        if layout.hash() == self.layout.hash() {
+            return Ok(Self { layout: layout.clone(), ..self.successor() });
+        }
+        let down: Vec<String> = self.members().filter(|one| !is_up(one.id)).map(|one| one.name.clone()).collect();
+        if down.is_empty() { Ok(self.starting(layout.clone())) } else { Err(CommandError::MembersDown(down)) }
+    }
+
+    fn starting(&self, layout: Layout) -> Self {
+        let mut next = self.successor();
+        let joining = layout.members.iter().filter(|member| self.layout.member(member.id).is_none());
+        next.joined.extend(joining.map(|member| (member.id, self.epoch + 1)));
+        next.change = Some(Change { phase: Phase::Copy, other: layout });
+        next
+    }
+
+    /// An abort drains towards the old layout. It evicts the joining nodes that are down, so that it cannot wait for them.
+    fn after_abort(&self, version: u64, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+        let mut next = self.successor();
+        let change = next.change.as_mut().ok_or(CommandError::NothingToAbort)?;
+        if change.phase >= Phase::Switch || change.other.version != version {
+            return Err(CommandError::TooLateToAbort);
+        }
+        change.phase = Phase::Drain;
+        let joining = change.other.members.iter().map(|one| one.id).filter(|node| self.layout.member(*node).is_none());
+        next.evicted.extend(joining.filter(|node| !is_up(*node)));
+        Ok(next)
+    }
+
+    fn after_evict(&self, node: NodeId, accept: bool, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+        let name = self.members().find(|member| member.id == node).ok_or(CommandError::NotAMember)?.name.clone();
+        if is_up(node) {
+            return Err(CommandError::StillUp(name));
+        }
+        let mut next = self.successor();
+        next.evicted.insert(node);
+        let has_survivor = |layout: &Layout| layout.members.iter().any(|member| !next.evicted.contains(&member.id));
+        if !has_survivor(&next.layout) || !has_survivor(next.target()) {
+            return Err(CommandError::LastMember(name));
+        }
+        match next.partitions_at_risk(node) {
+            partitions if partitions == 0 || accept => Ok(next),
+            partitions => Err(CommandError::DataLoss { name, partitions }),
+        }
+    }
+
+    /// Counts the partitions of `node` in which the evicted owners form a quorum. They may have acknowledged a write that no
+    /// other node has.
+    fn partitions_at_risk(&self, node: NodeId) -> u32 {
+        let at_risk = |layout: &Layout| {
+            let view = View::new(Arc::new(layout.clone()));
+            let lost = |partition| view.owners(partition).filter(|owner| self.evicted.contains(owner)).count();
+            let is_at_risk = |partition: &Partition| lost(*partition) > view.owner_count() / 2;
+            view.partitions_owned(node).filter(is_at_risk).count() as u32
+        };
+        at_risk(&self.layout)
+    }
+
+    /// Returns the record that follows once every active member has finished this epoch, or `None` if the cluster is stable.
+    pub(crate) fn advanced(&self) -> Option<Self> {
+        let Some(Change { phase, other }) = &self.change else {
+            return (!self.evicted.is_empty()).then(|| self.starting(self.layout_without_evicted()));
+        };
+        let mut next = Self { settled: self.epoch, ..self.successor() };
+        next.change = match Phase::ALL.into_iter().find(|later| later > phase) {
+            Some(Phase::Switch) => {
+                next.layout = other.clone();
+                Some(Change { phase: Phase::Switch, other: self.layout.clone() })
+            }
+            Some(phase) => Some(Change { phase, other: other.clone() }),
+            None => {
+                next.evicted.retain(|node| self.layout.member(*node).is_some());
+                next.joined.retain(|node, _| self.layout.member(*node).is_some());
+                None
+            }
+        };
+        Some(next)
+    }
+
+    fn layout_without_evicted(&self) -> Layout {
+        let mut layout = self.layout.successor();
+        layout.members.retain(|member| !self.evicted.contains(&member.id));
+        layout
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn layout(replicas: u8, names: &[&str]) -> Layout {
+        let member = |name: &&str| Member {
+            id: NodeId::from_name(name),
+            name: name.to_string(),
+            zone: "z".into(),
+            weight: 1,
+            quic: format!("{name}:1"),
+            resp: format!("{name}:2"),
+            http: format!("{name}:3"),
+        };
+        Layout::first(replicas, 8, names.iter().map(member).collect()).expect("a valid layout")
+    }
+
+    fn finalized(replicas: u8, names: &[&str]) -> Record {
+        Record::first(layout(replicas, names)).after(&Command::Finalize, |_| true).expect("always allowed")
+    }
+
+    fn apply(record: &Record, names: &[&str]) -> Command {
+        Command::Apply(Layout { members: layout(3, names).members, ..record.layout.successor() })
+    }
+
+    fn evict(name: &str) -> Command {
+        Command::Evict { node: NodeId::from_name(name), accept_data_loss: false }
+    }
+
+    /// Returns the record and all that follow it without a command.
+    fn steps(record: Record) -> Vec<Record> {
+        std::iter::successors(Some(record), Record::advanced).collect()
+    }
+
+    #[test]
+    fn a_change_passes_every_phase_and_moves_reads_at_the_switch() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let command = apply(&before, &["b", "c", "d"]);
+        let steps = steps(before.after(&command, |_| true).expect("all are up"));
+        let phases: Vec<_> = steps.iter().map(|record| (record.phase(), record.layout.version)).collect();
+        let versions = [1, 1, 1, 2, 2, 2];
+        let expected = Phase::ALL.into_iter().map(Some).zip(versions).chain([(None, 2)]);
+        assert_eq!(phases, expected.collect::<Vec<_>>());
+        assert!(steps.iter().all(|record| record.reflects(&command)) && !before.reflects(&command));
+        let last = steps.last().expect("seven steps");
+        assert_eq!((last.settled + 1, last.joined.len()), (last.epoch, 1));
+        assert!(!last.is_active(NodeId::from_name("a")));
+    }
+
+    #[test]
+    fn a_plan_applies_only_to_its_own_stable_and_reachable_cluster() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let (first, rival) = (apply(&before, &["a", "b", "c", "d"]), apply(&before, &["a", "b", "c", "e"]));
+        assert_eq!(Record::first(before.layout.clone()).after(&first, |_| true), Err(CommandError::NotFinalized));
+        let c_down = |node| node != NodeId::from_name("c");
+        assert_eq!(before.after(&first, c_down), Err(CommandError::MembersDown(vec!["c".into()])));
+        let steps = steps(before.after(&first, |_| true).expect("all are up"));
+        assert_eq!(steps[0].after(&rival, |_| true), Err(CommandError::InProgress));
+        assert_eq!(steps[6].after(&rival, |_| true), Err(CommandError::Stale { current: 2 }));
+    }
+
+    #[test]
+    fn a_new_address_takes_effect_at_once_while_its_node_is_down() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let mut moved = before.layout.successor();
+        moved.members[0].quic = "elsewhere:1".into();
+        let after = before.after(&Command::Apply(moved.clone()), |_| false).expect("no data moves");
+        assert!(after.is_stable() && after.layout == moved);
+    }
+
+    #[test]
+    fn an_abort_returns_to_the_old_layout_until_reads_have_moved() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let forward = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
+        let (abort, joiner) = (Command::Abort { version: 2 }, NodeId::from_name("d"));
+        let back = steps(forward[2].after(&abort, |node| node != joiner).expect("before the switch"));
+        assert!(back[0].reflects(&abort) && !back[0].is_active(joiner));
+        assert!(back[2].is_stable() && back[2].layout == before.layout);
+        assert_eq!(forward[3].after(&abort, |_| true), Err(CommandError::TooLateToAbort));
+    }
+
+    #[test]
+    fn an_eviction_removes_a_dead_member_unless_it_holds_the_only_copies() {
+        let record = finalized(3, &["a", "b", "c", "d"]);
+        assert_eq!(record.after(&evict("a"), |_| true), Err(CommandError::StillUp("a".into())));
+        let evicted = record.after(&evict("a"), |_| false).expect("a quorum remains");
+        assert!(matches!(evicted.after(&evict("b"), |_| false), Err(CommandError::DataLoss { .. })));
+        let last = steps(evicted).pop().expect("at least the first");
+        assert!(last.is_stable() && last.layout.members.len() == 3);
+        assert!(matches!(finalized(1, &["a", "b"]).after(&evict("a"), |_| false), Err(CommandError::DataLoss { .. })));
+        assert_eq!(finalized(1, &["a"]).after(&evict("a"), |_| false), Err(CommandError::LastMember("a".into())));
+    }
+}

@@ -1,0 +1,169 @@
+//! The parts of a [`View`] that come from the cluster record: the epoch, the evicted members and, during a layout change,
+//! the second layout.
+//!
+//! During a change a partition has two sets of nodes:
+//!
+//! | Term | Nodes |
+//! |---|---|
+//! | owners | its owners in the layout that serves reads |
+//! | co-owners | its owners in the other layout, until [`Phase::Release`] |
+//! | holders | both sets; they accept writes and take part in anti-entropy |
+
+use std::sync::Arc;
+
+use super::layout::Member;
+use super::record::{Phase, Record};
+use super::view::View;
+use crate::data::id::{NodeId, Partition};
+
+/// The lookup data of one record, shared by all views of it.
+#[derive(Debug)]
+pub(super) struct Epoch {
+    number: u64,
+    settled: u64,
+    evicted: Vec<NodeId>,
+    /// The phase of the change in progress, and the placement of its other layout.
+    change: Option<(Phase, View)>,
+    /// The members that only the other layout lists.
+    pub extra_members: Vec<Member>,
+    /// The zones that only the other layout uses. Their numbers follow those of the read layout's zones.
+    extra_zones: Vec<String>,
+}
+
+impl Epoch {
+    pub(super) const FIRST: Self = Self {
+        number: 0,
+        settled: 0,
+        evicted: Vec::new(),
+        change: None,
+        extra_members: Vec::new(),
+        extra_zones: Vec::new(),
+    };
+}
+
+impl View {
+    /// Builds the view of a record, with every member down. This builds one or two placement tables, which is slow.
+    pub(crate) fn of_record(record: &Record) -> Self {
+        let view = Self::new(Arc::new(record.layout.clone()));
+        let change = record.change.as_ref().map(|change| (change.phase, Self::new(Arc::new(change.other.clone()))));
+        let other_zones = change.iter().flat_map(|(_, other)| other.zone_names());
+        let epoch = Epoch {
+            number: record.epoch,
+            settled: record.settled,
+            evicted: record.evicted.iter().copied().collect(),
+            extra_members: record.members().skip(record.layout.members.len()).cloned().collect(),
+            extra_zones: other_zones.filter(|zone| !view.zone_names().contains(zone)).cloned().collect(),
+            change,
+        };
+        view.with_epoch(epoch)
+    }
+
+    /// Returns a copy with the liveness and store IDs that `earlier` has for the members that both views share.
+    pub(crate) fn with_liveness_of(&self, earlier: &View) -> Self {
+        let copy = |view: View, node| view.with_up(node, earlier.is_up(node)).with_store(node, earlier.store_of(node));
+        self.members().map(|member| member.id).fold(self.clone(), copy)
+    }
+
+    /// Returns the epoch of the cluster record.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.number
+    }
+
+    /// Returns the latest epoch that every member is known to have reached.
+    pub(crate) fn settled(&self) -> u64 {
+        self.epoch.settled
+    }
+
+    /// Returns the phase of the layout change in progress, if there is one.
+    pub(crate) fn phase(&self) -> Option<Phase> {
+        self.epoch.change.as_ref().map(|(phase, _)| *phase)
+    }
+
+    /// Returns true if a layout change is in progress, or is about to remove an evicted member.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.epoch.change.is_some() || !self.epoch.evicted.is_empty()
+    }
+
+    /// Returns the members of both layouts.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> + '_ {
+        self.layout.members.iter().chain(&self.epoch.extra_members)
+    }
+
+    pub(crate) fn is_evicted(&self, node: NodeId) -> bool {
+        self.epoch.evicted.contains(&node)
+    }
+
+    /// Returns true if `node` is a member and is not evicted.
+    pub(crate) fn is_active(&self, node: NodeId) -> bool {
+        self.member(node).is_some() && !self.is_evicted(node)
+    }
+
+    /// Returns true if `node` may start requests. A joining node may once its peers can have switched to the new layout. A
+    /// departing node may until it has to give up its hints.
+    pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
+        let is_in_between = matches!(self.phase(), Some(Phase::CatchUp | Phase::Switch | Phase::Drain));
+        self.is_active(node) && (is_in_between || !self.epoch.extra_members.iter().any(|member| member.id == node))
+    }
+
+    /// Returns the partition's owners in the layout that does not serve reads. Some may be owners in both layouts.
+    pub(crate) fn co_owners(&self, partition: Partition) -> &[NodeId] {
+        match &self.epoch.change {
+            Some((phase, other)) if *phase != Phase::Release => other.owner_ids(partition),
+            _ => &[],
+        }
+    }
+
+    /// Returns true if a write must satisfy its consistency level among the co-owners too.
+    pub(crate) fn counts_co_owners(&self) -> bool {
+        matches!(self.phase(), Some(Phase::Dual | Phase::CatchUp | Phase::Switch))
+    }
+
+    /// Returns the partition's owners, followed by the co-owners that are not among them.
+    pub(crate) fn holders(&self, partition: Partition) -> impl Iterator<Item = NodeId> + Clone + '_ {
+        let others = self.co_owners(partition).iter().copied().filter(move |node| !self.is_owner(partition, *node));
+        self.owners(partition).chain(others)
+    }
+
+    pub(crate) fn is_holder(&self, partition: Partition, node: NodeId) -> bool {
+        self.is_owner(partition, node) || self.co_owners(partition).contains(&node)
+    }
+
+    /// Returns the holders whose acknowledgements count toward a write's consistency level.
+    pub(crate) fn write_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> + Clone + '_ {
+        self.holders(partition).take(if self.counts_co_owners() { usize::MAX } else { self.owner_count() })
+    }
+
+    /// Returns the number of the zone that the other layout gives a co-owner, in the numbering of [`View::zone_of`].
+    pub(crate) fn co_owner_zone(&self, node: NodeId) -> u16 {
+        let Some((_, other)) = &self.epoch.change else { return u16::MAX };
+        let mut zones = self.zone_names().iter().chain(&self.epoch.extra_zones);
+        zones.position(|zone| zone == other.zone_name(node)).map_or(u16::MAX, |at| at as u16)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::layout::Layout;
+    use crate::ring::record::Command;
+    use crate::ring::record::tests::layout;
+
+    #[test]
+    fn in_adjacent_phases_writes_reach_the_owners_that_are_read() {
+        let before = Record::first(layout(3, &["a", "b", "c"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let next = Layout { members: layout(3, &["c", "d", "e", "f"]).members, ..before.layout.successor() };
+        let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
+        let records = [before].into_iter().chain(std::iter::successors(Some(copy), Record::advanced));
+        let views: Vec<View> = records.map(|record| View::of_record(&record)).collect();
+        for pair in views.windows(2) {
+            for partition in (0..8).map(Partition) {
+                for (writer, reader) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
+                    let written: Vec<NodeId> = writer.write_owners(partition).collect();
+                    assert!(reader.owners(partition).all(|owner| written.contains(&owner)), "{:?}", reader.phase());
+                    assert!(written.iter().all(|node| reader.is_holder(partition, *node)), "{:?}", reader.phase());
+                }
+                assert!(pair[0].stand_ins(partition).all(|node| !pair[0].is_holder(partition, node)));
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Checks layout changes. All other checkers apply during a change too.
+//!
+//! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release.
+//! 2. A vote is on disk before it is sent, and a node that lost its disk never falls behind a vote that it has sent.
+//! 3. A phase ends only when every active member has reached it and has no earlier request in flight.
+//! 4. When reads move, the new owners have every write that an owner acknowledged before the catch-up began.
+//! 5. While two layouts count, a write with `owners_only` reaches its consistency level in both.
+//! 6. A node that lost its record gets no acknowledgement from other nodes, and an evicted node is not heard.
+//! 7. A copy is deleted only when every holder has fsynced its writes, and a member leaves without hints.
+//! 8. After healing, the change ends, every node has the last record, and no old copy remains.
+
+use super::super::history::{Call, End};
+use super::super::world::World;
+use super::{floors, rows};
+use crate::data::consistency::{Level, Receipt};
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
+use crate::node::control::ControlState;
+use crate::node::replica::inspect;
+use crate::ring::record::{FIRST_VERSION, Phase, Record};
+use crate::ring::view::View;
+use crate::sim::oracle::Knowledge;
+use crate::storage::Space;
+use crate::wire::control::{ControlBody, ControlMessage, Vote};
+
+/// Checks rules 1, 3, 4 and 7 for a record that a node has stored.
+pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
+    let Some(moves) = &world.moves else { return Ok(()) };
+    if let Some(known) = moves.epochs.get(&record.epoch) {
+        return if known.record == *record {
+            Ok(())
+        } else {
+            Err(format!("one epoch has {record:?} and {:?}", known.record))
+        };
+    }
+    if record.version > FIRST_VERSION && !moves.old_release.is_empty() {
+        return Err(format!("the upgrade was finalized while {:?} run the first release", moves.old_release));
+    }
+    let before = moves.latest();
+    if record.settled != before.record.epoch || record.settled == 0 {
+        return Ok(());
+    }
+    for member in world.members() {
+        if moves.reached.get(&member) < Some(&record.settled) {
+            return Err(format!("epoch {} ended before node {member} reached it", record.settled));
+        }
+        // A node that lost its record may run older requests, under rule 6.
+        let is_older = |epoch: &u64| (before.record.settled..record.settled).contains(epoch);
+        if let Some(epoch) = world.epochs_in_flight(member).find(is_older)
+            && !world.ghost.forgot_since(member, before.at_us)
+        {
+            return Err(format!("epoch {} ended while node {member} ran a request of epoch {epoch}", record.settled));
+        }
+    }
+    match record.phase() {
+        Some(Phase::Switch) => caught_up(world, &before.view, before.at_us),
+        None => left_without_hints(world, record),
+        _ => Ok(()),
+    }
+}
+
+/// Checks rule 4. `view` is the placement of the catch-up phase, which began at `since_us`.
+fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
+    let is_due = |call: &&Call| {
+        call.end == End::Acked
+            && call.ended_us < since_us
+            && call.owner_acks() > 0
+            && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
+            && world.ghost.is_single(call.op_id())
+            && !world.ghost.forgot_between(call.begun_us, world.now_us)
+    };
+    for node in world.members() {
+        let knowledge = floors::read(world, node, |disk| Knowledge::read(disk, world.plan.partitions));
+        let id = world.nodes[node].id;
+        let is_new = |partition| view.co_owners(partition).contains(&id) && !view.is_owner(partition, id);
+        for call in world.history.calls.iter().filter(is_due) {
+            if world.ghost.minted(call.op_id()).any(|(dot, _)| is_new(dot.0) && !knowledge.has(dot)) {
+                return Err(format!("reads move to node {node}, which lacks {call:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
+    for node in world.members().into_iter().filter(|node| !record.is_active(world.nodes[*node].id)) {
+        let mut has_hints = false;
+        floors::read(world, node, |disk| {
+            disk.scan(Space::Hints, &[], &[u8::MAX; 32], &mut |_, _| {
+                has_hints = true;
+                false
+            })
+        });
+        // A lost tail or an old copy of the disk brings back hints that were delivered.
+        if has_hints && !world.ghost.forgot_since(node, 0) {
+            return Err(format!("node {node} leaves the cluster with hints"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks rule 2 after a call of a node's control plane.
+pub(crate) fn votes(
+    world: &World,
+    at: usize,
+    state: &ControlState,
+    sends: &[(NodeId, ControlMessage)],
+) -> Result<(), String> {
+    let Some(moves) = &world.moves else { return Ok(()) };
+    let is_vote = |body: &ControlBody| matches!(body, ControlBody::Voted(_) | ControlBody::Prepare { .. });
+    if sends.iter().any(|(_, message)| is_vote(&message.body)) {
+        let durable = ControlState::load(&world.nodes[at].disk.durable_copy()).expect("the copy has no faults");
+        if durable.as_ref() != Some(state) {
+            return Err(format!("node {at} sends the vote {:?} before it is on disk", state.vote));
+        }
+    }
+    let accepted = |vote: &Vote| vote.accepted.as_ref().map(|(ballot, _)| *ballot);
+    match moves.votes.get(&at) {
+        Some((epoch, sent, sent_us))
+            if *epoch == state.record.epoch
+                && state.may_vote
+                && (state.vote.promised < sent.promised || accepted(&state.vote) < accepted(sent))
+                && !(0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, *sent_us))
+                && state.record.epoch == moves.latest().record.epoch =>
+        {
+            Err(format!("node {at} has voted {sent:?}, and now votes from {:?}", state.vote))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks rules 5 and 6 for a successful reply of node `at` to an attempt that it admitted at `admitted_us`. `settled` is the
+/// lowest epoch that all other nodes then admitted.
+pub(crate) fn reply(
+    world: &World,
+    at: usize,
+    call: &Call,
+    receipt: &Receipt,
+    (admitted_us, settled): (u64, u64),
+) -> Result<(), String> {
+    let Some(moves) = &world.moves else { return Ok(()) };
+    let (me, partition) = (world.nodes[at].id, world.partition_of(&call.request.key));
+    let epoch = world.nodes[at].shard(partition).map_or(u64::MAX, |shard| shard.epoch());
+    let others_forgot = (0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, admitted_us));
+    if epoch < settled && !others_forgot && receipt.acks.iter().any(|ack| ack.node != me) {
+        return Err(format!(
+            "node {at} is in epoch {epoch}, and was answered by nodes that are past {settled}: {call:?}"
+        ));
+    }
+    // Every member is in a phase with two layouts from the start of the catch-up to the end of the switch.
+    let (first, last) = (moves.at(admitted_us), moves.latest());
+    let is_joint = |view: &View| matches!(view.phase(), Some(Phase::CatchUp | Phase::Switch));
+    let consistency = call.request.consistency;
+    let is_checked = is_joint(&first.view)
+        && is_joint(&last.view)
+        && last.record.epoch <= first.record.epoch + 1
+        && consistency.owners_only
+        && matches!(consistency.write, Level::Quorum | Level::All)
+        && !receipt.duplicate
+        && !receipt.unchanged
+        && !call.op().is_read()
+        && !world.ghost.had_no_effect(call.op_id())
+        && !world.ghost.forgot_between(admitted_us, world.now_us);
+    let sets = [last.view.owners(partition).collect(), last.view.co_owners(partition).to_vec()];
+    for owners in sets.iter().filter(|_| is_checked) {
+        let has_seen = |node: usize| {
+            let seen = world.nodes[node].shard(partition).and_then(|shard| shard.seen(partition));
+            world.ghost.minted(call.op_id()).any(|((_, dot), _)| seen.is_none_or(|seen| seen.contains(dot)))
+        };
+        let holds = |node: &usize| world.ghost.ever_held(*node, call.op_id(), None) || has_seen(*node);
+        let holding = owners.iter().filter_map(|owner| world.number_of(*owner)).filter(holds).count();
+        if holding < usize::from(consistency.write.needed(owners.len() as u8)) {
+            return Err(format!("only {holding} of the owners {owners:?} have {call:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks rule 6 for a message that the shard of node `at` has admitted. The shard is in `epoch`.
+pub(crate) fn admitted(world: &World, at: usize, epoch: u64, from: NodeId) -> Result<(), String> {
+    match &world.moves {
+        Some(moves) if !moves.epochs[&epoch].record.is_active(from) => {
+            Err(format!("node {at} accepts a message from {from}, which is not an active member in epoch {epoch}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks rule 7 after node `at` has deleted its copy of a partition in `epoch`. `seen` was the copy's causal context.
+pub(crate) fn released(
+    world: &World,
+    at: usize,
+    epoch: u64,
+    partition: Partition,
+    seen: &Context,
+) -> Result<(), String> {
+    let Some(decided) = world.moves.as_ref().map(|moves| &moves.epochs[&epoch]) else { return Ok(()) };
+    // The holders of a later epoch may have taken over in turn.
+    let is_holder = |node: &NodeId| decided.view.is_active(*node) && world.placement().is_holder(partition, *node);
+    for holder in decided.view.holders(partition).filter(is_holder).filter_map(|node| world.number_of(node)) {
+        let durable = inspect(&world.nodes[holder].disk.durable_copy(), partition).expect("the copy has no faults");
+        if !durable.seen.covers(seen) && !world.ghost.forgot_since(holder, decided.at_us) {
+            return Err(format!(
+                "node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {:?}",
+                durable.seen
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks rule 8.
+pub(crate) fn ended(world: &World) -> Result<(), String> {
+    let Some(latest) = world.moves.as_ref().map(|moves| moves.latest()) else { return Ok(()) };
+    if !latest.record.is_stable() {
+        let progress =
+            |node: usize| (node, world.nodes[node].shards().map(|shard| shard.progress()).collect::<Vec<_>>());
+        let progress: Vec<_> = world.members().into_iter().map(progress).collect();
+        return Err(format!("epoch {} ({:?}) does not end: {progress:?}", latest.record.epoch, latest.record.phase()));
+    }
+    for (at, node) in world.nodes.iter().enumerate() {
+        let vote = node.control.as_ref().map(|control| &control.state().vote);
+        if !node.is_running() || node.placement.epoch() != latest.record.epoch {
+            return Err(format!("node {at} has not reached epoch {}", latest.record.epoch));
+        }
+        if vote.is_some_and(|vote| vote.accepted.is_some()) {
+            return Err(format!("node {at} has an unfinished vote: {vote:?}"));
+        }
+        let is_old = |partition: &Partition| !latest.view.is_owner(*partition, node.id);
+        let mut old = (0..world.plan.partitions).map(Partition).filter(is_old);
+        if let Some(partition) = old.find(|partition| !rows(world, at, *partition).is_empty()) {
+            return Err(format!("node {at} still has a copy of {partition:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,268 @@
+//! Runs each node's control plane as the host does, and carries the messages of protocol version 6.
+//!
+//! Only the `moves` scenarios use this file. In all others the layout is fixed, and no node has a control plane.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::World;
+use super::events::Event;
+use crate::data::id::{NodeId, Partition, hash64};
+use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Input;
+use crate::ring::record::Record;
+use crate::ring::view::View;
+use crate::sim::check::layouts;
+use crate::sim::random::Random;
+use crate::storage::Storage;
+use crate::wire::codec;
+use crate::wire::control::{ControlBody, ControlMessage, HandoverMessage, Vote};
+use crate::wire::message::PeerMessage;
+
+/// The state of a run whose layout changes.
+pub(crate) struct Moves {
+    /// Every decided record, by epoch.
+    pub epochs: BTreeMap<u64, Decided>,
+    /// The latest vote that each node has sent, with its epoch and time.
+    pub votes: BTreeMap<usize, (u64, Vote, u64)>,
+    /// The highest epoch that each node has ever stored.
+    pub reached: BTreeMap<usize, u64>,
+    /// The nodes that still run the first release, which has no control plane.
+    pub old_release: BTreeSet<usize>,
+    /// The nodes whose configuration lists the first layout. The others fetch the record when they start empty.
+    pub configured: BTreeSet<usize>,
+    pub random: Random,
+}
+
+/// A record, with the time at which a node first stored it.
+pub(crate) struct Decided {
+    pub record: Record,
+    pub view: View,
+    pub at_us: u64,
+}
+
+impl Moves {
+    pub(crate) fn latest(&self) -> &Decided {
+        self.epochs.values().next_back().expect("epoch 0 is always there")
+    }
+
+    /// Returns the record that was the latest at a simulated time.
+    pub(crate) fn at(&self, at_us: u64) -> &Decided {
+        self.epochs.values().rev().find(|decided| decided.at_us <= at_us).expect("epoch 0 begins at time 0")
+    }
+}
+
+/// A message of protocol version 6.
+#[derive(Clone, Debug)]
+pub(super) enum NewMessage {
+    Control(ControlMessage),
+    /// A handover message, with the sender's epoch.
+    Handover(u64, HandoverMessage),
+}
+
+impl World {
+    /// Loads the record of a node that is starting, and starts its control plane.
+    pub(super) fn start_control(&mut self, at: usize) {
+        let Some(moves) = self.moves.as_mut().filter(|moves| !moves.old_release.contains(&at)) else { return };
+        let node = &mut self.nodes[at];
+        let known = if moves.configured.contains(&at) { &moves.epochs[&0] } else { moves.latest() };
+        let stored = ControlState::load(&node.disk).expect("a node starts on a disk that works");
+        let state = stored.unwrap_or_else(|| ControlState::new(known.record.clone()));
+        node.placement = moves.epochs[&state.record.epoch].view.clone();
+        node.control = Some(Control::new(node.id, state, moves.random.draw(), self.planted));
+        let process = node.process + 1;
+        self.after(0, Event::ControlTick { node: at, process });
+    }
+
+    pub(super) fn tick_control(&mut self, at: usize) {
+        let node = &self.nodes[at];
+        let up = self.nodes.iter().zip(&node.up).filter(|(_, up)| **up).map(|(node, _)| node.id).collect();
+        let epoch = node.placement.epoch();
+        let finished = node
+            .shards()
+            .map(|shard| shard.progress())
+            .all(|progress| progress.is_done && progress.epoch == epoch)
+            .then_some(epoch);
+        let process = node.process;
+        self.after(TICK_US, Event::ControlTick { node: at, process });
+        self.with_control(at, |control, now_us, out| control.tick(now_us, up, finished, out));
+    }
+
+    /// Calls a node's control plane, stores its state, and only then sends its messages.
+    pub(super) fn with_control(&mut self, at: usize, call: impl FnOnce(&mut Control, u64, &mut ControlOutbox)) {
+        let now_us = self.now_of(at).mono_us;
+        let node = &mut self.nodes[at];
+        let Some(control) = node.control.as_mut().filter(|_| node.paused_until <= self.now_us && !node.failed) else {
+            return;
+        };
+        let mut out = ControlOutbox::default();
+        call(control, now_us, &mut out);
+        let state = control.state().clone();
+        if out.must_store {
+            let is_vote = state.record.epoch == node.placement.epoch();
+            let (batch, sync) = (state.batch(&node.disk), !is_vote || self.planted != InjectedBug::VotesNotSynced);
+            if let Err(error) = node.disk.commit(&batch, sync) {
+                return self.fail(at, &error);
+            }
+            self.ghost.committed(at, node.incarnation, &batch, sync).expect("the batch has no dots");
+            self.install(at, &state.record);
+        }
+        if let Some(outcome) = out.outcome {
+            self.trace.line(|| format!("{:>10} {at} ends a command: {outcome:?}", self.now_us));
+            self.count(if outcome.is_ok() { "sim_commands_done" } else { "sim_commands_refused" }, 1);
+        }
+        if let Err(message) = layouts::votes(self, at, &state, &out.sends) {
+            self.violate("layouts", message);
+        }
+        let mut proposer = None;
+        for (to, message) in out.sends {
+            if let (ControlBody::Voted(vote), Some(moves)) = (&message.body, &mut self.moves) {
+                moves.votes.insert(at, (message.epoch, (**vote).clone(), self.now_us));
+                proposer = self.number_of(to);
+            }
+            self.send_new(at, to, NewMessage::Control(message));
+        }
+        if state.is_retired {
+            self.replace_retired(at);
+        } else if let Some(proposer) = proposer {
+            self.disturb_vote(at, proposer);
+        }
+    }
+
+    /// Checks a record that a node has stored, and passes it to the node's lanes if it is new to them.
+    fn install(&mut self, at: usize, record: &Record) {
+        if let Err(message) = layouts::record(self, record) {
+            return self.violate("layouts", message);
+        }
+        let Some(moves) = &mut self.moves else { return };
+        let reached = moves.reached.entry(at).or_default();
+        *reached = record.epoch.max(*reached);
+        let is_new = !moves.epochs.contains_key(&record.epoch);
+        let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
+        let view = moves.epochs.entry(record.epoch).or_insert_with(decided).view.clone();
+        if is_new {
+            self.trace.line(|| format!("{:>10} {at} DECIDES {}", self.now_us, describe(record)));
+            self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
+            for evicted in (0..self.nodes.len()).filter(|node| record.evicted.contains(&self.nodes[*node].id)) {
+                self.ghost.losses.push((self.now_us, evicted));
+            }
+        }
+        if std::mem::replace(&mut self.nodes[at].placement, view).epoch() != record.epoch {
+            self.trace.line(|| format!("{:>10} {at} installs epoch {}", self.now_us, record.epoch));
+            self.push_input(at, Input::View(self.view_of(at)));
+        }
+    }
+
+    /// Sends a message of protocol version 6 over the same unreliable network as all others.
+    pub(super) fn send_new(&mut self, from: usize, to: NodeId, message: NewMessage) {
+        let Some(to) = self.number_of(to) else { return };
+        if self.cut[from][to] > self.now_us || self.net.chance(self.weather.loss_ppm) {
+            return;
+        }
+        let process = self.nodes[to].process;
+        for copy in 0..1 + u64::from(self.net.chance(self.weather.double_ppm)) {
+            let wait = self.delay() + copy * self.net.below(2_000_000);
+            self.after(wait, Event::DeliverNew { to, process, from, message: Box::new(message.clone()) });
+        }
+    }
+
+    pub(super) fn deliver_new(&mut self, from: usize, to: usize, message: NewMessage) {
+        let sender = self.nodes[from].id;
+        match message {
+            NewMessage::Control(message) => {
+                self.trace.mark(&[self.now_us, 6, to as u64, from as u64, hash64(&codec::encode(&message))]);
+                if !matches!(message.body, ControlBody::Record(_) | ControlBody::Accept { .. } | ControlBody::Voted(_))
+                {
+                    self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
+                }
+                self.with_control(to, |control, now_us, out| control.handle(now_us, sender, message, out));
+            }
+            NewMessage::Handover(epoch, message) => {
+                self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
+                let Some(lane) = self.nodes[to].lane_of(message.partition) else { return };
+                if self.nodes[to].lanes[lane].shard.admits(sender, epoch, None) {
+                    self.nodes[to].lanes[lane].handovers.push((sender, message));
+                    self.want_turn(to, lane);
+                }
+            }
+        }
+    }
+
+    /// Returns true if the shard of node `at` accepts a message that `from` sent in `epoch`. Otherwise the node's control
+    /// plane contacts the sender, which brings one of them up to date.
+    pub(super) fn admits(&mut self, at: usize, from: NodeId, epoch: u64, message: &PeerMessage) -> bool {
+        let Some(shard) = self.nodes[at].shard(message.partition) else { return false };
+        if !shard.admits(from, epoch, Some(&message.body)) {
+            self.count("sim_messages_of_other_epochs", 1);
+            self.with_control(at, |control, _, out| control.greet(from, out));
+            return false;
+        }
+        if let Err(message) = layouts::admitted(self, at, shard.epoch(), from) {
+            self.violate("layouts", message);
+        }
+        true
+    }
+
+    /// Suspends the ordering guarantees for the requests in flight if node `at` is evicted or has lost its record. Such a
+    /// node can still answer alone, by its old layout. The checkers treat this like the loss of two disks.
+    pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
+        let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
+        if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
+            self.ghost.losses.extend([at, usize::MAX].map(|node| (self.now_us + 1_000, node)));
+        }
+    }
+
+    /// Returns the placement by which a node handles a partition.
+    pub(crate) fn view_of_shard(&self, at: usize, partition: Partition) -> &View {
+        let epoch = self.nodes[at].shard(partition).map(|shard| shard.epoch());
+        self.moves.as_ref().zip(epoch).map_or(&self.nodes[at].placement, |(moves, epoch)| &moves.epochs[&epoch].view)
+    }
+
+    /// Returns true if the layout has never changed, so that a receipt certainly refers to the first one.
+    pub(crate) fn has_first_layout(&self) -> bool {
+        self.placement().epoch() <= 1
+    }
+
+    /// Returns the lowest number of owners in the layout with this version and in its neighbours.
+    pub(crate) fn fewest_owners_around(&self, version: u64) -> u8 {
+        let records = self.moves.iter().flat_map(|moves| moves.epochs.values()).map(|decided| &decided.record);
+        let layouts = records.flat_map(|record| [&record.layout, record.target()]);
+        let near = layouts.filter(|layout| layout.version.abs_diff(version) <= 1);
+        near.map(|layout| layout.replicas.min(layout.members.len() as u8)).min().unwrap_or(self.plan.replicas)
+    }
+
+    /// Returns the placement of the latest record, without liveness.
+    pub(crate) fn placement(&self) -> &View {
+        self.moves.as_ref().map_or(&self.base, |moves| &moves.latest().view)
+    }
+
+    /// Returns the nodes that are active members according to the latest record.
+    pub(crate) fn members(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|node| self.placement().is_active(self.nodes[*node].id)).collect()
+    }
+}
+
+impl Moves {
+    pub(super) fn new(first: Record, random: Random) -> Self {
+        let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect();
+        let view = View::new(Arc::new(first.layout.clone()));
+        Self {
+            epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
+            votes: BTreeMap::new(),
+            reached: BTreeMap::new(),
+            old_release: configured.iter().copied().filter(|_| random.fork("release").chance(200_000)).collect(),
+            configured,
+            random,
+        }
+    }
+}
+
+fn describe(record: &Record) -> String {
+    let names = |layout: &crate::ring::layout::Layout| {
+        let names: Vec<&str> = layout.members.iter().map(|member| member.name.as_str()).collect();
+        format!("N={} {}", layout.replicas, names.join(","))
+    };
+    let other = record.change.as_ref().map(|change| (change.phase, names(&change.other)));
+    format!("epoch {}: {} {other:?}, evicted {:?}", record.epoch, names(&record.layout), record.evicted)
+}

@@ -1,0 +1,113 @@
+//! The simulated operator: upgrades nodes, changes the layout at random, aborts changes and evicts stopped members.
+
+use super::events::Event;
+use super::{World, layout};
+use crate::ring::layout::Layout;
+use crate::ring::record::{Command, FIRST_VERSION, Record};
+use crate::sim::plan::Plan;
+use crate::sim::random::Random;
+
+/// Returns a random layout over the plan's nodes, with at most the plan's number of replicas.
+pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
+    let mut layout = layout(plan);
+    let size = (*random.pick(&[1, 2, 3, 3, 3, 4, 4, 5])).min(plan.nodes);
+    while layout.members.len() > size {
+        layout.members.remove(random.below(layout.members.len() as u64) as usize);
+    }
+    if random.chance(200_000) {
+        layout.members[0].weight = 3;
+    }
+    if random.chance(100_000) {
+        layout.members[0].zone = format!("z{}", random.below(plan.zones as u64));
+    }
+    layout.replicas = plan.replicas.min(size as u8).min(*random.pick(&[2, 3, 3, 3, 3]));
+    layout
+}
+
+/// Returns the first layout of a run: the first few nodes.
+pub(super) fn first_layout(plan: &Plan, random: &mut Random) -> Layout {
+    let mut layout = layout(plan);
+    layout.members.truncate(*random.pick(&[1, 3, 3, 3, 4]));
+    layout.replicas = plan.replicas.min(layout.members.len() as u8);
+    layout
+}
+
+impl World {
+    /// Takes one action as the operator, and schedules the next.
+    pub(super) fn operate(&mut self) {
+        let Some(moves) = self.moves.as_mut().filter(|_| !self.healed) else { return };
+        let mut random = Random::new(moves.random.draw());
+        let (record, old) = (moves.latest().record.clone(), moves.old_release.first().copied());
+        self.after(random.between(20_000, 600_000), Event::Operate);
+        if let Some(old) = old.filter(|_| random.chance(700_000)) {
+            self.moves.iter_mut().for_each(|moves| drop(moves.old_release.remove(&old)));
+            return self.kill(old, false, 10_000);
+        }
+        // Sometimes two operators act at once, on different nodes.
+        for _ in 0..1 + u64::from(random.chance(300_000)) {
+            let at = *random.pick(&self.members());
+            let Some(command) = self.choose_command(&record, &mut random) else { continue };
+            // The command line talks to a node that has the latest record that it can find.
+            if self.nodes[at].placement.epoch() >= record.settled {
+                self.trace.line(|| format!("{:>10} OPERATOR at {at}: {command:?}", self.now_us));
+                self.with_control(at, |control, now_us, out| drop(control.submit(now_us, command, out)));
+            }
+        }
+    }
+
+    fn choose_command(&self, record: &Record, random: &mut Random) -> Option<Command> {
+        let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running());
+        if record.version == FIRST_VERSION {
+            Some(Command::Finalize)
+        } else if let Some(stopped) = stopped.filter(|_| random.chance(150_000)) {
+            Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: false })
+        } else if record.change.is_some() {
+            random.chance(80_000).then(|| Command::Abort { version: record.target().version })
+        } else {
+            // Returning to the first layout makes nodes own partitions again that they have deleted.
+            let first = self.moves.as_ref().map(|moves| moves.epochs[&0].record.layout.clone());
+            let Layout { replicas, members, .. } =
+                first.filter(|_| random.chance(250_000)).unwrap_or_else(|| random_layout(&self.plan, random));
+            random.chance(600_000).then(|| Command::Apply(Layout { replicas, members, ..record.layout.successor() }))
+        }
+    }
+
+    /// Empties the data directory of a node that the cluster has dropped, and starts it as a node that waits to be added.
+    pub(super) fn replace_retired(&mut self, at: usize) {
+        self.count("sim_stores_retired", 1);
+        self.moves.iter_mut().for_each(|moves| drop(moves.configured.remove(&at)));
+        self.kill(at, false, 100_000);
+        self.wipe(at);
+    }
+
+    /// Sometimes makes a node lose its power or its disk right after it has voted, while the proposer is cut off.
+    pub(super) fn disturb_vote(&mut self, voter: usize, proposer: usize) {
+        let Some(moves) = self.moves.as_mut().filter(|_| !self.healed) else { return };
+        if !moves.random.chance(5_000) || !self.nodes.iter().all(|node| node.is_running()) {
+            return;
+        }
+        let wipes = moves.random.chance(500_000);
+        self.count("sim_votes_disturbed", 1);
+        (0..self.nodes.len()).for_each(|other| self.cut(proposer, other, 1_000_000, true));
+        self.kill(voter, !wipes, 10_000);
+        if wipes && self.may_lose_disk() {
+            self.wipe(voter);
+        }
+    }
+
+    /// Returns true if the record would survive the loss of one disk: at least two members have the latest one.
+    pub(super) fn may_lose_disk(&self) -> bool {
+        let is_current = |node: &usize| self.nodes[*node].placement.epoch() == self.placement().epoch();
+        self.moves.is_none() || self.members().into_iter().filter(is_current).count() > 1
+    }
+
+    /// Returns true if no vote is in progress. An old copy of a disk could otherwise vote a second time, which no node can
+    /// prevent; `docs/design/membership.md` lists this limit.
+    pub(super) fn may_restore_disk(&self) -> bool {
+        let is_idle = |node: &super::Node| {
+            let has_voted = node.control.as_ref().is_some_and(|control| control.state().vote.promised.is_some());
+            node.placement.epoch() == self.placement().epoch() && !has_voted
+        };
+        self.moves.is_none() || self.may_lose_disk() && self.nodes.iter().all(is_idle)
+    }
+}

@@ -1,0 +1,69 @@
+//! The messages with which the command line inspects and changes the cluster record. They need protocol version 6.
+//!
+//! Like all messages, they are encoded by position: a later release may only append variants.
+
+use serde::{Deserialize, Serialize};
+
+use crate::data::id::Partition;
+use crate::ring::layout::{Layout, Member};
+use crate::ring::record::{Command, CommandError, Record};
+
+/// A request to one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum AdminRequest {
+    /// Asks for the node's record and progress. Any certificate of the cluster may ask.
+    Status,
+    /// Asks for the approximate size of each partition that the node holds. Any certificate of the cluster may ask.
+    Sizes,
+    /// Keeps a planned layout in the node's memory under its plan hash. This needs an admin certificate.
+    Stage { hash: u64, layout: Layout },
+    /// Asks for the layout that was staged under a plan hash. Any certificate of the cluster may ask.
+    Staged { hash: u64 },
+    /// Carries out a command, and replies when its outcome is known. This needs an admin certificate.
+    Run(Command),
+}
+
+/// The answer to an [`AdminRequest`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum AdminReply {
+    Status(Box<ControlStatus>),
+    /// The bytes on disk of each partition that the node holds.
+    Sizes(Vec<(Partition, u64)>),
+    /// The staged layout, or `None` if the node has none under that hash.
+    Staged(Option<Layout>),
+    /// The layout was staged, or the command was carried out.
+    Done,
+    Refused(CommandError),
+    /// The request needs an admin certificate.
+    NotAdmin,
+}
+
+/// One node's part in the cluster record and in the current layout change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ControlStatus {
+    /// The node as its own configuration describes it. `tidewater layout add` takes a new member from here.
+    pub member: Member,
+    /// The version of the node's program, such as `0.1.0`.
+    pub release: String,
+    /// The newest cluster version that the program supports.
+    pub version_max: u16,
+    pub record: Record,
+    /// True if the node has finished the current phase.
+    pub is_done: bool,
+    /// True if the cluster has dropped this node while it held data. Its data directory must be emptied.
+    pub is_retired: bool,
+    /// The number of partitions on which the node must catch up in this phase, and the number that remain.
+    pub partitions: u32,
+    pub partitions_left: u32,
+    /// The finished share of this phase's catch-up, in thousandths. It includes partly copied partitions.
+    pub permille: u32,
+    /// The number of old copies that the node has not deleted yet.
+    pub copies_left: u32,
+    /// The bytes of rows and log entries that the node has received by anti-entropy since it started.
+    pub bytes_received: u64,
+    /// The bytes per second that the node has received in this phase, and the estimated time until it finishes the phase.
+    pub bytes_per_second: u64,
+    pub time_left_ms: Option<u64>,
+    /// The free space on the node's disk, if it is known.
+    pub disk_free_bytes: Option<u64>,
+}

@@ -1,0 +1,92 @@
+//! The messages with which nodes agree on the cluster record and move partitions. They need protocol version 6.
+//!
+//! Like all messages, they are encoded by position: a later release may only append variants.
+
+use serde::{Deserialize, Serialize};
+
+use crate::data::clock::Hlc;
+use crate::data::context::Context;
+use crate::data::id::{Dot, NodeId, OpId, Partition};
+use crate::ring::record::Record;
+
+/// A Paxos ballot. Ballots of different proposers never compare equal.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Ballot {
+    pub round: u64,
+    pub proposer: NodeId,
+}
+
+/// A voter's Paxos state for the epoch that follows its record.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Vote {
+    /// The voter accepts no proposal with a lower ballot.
+    pub promised: Option<Ballot>,
+    /// The proposal with the highest ballot that the voter has accepted.
+    pub accepted: Option<(Ballot, Record)>,
+}
+
+/// A message between the control planes of two nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ControlMessage {
+    /// The epoch of the sender's record. A receiver with a later record sends that record back.
+    pub epoch: u64,
+    pub body: ControlBody,
+}
+
+/// The content of a [`ControlMessage`]. Votes concern the epoch after the sender's.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum ControlBody {
+    /// The sender's progress. `done` is true if it has finished the current phase.
+    Report { done: bool },
+    /// The sender's record, which was decided.
+    Record(Box<Record>),
+    /// Asks for the receiver's vote and version. `nonce` identifies the question.
+    Survey { nonce: u64 },
+    /// The answer to a survey. `version` is the newest cluster version that the sender supports.
+    Surveyed { nonce: u64, version: u16, vote: Box<Vote> },
+    /// Paxos, first round: asks for a promise.
+    Prepare { ballot: Ballot },
+    /// Paxos, second round: asks the voter to accept a record.
+    Accept { ballot: Ballot, record: Box<Record> },
+    /// The voter's state after a [`ControlBody::Prepare`] or [`ControlBody::Accept`].
+    Voted(Box<Vote>),
+}
+
+/// A message between two shards about one partition that is changing owners.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct HandoverMessage {
+    pub partition: Partition,
+    /// Matches a reply to its question.
+    pub ticket: u64,
+    pub body: HandoverBody,
+}
+
+/// The content of a [`HandoverMessage`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum HandoverBody {
+    /// Asks for the receiver's state of the partition.
+    Ask {
+        /// True if the receiver must fsync before it replies.
+        durable: bool,
+        /// If set, the reply includes a page of operation IDs, starting with this one.
+        operations_from: Option<OpId>,
+    },
+    State(Box<HandoverState>),
+}
+
+/// The state of a partition that anti-entropy does not transfer, together with the causal context.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct HandoverState {
+    /// The causal context.
+    pub seen: Context,
+    /// The GC watermark that the sender has promised.
+    pub promised: Hlc,
+    /// The GC watermark that all members have agreed on.
+    pub agreed: Hlc,
+    /// The newest timestamp of a garbage-collected register.
+    pub dropped: Hlc,
+    /// Stored operation IDs, each with its dot and with true if a counter's running total contains the operation.
+    pub operations: Vec<(OpId, Dot, bool)>,
+    /// The first operation ID of the next page, if there is one.
+    pub next_operation: Option<OpId>,
+}
