@@ -5,12 +5,14 @@ use std::{fs, io};
 
 use super::CliError;
 use crate::net::entropy;
-use crate::net::tls::{ClusterAuthority, Identity, Role, write_certificate, write_key};
+use crate::net::tls::{ClusterAuthority, Identity, IssuedCertificate, Role, write_certificate, write_key};
 
 /// File name of the cluster's CA certificate in the `--tls-dir` directory.
 pub const AUTHORITY: &str = "ca.crt";
 const CERTIFICATE: &str = "client.crt";
 const KEY: &str = "client.key";
+/// The name under which the `--tls-dir` directory holds an admin certificate: `admin.crt` and `admin.key`.
+pub(crate) const ADMIN: &str = "admin";
 
 /// Loads the client's TLS identity from `ca.crt`, `client.crt` and `client.key` in `tls_dir`.
 pub fn identity(tls_dir: &Path) -> Result<Identity, CliError> {
@@ -22,6 +24,26 @@ pub fn identity(tls_dir: &Path) -> Result<Identity, CliError> {
             tls_dir.display()
         ))
     })
+}
+
+/// Loads an admin identity from `tls_dir`: `admin.crt` if it exists, and otherwise `client.crt`. Fails if that is not an
+/// admin certificate.
+pub(crate) fn admin_identity(tls_dir: &Path) -> Result<Identity, CliError> {
+    let file = |extension: &str| tls_dir.join(format!("{ADMIN}.{extension}"));
+    let identity = match file("crt").exists() {
+        true => {
+            Identity::load(&tls_dir.join(AUTHORITY), &file("crt"), &file("key"), entropy::wall_ms()).map_err(failed)
+        }
+        false => identity(tls_dir),
+    }?;
+    if identity.is_admin() {
+        return Ok(identity);
+    }
+    Err(CliError::failed(format!(
+        "this command needs an admin certificate, and {0} holds none; issue one with `tidewater tls issue --dir CA_DIR \
+         --name {ADMIN} --role admin --out {0}`",
+        tls_dir.display()
+    )))
 }
 
 /// Creates `dir/ca.crt` and `dir/ca.key`. Fails if either exists.
@@ -71,6 +93,29 @@ pub fn issue_certificate(
     let CertSubject { name, role, hosts, days } = subject;
     // Issue first: this validates the name before it is used in a path.
     let issued = authority.issue(name, role, hosts, days, entropy::wall_ms()).map_err(failed)?;
+    write_issued(authority, out, name, &issued, force)
+}
+
+/// Like [`issue_certificate`], for a client that may also change the layout and finalize an upgrade.
+pub(crate) fn issue_admin_certificate(
+    authority: &ClusterAuthority,
+    out: &Path,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+    force: bool,
+) -> Result<(), CliError> {
+    let issued = authority.issue_admin(name, hosts, days, entropy::wall_ms()).map_err(failed)?;
+    write_issued(authority, out, name, &issued, force)
+}
+
+fn write_issued(
+    authority: &ClusterAuthority,
+    out: &Path,
+    name: &str,
+    issued: &IssuedCertificate,
+    force: bool,
+) -> Result<(), CliError> {
     let (certificate, key) = (out.join(format!("{name}.crt")), out.join(format!("{name}.key")));
     if name == "ca" {
         return Err(CliError::usage("'ca' is the authority's own file name: choose another --name"));

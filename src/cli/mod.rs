@@ -33,7 +33,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::FromArgMatches;
+use clap::{ArgMatches, FromArgMatches};
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
@@ -56,7 +56,7 @@ pub fn print(text: &str) -> Result<(), CliError> {
 pub fn main() -> ExitCode {
     let matches = args::command().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut args::command()).exit());
-    match run(cli.verb, ImportFormat::of(&matches)) {
+    match run(cli.verb, &matches) {
         Ok(code) => code,
         // The reader closed the pipe: exit silently, but with a failure code because the output is incomplete.
         Err(CliError::Io { error, .. }) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(EXIT_FAILED),
@@ -89,17 +89,17 @@ fn wait(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCo
     result
 }
 
-fn run(verb: Verb, import_format: ImportFormat) -> Result<ExitCode, CliError> {
+fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     match verb {
         Verb::Completions(args) => completions::run(args),
         Verb::Dev(args) => wait(dev::run(args)),
         Verb::Node(args) => node::run(args),
-        Verb::Tls(args) => tls::run(args),
+        Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches)),
         Verb::Keys(verb) => wait(keys::run(verb)),
         Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run(args)),
         Verb::Faults(args) => wait(faults::run(args)),
-        Verb::Import(args) => wait(import::run_as(args, import_format)),
+        Verb::Import(args) => wait(import::run_as(args, ImportFormat::of(matches))),
         Verb::Export(args) => wait(export::run(args)),
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),

@@ -14,7 +14,7 @@ use serde_json::json;
 
 #[doc(hidden)]
 pub use crate::admin::certificates::CertSubject as Bearer;
-use crate::admin::certificates::CertSubject;
+use crate::admin::certificates::{CertSubject, issue_admin_certificate};
 pub use crate::admin::certificates::{create_authority, issue_certificate, open_authority};
 use crate::host::clock;
 use crate::net::tls::{Identity, Role, hosts_of};
@@ -24,9 +24,14 @@ use super::args::tls::{TlsArgs, TlsInitArgs, TlsIssueArgs, TlsRole, TlsShowArgs,
 use super::{CliError, EXIT_FAILED, print};
 
 pub fn run(args: TlsArgs) -> Result<ExitCode, CliError> {
+    run_as(args, false)
+}
+
+/// Runs the subcommand. If `is_admin` is true, `issue` makes an admin certificate.
+pub(super) fn run_as(args: TlsArgs, is_admin: bool) -> Result<ExitCode, CliError> {
     match args.verb {
         TlsVerb::Init(args) => init(&args),
-        TlsVerb::Issue(args) => issue(&args),
+        TlsVerb::Issue(args) => issue(&args, is_admin),
         TlsVerb::Show(args) => show(&args),
     }
 }
@@ -44,12 +49,16 @@ fn init(args: &TlsInitArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
+fn issue(args: &TlsIssueArgs, is_admin: bool) -> Result<ExitCode, CliError> {
     let authority = open_authority(&args.dir)?;
     let folder = args.out.as_ref().unwrap_or(&args.dir);
     let hosts = hosts(args, folder)?;
-    let bearer = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
-    issue_certificate(&authority, folder, bearer, args.force)?;
+    if is_admin {
+        issue_admin_certificate(&authority, folder, &args.name, &hosts, args.days, args.force)?;
+    } else {
+        let subject = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
+        issue_certificate(&authority, folder, subject, args.force)?;
+    }
     let (name, out, days) = (&args.name, folder.display(), args.days);
     let hosts = if hosts.is_empty() { String::new() } else { format!("Hosts: {}.\n", hosts.join(", ")) };
     print(&format!(
@@ -113,7 +122,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
                     Ok(identity) => json!({
                         "file": path.display().to_string(),
                         "name": identity.bearer().name(),
-                        "role": role_name(identity.bearer().role()),
+                        "role": role_name(identity),
                         "cluster": identity.cluster(),
                         "days_left": identity.days_left(wall_ms),
                     "outlives_authority": identity.outlives_authority(),
@@ -137,7 +146,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
                     Ok(identity) => format!(
                         "{:<20} {:<8} {:<20} {:<10} {}\n",
                         identity.bearer().name(),
-                        role_name(identity.bearer().role()),
+                        role_name(identity),
                         identity.cluster(),
                         format!("{} days", identity.days_left(wall_ms)),
                         identity.fingerprint()
@@ -154,9 +163,10 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
     Ok(if all_valid { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
-fn role_name(role: Role) -> &'static str {
-    match role {
+fn role_name(identity: &Identity) -> &'static str {
+    match identity.bearer().role() {
         Role::Node => "node",
+        Role::Client if identity.is_admin() => "admin",
         Role::Client => "client",
     }
 }

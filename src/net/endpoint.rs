@@ -17,12 +17,12 @@ use tokio::time::timeout;
 
 use super::fault::{FaultControl, FaultSocket};
 use super::handshake_limit::{Admission, HandshakeLimit};
-use super::link::{CloseCode, Link, Sink, WELCOME};
+use super::link::{CloseCode, Link, Negotiated, Sink, WELCOME};
 use super::options::NetOptions;
 use super::resolve::Resolver;
 use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
-use super::tls::{Identity, PeerIdentity, Role, TlsError};
+use super::tls::{Identity, PeerIdentity, Protocol, Role, TlsError, is_admin};
 
 /// Placeholder for the expected node name when any node of the cluster is acceptable.
 const ANY: &str = "(any)";
@@ -63,6 +63,8 @@ pub struct Endpoint(Arc<Inner>);
 struct Inner {
     quinn: quinn::Endpoint,
     identity: Identity,
+    /// False if the endpoint only dials.
+    listens: bool,
     resolver: Resolver,
     options: NetOptions,
     stats: Arc<NetStats>,
@@ -80,7 +82,7 @@ pub struct Arrival {
 /// A connection whose peer has passed the certificate checks.
 struct Authenticated {
     connection: Connection,
-    peer: PeerIdentity,
+    negotiated: Negotiated,
 }
 
 impl std::fmt::Debug for Endpoint {
@@ -161,6 +163,7 @@ impl Endpoint {
         let stats = Arc::new(NetStats::default());
         let (authenticated, arrivals) = mpsc::channel(options.handshakes_max);
         let (mismatch, layout_mismatches) = mpsc::channel(options.handshakes_max);
+        let listens = server.is_some();
         if let Some(server) = server {
             tokio::spawn(accept(
                 quinn.clone(),
@@ -174,7 +177,17 @@ impl Endpoint {
         }
         let (arrivals, layout_mismatches, links) =
             (Mutex::new(arrivals), Mutex::new(layout_mismatches), AtomicU64::new(0));
-        Ok(Self(Arc::new(Inner { quinn, identity, resolver, options, stats, arrivals, layout_mismatches, links })))
+        Ok(Self(Arc::new(Inner {
+            quinn,
+            identity,
+            listens,
+            resolver,
+            options,
+            stats,
+            arrivals,
+            layout_mismatches,
+            links,
+        })))
     }
 
     /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
@@ -241,8 +254,8 @@ impl Endpoint {
 
     fn start(&self, authenticated: Authenticated, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) -> Link {
         let id = self.0.links.fetch_add(1, Ordering::Relaxed);
-        let Authenticated { connection, peer } = authenticated;
-        Link::start(id, connection, peer, welcomed, sink, &self.0.options, self.0.stats.clone())
+        let Authenticated { connection, negotiated } = authenticated;
+        Link::start(id, connection, negotiated, welcomed, sink, &self.0.options, self.0.stats.clone())
     }
 
     /// Tries each address of the host name in turn. If all fail, returns the last error. The addresses share the
@@ -276,8 +289,12 @@ impl Endpoint {
         expect: Option<&str>,
     ) -> Result<(Authenticated, RecvStream), NetError> {
         let unreachable = |why: String| NetError::Unreachable { addr: addr.to_owned(), why };
-        let identity = &self.0.identity;
-        let tls = if expect.is_some() { identity.quic_client()? } else { identity.quic_client_of_any_node()? };
+        let (identity, listens) = (&self.0.identity, self.0.listens);
+        let tls = if expect.is_some() {
+            identity.quic_client(listens)?
+        } else {
+            identity.quic_client_of_any_node(listens)?
+        };
         let mut config = ClientConfig::new(Arc::new(tls));
         config.transport_config(Arc::new(self.0.options.transport()));
         // TLS requires a server name even where the any-node verifier ignores it.
@@ -287,7 +304,8 @@ impl Endpoint {
         let expected = expect.unwrap_or(ANY);
         let lost = |error: ConnectionError| self.dial_error(addr, expected, error);
         let connection = connecting.await.map_err(lost)?;
-        let peer = identify(&connection, &self.0.identity)?;
+        let negotiated = identify(&connection, &self.0.identity)?;
+        let peer = &negotiated.peer;
         // webpki compares names case-insensitively, like DNS, but node names are case-sensitive.
         if peer.role() != Role::Node || expect.is_some_and(|name| name != peer.name()) {
             let (addr, expected, why) = (addr.to_owned(), expected.to_owned(), format!("it is {peer}"));
@@ -296,7 +314,7 @@ impl Endpoint {
         let mut foreground = connection.accept_uni().await.map_err(lost)?;
         let mut welcome = [0; WELCOME.len()];
         match foreground.read_exact(&mut welcome).await {
-            Ok(()) if &welcome == WELCOME => Ok((Authenticated { connection, peer }, foreground)),
+            Ok(()) if &welcome == WELCOME => Ok((Authenticated { connection, negotiated }, foreground)),
             Ok(()) => Err(unreachable("the peer did not send the welcome message".to_owned())),
             Err(error) => Err(connection.close_reason().map_or_else(|| unreachable(error.to_string()), lost)),
         }
@@ -340,7 +358,11 @@ impl Drop for Inner {
 
 impl Arrival {
     pub fn peer(&self) -> &PeerIdentity {
-        &self.authenticated().peer
+        &self.authenticated().negotiated.peer
+    }
+
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.authenticated().negotiated.protocol
     }
 
     pub fn remote(&self) -> SocketAddr {
@@ -430,26 +452,29 @@ async fn handshake(
         ConnectionError::TransportError(inner) if alert(inner.code).is_some() => inner.reason.clone(),
         _ => error.to_string(),
     })?;
-    let peer = identify(&connection, identity).map_err(|error| {
+    let negotiated = identify(&connection, identity).map_err(|error| {
         if let TlsError::OtherLayout { other, .. } = &error {
             // The peer will dial again, so a report dropped on a full channel is only delayed.
             let _ = layout_mismatches.try_send(other.clone());
         }
         error.to_string()
     })?;
-    Ok(Authenticated { connection, peer })
+    Ok(Authenticated { connection, negotiated })
 }
 
-/// Identifies the peer by its certificate. If the peer is not allowed, closes the connection with the reason.
-fn identify(connection: &Connection, identity: &Identity) -> Result<PeerIdentity, TlsError> {
+/// Identifies the peer by its certificate, and the protocol by ALPN. If the peer is not allowed, closes the connection
+/// with the reason.
+fn identify(connection: &Connection, identity: &Identity) -> Result<Negotiated, TlsError> {
     let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
     let agreed = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    let protocol = agreed.as_ref().and_then(|agreed| agreed.protocol.as_deref());
-    let peer = match chain.as_deref().and_then(|chain| chain.first()) {
-        Some(certificate) => identity.identify(certificate),
+    let selected = agreed.as_ref().and_then(|agreed| agreed.protocol.as_deref()).unwrap_or_default();
+    let negotiated = match chain.as_deref().and_then(|chain| chain.first()) {
+        Some(certificate) => identity.identify(certificate).and_then(|peer| {
+            Ok(Negotiated { protocol: identity.negotiated(&peer, selected)?, is_admin: is_admin(certificate), peer })
+        }),
         None => Err(TlsError::Setup { why: "the handshake ended without the peer's certificate".to_owned() }),
     };
-    peer.and_then(|peer| identity.check_layout(&peer, protocol).map(|()| peer)).inspect_err(|error| {
+    negotiated.inspect_err(|error| {
         connection.close(VarInt::from_u32(CloseCode::NotMember as u32), error.to_string().as_bytes());
     })
 }

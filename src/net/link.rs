@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::entropy;
 use super::options::NetOptions;
 use super::stats::{NetStats, add};
-use super::tls::PeerIdentity;
+use super::tls::{PeerIdentity, Protocol};
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 use crate::wire::transit::TransitDelay;
 
@@ -130,13 +130,21 @@ pub struct PathCounts {
     pub packet_bytes: u16,
 }
 
+/// The result of a link's handshake.
+pub(super) struct Negotiated {
+    pub peer: PeerIdentity,
+    pub protocol: Protocol,
+    /// True if the peer has an admin certificate.
+    pub is_admin: bool,
+}
+
 /// A shared handle to a link. Dropping all handles does not close the link; call [`Link::close`].
 #[derive(Clone)]
 pub struct Link(Arc<Inner>);
 
 struct Inner {
     id: u64,
-    peer: PeerIdentity,
+    negotiated: Negotiated,
     dialled: bool,
     connection: Connection,
     queue: Mutex<Queue>,
@@ -172,7 +180,7 @@ struct Backlog {
 impl std::fmt::Debug for Link {
     fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
         let way = if self.0.dialled { "to" } else { "from" };
-        write!(out, "Link({} {way} {})", self.0.id, self.0.peer)
+        write!(out, "Link({} {way} {})", self.0.id, self.peer())
     }
 }
 
@@ -195,7 +203,16 @@ impl Link {
     }
 
     pub fn peer(&self) -> &PeerIdentity {
-        &self.0.peer
+        &self.0.negotiated.peer
+    }
+
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.0.negotiated.protocol
+    }
+
+    /// Returns true if the peer has an admin certificate.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.0.negotiated.is_admin
     }
 
     /// Returns true if this side opened the link.
@@ -322,7 +339,7 @@ impl Link {
     pub(super) fn start(
         id: u64,
         connection: Connection,
-        peer: PeerIdentity,
+        negotiated: Negotiated,
         welcomed: Option<RecvStream>,
         sink: Arc<dyn Sink>,
         options: &NetOptions,
@@ -332,7 +349,7 @@ impl Link {
             || Backlog { frames: FrameWriter::new(options.frame_bytes_max), writing_bytes: 0, writing_frames: 0 };
         let link = Self(Arc::new(Inner {
             id,
-            peer,
+            negotiated,
             dialled: welcomed.is_some(),
             connection,
             queue: Mutex::new(Queue { classes: std::array::from_fn(|_| waiting()), writer: None, closed: false }),

@@ -20,6 +20,7 @@
 //! Other layers reconnect and choose peers (`host::peers`), decode frames (`wire`) and detect failures. The idle
 //! timeout only cleans up links to dead peers; after a one-way partition that can take twice the timeout.
 
+pub(crate) mod admin;
 #[doc(hidden)]
 pub mod endpoint;
 #[doc(hidden)]

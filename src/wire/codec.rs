@@ -24,6 +24,9 @@ use thiserror::Error;
 /// `docs/compatibility.md`.
 pub const PROTOCOL_VERSION: u8 = 5;
 
+/// The first byte of the messages that protocol version 6 adds. All other messages are the same in both versions.
+const VERSION_6: u8 = 6;
+
 /// The hard limit on a message's size, whatever limit a caller passes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -73,6 +76,20 @@ thread_local! {
 /// assert_eq!(codec::decode::<Dot>(&bytes, 1024), Ok(dot));
 /// ```
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
+    encode_as(PROTOCOL_VERSION, value)
+}
+
+/// Encodes a message that may be sent only on a link of protocol version 6.
+pub(crate) fn encode_v6<T: Serialize>(value: &T) -> Bytes {
+    encode_as(VERSION_6, value)
+}
+
+/// Returns true if `bytes` come from [`encode_v6`].
+pub(crate) fn is_v6(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&VERSION_6)
+}
+
+fn encode_as<T: Serialize>(version: u8, value: &T) -> Bytes {
     struct Append<'a>(&'a mut Vec<u8>);
     impl bincode::enc::write::Writer for Append<'_> {
         fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
@@ -81,7 +98,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
         }
     }
     let mut out = SCRATCH.take();
-    out.push(PROTOCOL_VERSION);
+    out.push(version);
     bincode::serde::encode_into_writer(value, Append(&mut out), bincode::config::standard())
         .expect("writing to memory cannot fail and every sequence has a known length");
     if out.len() > SCRATCH_BYTES_MAX {
@@ -99,6 +116,15 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 /// Lengths inside the message are trusted only up to a memory budget: 64 KiB for input of up to 4 KiB, 4 MiB for up to
 /// 256 KiB, and 256 MiB above that. A few malicious bytes therefore cannot cause a huge allocation.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    decode_as(PROTOCOL_VERSION, bytes, limit)
+}
+
+/// Decodes the output of [`encode_v6`], with the limits of [`decode`].
+pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    decode_as(VERSION_6, bytes, limit)
+}
+
+fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     let limit = limit.min(MESSAGE_BYTES_MAX);
     if bytes.len() > limit {
         return Err(DecodeError::TooLarge { size: bytes.len(), limit });
@@ -106,8 +132,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Deco
     let Some((&version, body)) = bytes.split_first() else {
         return Err(DecodeError::Empty);
     };
-    if version != PROTOCOL_VERSION {
-        return Err(DecodeError::WrongVersion { theirs: version, ours: PROTOCOL_VERSION });
+    if version != expected {
+        return Err(DecodeError::WrongVersion { theirs: version, ours: expected });
     }
     let decoded = if body.len() <= SMALL {
         bincode::serde::decode_from_slice(body, budget::<{ SMALL * MEMORY_PER_BYTE }>())

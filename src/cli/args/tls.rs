@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{ArgMatches, Args, Subcommand, ValueEnum};
 
 use super::Output;
 
@@ -13,6 +14,7 @@ Examples:
   tidewater tls init --dir ca --cluster shop
   tidewater tls issue --dir ca --name n1 --role node --host n1.example.net
   tidewater tls issue --dir ca --name client --role client
+  tidewater tls issue --dir ca --name admin --role admin          for `layout` and `upgrade`
   tidewater tls issue --dir ca --name n1 --role node --force      renew it, for the same hosts
   tidewater tls show --dir ca
 
@@ -54,8 +56,8 @@ pub struct TlsIssueArgs {
     /// The node's name as in node.toml, or a name for the client
     #[arg(long, value_name = "NAME")]
     pub name: String,
-    /// Whether the certificate is for a node or a client
-    #[arg(long, value_enum, value_name = "ROLE")]
+    /// The kind of process that the certificate is for
+    #[arg(long, value_name = "ROLE", value_parser = role_parser())]
     pub role: TlsRole,
     /// A host name or address at which Redis clients reach the node over TLS; may be repeated
     #[arg(long = "host", value_name = "HOST")]
@@ -75,6 +77,24 @@ pub struct TlsIssueArgs {
 pub enum TlsRole {
     Node,
     Client,
+}
+
+/// The value of `--role` for an admin certificate. [`TlsRole`] cannot gain a variant, so it parses as a client.
+const ADMIN_ROLE: &str = "admin";
+
+fn role_parser() -> impl TypedValueParser<Value = TlsRole> {
+    let roles = [
+        PossibleValue::new("node").help("A node of the cluster"),
+        PossibleValue::new("client").help("A client that reads and writes keys"),
+        PossibleValue::new(ADMIN_ROLE).help("A client that may also change the layout and finalize an upgrade"),
+    ];
+    PossibleValuesParser::new(roles).map(|role| if role == "node" { TlsRole::Node } else { TlsRole::Client })
+}
+
+/// Returns true if the command line is `tidewater tls issue --role admin`.
+pub(crate) fn issues_admin(matches: &ArgMatches) -> bool {
+    let issue = matches.subcommand_matches("tls").and_then(|tls| tls.subcommand_matches("issue"));
+    issue.and_then(|issue| issue.get_raw("role")).is_some_and(|mut roles| roles.any(|role| role == ADMIN_ROLE))
 }
 
 #[derive(Args, Clone, Debug)]

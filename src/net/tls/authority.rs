@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 
 use super::pem::{certificates, certified, private_key, read};
 use super::subject::{check_name, cluster_of_authority, subject_name};
-use super::{BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, VALID_DAYS_MAX};
+use super::{ADMIN_UNIT, BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, VALID_DAYS_MAX};
 
 /// A certificate and its private key, both in PEM form.
 #[derive(Clone)]
@@ -89,8 +89,31 @@ impl ClusterAuthority {
         valid_days: u32,
         wall_ms: u64,
     ) -> Result<IssuedCertificate, TlsError> {
+        self.sign(self.params(name, role, hosts, valid_days, wall_ms)?)
+    }
+
+    /// Issues a client certificate that also allows its holder to change the layout and to finalize an upgrade.
+    pub(crate) fn issue_admin(
+        &self,
+        name: &str,
+        hosts: &[String],
+        valid_days: u32,
+        wall_ms: u64,
+    ) -> Result<IssuedCertificate, TlsError> {
+        let mut params = self.params(name, Role::Client, hosts, valid_days, wall_ms)?;
+        params.distinguished_name.push(DnType::OrganizationalUnitName, ADMIN_UNIT);
+        self.sign(params)
+    }
+
+    fn params(
+        &self,
+        name: &str,
+        role: Role,
+        hosts: &[String],
+        valid_days: u32,
+        wall_ms: u64,
+    ) -> Result<CertificateParams, TlsError> {
         check_name(role.label(), name)?;
-        let key = new_key()?;
         let mut params = params_valid_for(valid_days, wall_ms)?;
         params.distinguished_name = distinguished_name(name, &self.cluster);
         params.subject_alt_names = vec![dns_name(&subject_name(name, role, &self.cluster))?];
@@ -107,6 +130,11 @@ impl ClusterAuthority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
+        Ok(params)
+    }
+
+    fn sign(&self, params: CertificateParams) -> Result<IssuedCertificate, TlsError> {
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(creation_error)?;
         Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }

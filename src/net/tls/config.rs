@@ -14,23 +14,9 @@ use rustls::sign::SingleCertAndKey;
 
 use super::any_node::AnyNode;
 use super::error::setup_error;
-use super::{DOMAIN, Identity, PROTOCOL, PeerIdentity, TlsError};
+use super::{Identity, TlsError};
 
 impl Identity {
-    /// Fails if the negotiated ALPN `protocol` shows that the peer's layout differs (see `node_alpn`).
-    pub(in crate::net) fn check_layout(&self, peer: &PeerIdentity, protocol: Option<&[u8]>) -> Result<(), TlsError> {
-        if protocol != Some(node_alpn().as_bytes()) {
-            return Ok(());
-        }
-        Err(TlsError::OtherLayout { one: self.bearer().clone(), other: peer.clone() })
-    }
-
-    /// Returns the ALPN protocols to offer and accept, most preferred first.
-    fn protocols(&self) -> Vec<Vec<u8>> {
-        let of_nodes = self.layout.map(|hash| [format!("{} {hash:016x}", node_alpn()), node_alpn()]);
-        of_nodes.into_iter().flatten().chain([alpn()]).map(String::into_bytes).collect()
-    }
-
     pub(in crate::net) fn quic_server(&self) -> Result<QuicServerConfig, TlsError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
@@ -40,36 +26,40 @@ impl Identity {
             .map_err(setup_error)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.credentials().certified)));
-        config.alpn_protocols = self.protocols();
+        config.alpn_protocols = self.protocols(true);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         QuicServerConfig::try_from(config).map_err(setup_error)
     }
 
-    /// Builds the client configuration for dialling a node by name.
-    pub(in crate::net) fn quic_client(&self) -> Result<QuicClientConfig, TlsError> {
+    /// Builds the client configuration for dialling a node by name. `listens` is false for a dial-only endpoint.
+    pub(in crate::net) fn quic_client(&self, listens: bool) -> Result<QuicClientConfig, TlsError> {
         let verifier = WebPkiServerVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
             .map_err(setup_error)?;
-        self.quic_client_with(verifier)
+        self.quic_client_with(verifier, listens)
     }
 
     /// Builds the client configuration that accepts any node of this cluster.
-    pub(in crate::net) fn quic_client_of_any_node(&self) -> Result<QuicClientConfig, TlsError> {
+    pub(in crate::net) fn quic_client_of_any_node(&self, listens: bool) -> Result<QuicClientConfig, TlsError> {
         let inner = WebPkiServerVerifier::builder_with_provider(self.credentials().roots, self.provider.clone())
             .build()
             .map_err(setup_error)?;
-        self.quic_client_with(Arc::new(AnyNode { inner, cluster: self.cluster.clone() }))
+        self.quic_client_with(Arc::new(AnyNode { inner, cluster: self.cluster.clone() }), listens)
     }
 
-    fn quic_client_with(&self, verifier: Arc<dyn ServerCertVerifier>) -> Result<QuicClientConfig, TlsError> {
+    fn quic_client_with(
+        &self,
+        verifier: Arc<dyn ServerCertVerifier>,
+        listens: bool,
+    ) -> Result<QuicClientConfig, TlsError> {
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(setup_error)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.credentials().certified)));
-        config.alpn_protocols = self.protocols();
+        config.alpn_protocols = self.protocols(listens);
         config.resumption = Resumption::disabled();
         QuicClientConfig::try_from(config).map_err(setup_error)
     }
@@ -117,17 +107,6 @@ fn resp_config(identity: &Identity, require_client_cert: bool) -> Result<rustls:
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
-}
-
-/// The base ALPN protocol, which all endpoints offer. Clients offer only this one.
-fn alpn() -> String {
-    format!("{DOMAIN}/{PROTOCOL}")
-}
-
-/// The ALPN protocol that signals a layout mismatch. Nodes offer it directly after the same string extended by their
-/// layout hash. The first common entry wins, so it is selected exactly when two nodes have different hashes.
-fn node_alpn() -> String {
-    format!("{} layout", alpn())
 }
 
 /// The cipher suites, AES-128 before AES-256: it is secure enough here and needs fewer rounds per packet.

@@ -1,6 +1,7 @@
 //! Loads and validates the TLS credentials of a node or client.
 
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use rustls::{CertificateError, RootCertStore};
 use super::config::provider;
 use super::error::{bad_certificate, setup_error};
 use super::pem::{certificates, certified, parsed, private_key, read};
-use super::subject::{check_name, cluster_of_authority, subject_name, subject_of};
+use super::subject::{check_name, cluster_of_authority, is_admin, subject_name, subject_of};
 use super::{PeerIdentity, Role, SECONDS_A_DAY, TlsError};
 use crate::net::fingerprint::Fingerprint;
 
@@ -26,8 +27,10 @@ pub struct Identity {
     credentials: Arc<RwLock<Credentials>>,
     pub(super) provider: Arc<CryptoProvider>,
     reset_key: Arc<::ring::hmac::Key>,
-    /// Hash of the node's layout; `None` for clients.
+    /// Hash of the cluster's first layout; `None` for clients.
     pub(super) layout: Option<u64>,
+    /// True once the cluster has finalized version 6. Shared by all clones.
+    pub(super) refuses_v5_peers: Arc<AtomicBool>,
     refused: Arc<[Fingerprint]>,
 }
 
@@ -110,8 +113,8 @@ impl Identity {
         let authority_not_after_s = authority_not_after_s.unwrap_or(not_after_s);
         let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, authority_not_after_s };
         let credentials = Arc::new(RwLock::new(credentials));
-        let (cluster, refused) = (cluster.into(), Arc::default());
-        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, refused })
+        let (cluster, refuses_v5_peers, refused) = (cluster.into(), Arc::default(), Arc::default());
+        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, refuses_v5_peers, refused })
     }
 
     /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.
@@ -135,7 +138,7 @@ impl Identity {
         self.credentials.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sets this node's layout hash. Links to nodes with a different hash are refused.
+    /// Sets the hash of the cluster's first layout. Links to nodes with a different hash are refused.
     pub fn with_layout(self, hash: u64) -> Self {
         Self { layout: Some(hash), ..self }
     }
@@ -156,6 +159,11 @@ impl Identity {
     /// Returns the role and name in this identity's certificate.
     pub fn bearer(&self) -> &PeerIdentity {
         &self.bearer
+    }
+
+    /// Returns true if this identity has an admin certificate.
+    pub(crate) fn is_admin(&self) -> bool {
+        is_admin(&self.credentials().certified.cert[0])
     }
 
     pub fn cluster(&self) -> &str {

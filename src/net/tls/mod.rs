@@ -12,11 +12,15 @@
 //! cluster, even if both clusters share an authority. A certificate may list further host names and addresses for the
 //! RESP listener.
 //!
+//! An admin certificate is a client certificate whose subject has the organizational unit `admin`. Nodes of the first
+//! release ignore that unit, and see an ordinary client.
+//!
 //! Keys are ECDSA P-256. Ed25519 would work for QUIC, but the RESP listener uses the same certificate, and some Redis
 //! clients do not support Ed25519. Links are few and long-lived, so signature cost does not matter.
 //!
 //! Session resumption is disabled: handshakes are rare, and each must verify both certificates again.
 
+mod alpn;
 mod any_node;
 mod authority;
 mod config;
@@ -25,18 +29,21 @@ mod identity;
 mod pem;
 mod subject;
 
+pub(crate) use alpn::Protocol;
 pub use authority::{ClusterAuthority, IssuedCertificate};
 pub use config::{TlsAcceptor, TlsStream, resp_server_config};
 pub use error::TlsError;
 pub use identity::Identity;
 pub use pem::{write_certificate, write_key};
+pub(super) use subject::is_admin;
 pub use subject::{PeerIdentity, Role, hosts_of};
 
-/// The wire protocol version, for node-to-node and client links. It must change whenever the encoding of a message
-/// changes. It is negotiated by ALPN, so incompatible versions never exchange application data.
+/// The oldest wire protocol version that nodes and clients speak. Later versions are negotiated by ALPN.
 pub const PROTOCOL: u32 = 5;
 
 const DOMAIN: &str = "tidewater";
+/// The organizational unit that marks an admin certificate.
+const ADMIN_UNIT: &str = "admin";
 const SECONDS_A_DAY: u64 = 86_400;
 /// Certificates are valid from two days before their creation, because clocks can differ by many hours when local time
 /// is mistaken for UTC.

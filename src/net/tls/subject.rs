@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
 use super::pem::{certificates, parsed, read};
-use super::{DOMAIN, TlsError};
+use super::{ADMIN_UNIT, DOMAIN, TlsError};
 
 /// The kind of process that a certificate identifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,6 +106,12 @@ pub(super) fn subject_of(certificate: &CertificateDer<'_>, origin: &str) -> Resu
         }
     }
     Err(TlsError::NoBearer { origin: origin.to_owned(), found })
+}
+
+/// Returns true if the certificate allows its holder to change the cluster record.
+pub(in crate::net) fn is_admin(certificate: &CertificateDer<'_>) -> bool {
+    let Ok(certificate) = parsed(certificate, "") else { return false };
+    certificate.subject().iter_organizational_unit().any(|unit| unit.as_str() == Ok(ADMIN_UNIT))
 }
 
 pub(super) fn cluster_of_authority(certificate: &CertificateDer<'_>, origin: &str) -> Result<String, TlsError> {

@@ -1,0 +1,104 @@
+//! Negotiates the protocol version, and the kind of link, through ALPN.
+//!
+//! The accepting side selects the first of its own strings that the dialling side has offered too.
+//!
+//! | String | Offered by | If it is selected |
+//! |---|---|---|
+//! | `tidewater/6 node ORIGIN` | nodes | a peer link of version 6 |
+//! | `tidewater/5 layout HASH` | nodes, until the upgrade is finalized | a peer link of version 5 |
+//! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
+//! | `tidewater/6` | nodes and clients | a client link of version 6 |
+//! | `tidewater/5` | nodes and clients | a client link of version 5 |
+//!
+//! `ORIGIN` and `HASH` are both the placement hash of the cluster's first layout. A node of version 5 treats every node
+//! certificate as a peer's, whichever string was selected. The third string therefore stays after finalization: without
+//! it, such a node would get a link through the last string.
+
+use std::sync::atomic::Ordering;
+
+use super::{DOMAIN, Identity, PROTOCOL, PeerIdentity, Role, TlsError};
+
+/// The kind and protocol version of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Protocol {
+    PeerV5,
+    PeerV6,
+    ClientV5,
+    /// A node that asks for the cluster record before it joins has such a link too.
+    ClientV6,
+}
+
+impl Protocol {
+    pub(crate) fn is_peer(self) -> bool {
+        matches!(self, Self::PeerV5 | Self::PeerV6)
+    }
+
+    pub(crate) fn is_v6(self) -> bool {
+        matches!(self, Self::PeerV6 | Self::ClientV6)
+    }
+}
+
+impl Identity {
+    /// Stops offering and accepting peer links of version 5, in this identity and all its clones. Open links stay open.
+    pub(crate) fn refuse_v5_peers(&self) {
+        self.refuses_v5_peers.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn refuses_v5_peers(&self) -> bool {
+        self.refuses_v5_peers.load(Ordering::SeqCst)
+    }
+
+    /// Returns the strings to offer or accept, most preferred first. `listens` is false for a dial-only endpoint.
+    pub(super) fn protocols(&self, listens: bool) -> Vec<Vec<u8>> {
+        let strings = match self.layout {
+            Some(origin) => {
+                let peer_v5 = (!self.refuses_v5_peers()).then(|| format!("{} {origin:016x}", mismatch()));
+                let peers = [peer_v6(origin)].into_iter().chain(peer_v5);
+                peers.chain([mismatch(), client_v6(), client_v5()]).collect()
+            }
+            // A listener without a layout has no cluster record, on which all of version 6 depends.
+            None if listens => vec![client_v5()],
+            None => vec![client_v6(), client_v5()],
+        };
+        strings.into_iter().map(String::into_bytes).collect()
+    }
+
+    /// Interprets the string that was selected for a link with `peer`. Fails if the link must be refused.
+    pub(in crate::net) fn negotiated(&self, peer: &PeerIdentity, selected: &[u8]) -> Result<Protocol, TlsError> {
+        let are_nodes = peer.role() == Role::Node && self.bearer().role() == Role::Node;
+        let is = |string: String| selected == string.as_bytes();
+        if is(client_v6()) {
+            Ok(Protocol::ClientV6)
+        } else if is(mismatch()) {
+            Err(self.other_layout(peer))
+        } else if !are_nodes {
+            Ok(Protocol::ClientV5)
+        } else if self.layout.is_some_and(|origin| is(peer_v6(origin))) {
+            Ok(Protocol::PeerV6)
+        } else if self.refuses_v5_peers() {
+            Err(self.other_layout(peer))
+        } else {
+            Ok(Protocol::PeerV5)
+        }
+    }
+
+    fn other_layout(&self, peer: &PeerIdentity) -> TlsError {
+        TlsError::OtherLayout { one: self.bearer().clone(), other: peer.clone() }
+    }
+}
+
+fn peer_v6(origin: u64) -> String {
+    format!("{} node {origin:016x}", client_v6())
+}
+
+fn mismatch() -> String {
+    format!("{} layout", client_v5())
+}
+
+fn client_v6() -> String {
+    format!("{DOMAIN}/6")
+}
+
+fn client_v5() -> String {
+    format!("{DOMAIN}/{PROTOCOL}")
+}
