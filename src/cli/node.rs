@@ -6,6 +6,7 @@ mod systemd;
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -92,18 +93,24 @@ fn covers(hosts: &[String], address: &str) -> bool {
 
 /// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
 async fn serve(config: NodeConfig, extra: ExtraSettings) -> Result<ExitCode, CliError> {
-    // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up.
+    // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up, unless the
+    // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
-    let node = start(config, extra).await?;
+    let mut stop = pin!(async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    });
+    let node = start(config, extra, stop.as_mut()).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
     systemd::notify("READY=1");
     // The last two never finish. Dropping them here releases their handles, which would keep the store open.
     tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+        () = stop => {}
         () = reload::on_hangup(hangup, node.host.identity().clone(), tls_files) => {}
         () = systemd::feed_watchdog(node.host.handle().clone()) => {}
     }
@@ -134,7 +141,7 @@ impl Running {
     }
 }
 
-async fn start(config: NodeConfig, extra: ExtraSettings) -> Result<Running, CliError> {
+async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Output = ()>) -> Result<Running, CliError> {
     let name = config.name.clone();
     let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{name}: {error}"));
     let no_resp = |error: std::io::Error| {
@@ -146,7 +153,7 @@ async fn start(config: NodeConfig, extra: ExtraSettings) -> Result<Running, CliE
     let connections_max = connections_max(config.resp.connections_max, open_files_max());
     let resp_socket = bind(config.resp.listen).map_err(no_resp)?;
     let http_socket = bind(config.http.listen).map_err(no_http)?;
-    let host = Host::start(&config).await.map_err(|error| failed(&error))?;
+    let host = Host::start_with(&config, &extra.host, stop).await.map_err(|error| failed(&error))?;
     // Listen only now. A command queued during start-up could run long after its client had retried on another node.
     let listening = resp_socket.listen(BACKLOG).map_err(no_resp);
     let (listener, http_listener) =

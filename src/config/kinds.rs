@@ -13,6 +13,9 @@ use crate::net::fingerprint::Fingerprint;
 /// Maximum length of `tls.refused`. With more stolen certificates than this, replace the authority.
 const FINGERPRINTS_MAX: usize = 1_000;
 
+/// Maximum length of `join`.
+const SEEDS_MAX: usize = 64;
+
 /// A setting's value before it is parsed.
 #[derive(Clone, Copy)]
 pub enum Raw<'a> {
@@ -124,6 +127,26 @@ pub fn name() -> Kind<String> {
 pub fn address() -> Kind<String> {
     let fine = |text: &str| syntax::host_port(text).is_ok();
     text_kind(fine, "host:port, as \"n1.example.net:9001\", \"10.0.0.1:9001\" or \"[::1]:9001\"")
+}
+
+/// An advertised address that defaults to the listen address. The empty text stands for that default.
+pub(super) fn advertised() -> Kind<String> {
+    let show = |text: &String| if text.is_empty() { "(the listen address)".to_owned() } else { text.clone() };
+    Kind { show: Box::new(show), ..address() }
+}
+
+/// One `host:port` address or a list of them.
+pub(super) fn addresses() -> Kind<Vec<String>> {
+    let read = |raw: Raw| {
+        let list = raw.texts().or_else(|| Some(vec![raw.text()?.to_owned()]))?;
+        (list.len() <= SEEDS_MAX && list.iter().all(|text| syntax::host_port(text).is_ok())).then_some(list)
+    };
+    Kind {
+        read: Box::new(read),
+        show: Box::new(|list: &Vec<String>| if list.is_empty() { "(0 given)".to_owned() } else { list.join(",") }),
+        allowed: format!("host:port, as \"n1.example.net:9001\", or a list of at most {SEEDS_MAX} such addresses"),
+        secret: false,
+    }
 }
 
 /// A local IP address and port to listen on.

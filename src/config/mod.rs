@@ -12,14 +12,14 @@ use tracing_subscriber::EnvFilter;
 
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
-use crate::host::options::{LogConfig, NodeConfig, Password, TlsConfig};
+use crate::host::options::{HostSettings, LogConfig, NodeConfig, Password, TlsConfig};
 use crate::node::membership::SwimOptions;
 use crate::ring::layout::{Layout, Member};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 use kinds::{
-    Kind, address, fingerprints, level, level_or_none, listen, name, passwords, path, size, switch, text_kind, time_ms,
-    whole,
+    Kind, address, addresses, advertised, fingerprints, level, level_or_none, listen, name, passwords, path, size,
+    switch, text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
@@ -44,6 +44,7 @@ pub struct Loaded {
 pub(crate) struct ExtraSettings {
     /// `resp.retry_prefixes`: errors that applied nothing start with a word on which Redis cluster clients retry.
     pub resp_retry_prefixes: bool,
+    pub host: HostSettings,
 }
 
 /// The reason a configuration file cannot be used.
@@ -116,11 +117,16 @@ fn parse_all(
 
 /// Returns the names of all settings, without list indices: for example `layout.members.zone`.
 pub fn settings() -> Vec<String> {
-    let document = DeTable::parse("[[layout.members]]").expect("this is TOML");
-    let mut reader = Reader::new("", "", &[], &[]);
-    let root = reader.root(Some(document.get_ref()));
-    read(&mut reader, &root, Path::new(""), &mut ExtraSettings::default());
-    let known = reader.known();
+    // `[layout]` and `join` exclude each other, so each needs a document of its own.
+    let mut known: Vec<String> = Vec::new();
+    for text in ["[[layout.members]]", "join = 'host:1'"] {
+        let document = DeTable::parse(text).expect("this is TOML");
+        let mut reader = Reader::new("", text, &[], &[]);
+        let root = reader.root(Some(document.get_ref()));
+        read(&mut reader, &root, Path::new(""), &mut ExtraSettings::default());
+        let added: Vec<String> = reader.known().iter().filter(|name| !known.contains(name)).cloned().collect();
+        known.extend(added);
+    }
     let is_section = |name: &String| known.iter().any(|other| other.starts_with(&format!("{name}.")));
     known.iter().filter(|name| !is_section(name)).cloned().collect()
 }
@@ -131,7 +137,14 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     let own_name = reader.required(root, "name", name());
     let data = reader.required(root, "data", path(base));
     let tls = read_tls(reader, root, base);
-    let layout = read_layout(reader, root);
+    extra.host.join = reader.or(root, "join", addresses(), Vec::new());
+    let layout = if extra.host.join.is_empty() {
+        reader.forbid(root, "member", "needs `join`: with [layout], describe the node in [[layout.members]]");
+        read_layout(reader, root)
+    } else {
+        reader.forbid(root, "layout", "cannot be used with `join`: a node that joins gets the layout from the cluster");
+        read_own_member(reader, root, own_name.as_deref().unwrap_or_default())
+    };
     let is_complete = cluster.is_some() && own_name.is_some() && data.is_some() && tls.is_some();
     let mut config = NodeConfig::new(
         cluster.unwrap_or_default(),
@@ -153,6 +166,9 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     config.sync_bytes_per_second = reader.or(root, "sync_rate", size(0, 1 << 40), config.sync_bytes_per_second);
     config.allow_faults = reader.or(root, "allow_faults", switch(), config.allow_faults);
     read_listeners(reader, root, &mut config, extra);
+    if !extra.host.join.is_empty() {
+        advertise_listen_addresses(reader, &mut config);
+    }
     read_limits(reader, root, &mut config);
     read_consistency(reader, root, &mut config);
     config.swim = read_swim(reader, root);
@@ -203,11 +219,39 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
     Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
 }
 
+/// Reads the `[member]` section of a node that joins, as the layout that [`NodeConfig::layout`] describes for that case.
+fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &str) -> Layout {
+    let section = reader.section(root, "member");
+    let zone = reader.or(&section, "zone", name(), "default".into());
+    let weight = reader.or(&section, "weight", whole(1, 1_000), 1);
+    let [quic, resp, http] =
+        ["quic", "resp", "http"].map(|name| reader.or(&section, name, advertised(), String::new()));
+    let member = Member { id: NodeId::from_name(own_name), name: own_name.to_owned(), zone, weight, quic, resp, http };
+    Layout { version: 1, parent: 0, replicas: 1, partitions: 0, members: vec![member] }
+}
+
+/// Fills in the addresses that `[member]` leaves out. Each listener needs a listen address or an advertised one.
+fn advertise_listen_addresses(reader: &mut Reader, config: &mut NodeConfig) {
+    let Member { quic, resp, http, .. } = &mut config.layout.members[0];
+    for (name, advertised, listen) in
+        [("quic", quic, config.quic.listen), ("resp", resp, config.resp.listen), ("http", http, config.http.listen)]
+    {
+        let (field, member_field) = (format!("{name}.listen"), format!("member.{name}"));
+        if !reader.is_given(&field) && !reader.is_given(&member_field) {
+            reader.fault(&field, format!("is missing: a node with `join` needs {field} or {member_field}"));
+        } else if advertised.is_empty() {
+            *advertised = listen.to_string();
+        }
+    }
+}
+
 fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig, extra: &mut ExtraSettings) {
     let quic = reader.section(root, "quic");
     config.quic.listen = reader.or(&quic, "listen", listen(), config.quic.listen);
     config.quic.frame_bytes_max =
         reader.or(&quic, "frame_size_max", size(64 << 10, MESSAGE_BYTES_MAX as u64), config.quic.frame_bytes_max);
+    extra.host.stream_window_bytes =
+        reader.or(&quic, "stream_window", size(64 << 10, 256 << 20), extra.host.stream_window_bytes);
 
     let resp = reader.section(root, "resp");
     let defaults = config.resp.clone();

@@ -229,6 +229,19 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Records a problem if the file has the section `name`, which the other settings rule out.
+    pub(super) fn forbid(&mut self, parent: &Section<'a>, name: &str, message: &str) {
+        let field = self.child(parent, name).name;
+        if let Some((_, place)) = self.find(parent, name) {
+            self.problem(place, &field, message.to_owned());
+        }
+    }
+
+    /// Returns true if the file, the environment or a flag has given a value for `field`, valid or not.
+    pub(super) fn is_given(&self, field: &str) -> bool {
+        self.places.contains_key(field)
+    }
+
     /// Records a problem with `field`, located where the setting or its nearest enclosing section was given.
     pub fn fault(&mut self, field: &str, message: String) {
         let mut name = field;

@@ -85,14 +85,14 @@ impl Drop for Call<'_> {
 ///
 /// The call is abandoned with an error if `progress` stops changing for too many checks. `came_back` is set if an
 /// abandoned call later succeeds.
-pub(super) async fn run_blocking_watched(
+pub(super) async fn run_blocking_watched<T: Send + 'static>(
     store: &Arc<FailStop<SharedStorage>>,
     came_back: &Arc<AtomicBool>,
     check_interval: Duration,
     doing: &'static str,
     progress: fn(&dyn Storage) -> u64,
-    work: impl FnOnce(&dyn Storage) -> Result<(), StoreError> + Send + 'static,
-) -> Result<(), StoreError> {
+    work: impl FnOnce(&dyn Storage) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
     let worked_on = store.clone();
     let mut work = task::spawn_blocking(move || work(&*worked_on));
     let mut detector = HangDetector::default();
@@ -105,7 +105,7 @@ pub(super) async fn run_blocking_watched(
                 if detector.is_over(progress(&**store)) {
                     let came_back = came_back.clone();
                     task::spawn(async move {
-                        if matches!(work.await, Ok(Ok(()))) {
+                        if matches!(work.await, Ok(Ok(_))) {
                             came_back.store(true, Ordering::Relaxed);
                         }
                     });

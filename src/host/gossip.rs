@@ -1,5 +1,7 @@
 //! The task that drives SWIM membership and clock synchronisation. It feeds datagrams and timer events to the state
 //! machine and publishes the resulting views. Each outgoing datagram is accompanied by this machine's clock reading.
+//!
+//! This task is the only one that publishes views, so it also applies each new cluster record to the view and the links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +13,12 @@ use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::inbox::LaneInput;
-use crate::host::peers::Peers;
+use crate::host::peers::{PeerMember, Peers};
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::HEARTBEAT_US;
 use crate::node::clock_sync::{self, Clocks};
 use crate::node::membership::{Membership, MembershipEvent};
+use crate::ring::view::View;
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
@@ -94,7 +97,13 @@ pub async fn run(
     peers: Peers,
     shared: Arc<LaneShared>,
 ) {
+    let mut snapshots = handle.control().snapshots();
+    let mut epoch = None;
     loop {
+        let snapshot = snapshots.borrow_and_update().clone();
+        if epoch.replace(snapshot.view.epoch()) != Some(snapshot.view.epoch()) && !snapshot.is_retired {
+            follow(&snapshot.view, &mut membership, &mut timekeeper, &handle, &peers);
+        }
         timekeeper.update();
         publish(&mut membership, &handle);
         shared.attention.heartbeat(clock::boot_us());
@@ -106,7 +115,10 @@ pub async fn run(
         let now_us = clock::mono_us();
         let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
         let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US));
-        let input = tokio::time::timeout(wait, inputs.recv()).await;
+        let input = tokio::select! {
+            input = tokio::time::timeout(wait, inputs.recv()) => input,
+            Ok(()) = snapshots.changed() => continue,
+        };
         let now_us = clock::mono_us();
         match input {
             Err(_) => membership.handle_timeout(now_us),
@@ -120,12 +132,14 @@ pub async fn run(
             }
             Ok(Some(GossipInput::LinkUp(node))) => {
                 membership.link_up(now_us, node);
+                publish_link(&handle, node, true);
                 for lane in handle.lanes() {
                     lane.tell(LaneInput::LinkUp(node));
                 }
             }
             Ok(Some(GossipInput::LinkDown(node))) => {
                 membership.link_down(now_us, node);
+                publish_link(&handle, node, false);
                 for lane in handle.lanes() {
                     lane.tell(LaneInput::LinkDown(node));
                 }
@@ -142,6 +156,30 @@ pub async fn run(
         if membership.poll_timeout().is_some_and(|at_us| at_us <= now_us) {
             membership.handle_timeout(now_us);
         }
+    }
+}
+
+/// Makes the failure detector, the clocks, the published view and the links follow the view of a new record.
+fn follow(next: &View, membership: &mut Membership, timekeeper: &mut Timekeeper, handle: &Handle, peers: &Peers) {
+    let me = handle.me();
+    let others = || next.peers_of(me).filter(|member| !next.is_evicted(member.id));
+    let ids: Vec<NodeId> = others().map(|member| member.id).collect();
+    timekeeper.clocks.set_peers(&ids);
+    // Members do not gossip with other nodes. For those, a member counts as up while a link to it is open.
+    let is_member = next.is_active(me);
+    membership.set_members(clock::mono_us(), if is_member { &ids } else { &[] });
+    publish(membership, handle);
+    let is_up = |node| if is_member { membership.is_up(node) } else { peers.connected(node) };
+    let up: Vec<bool> = next.members().map(|member| is_up(member.id)).collect();
+    handle.set_view(Arc::new(next.with_liveness_of(&handle.view()).with_flags(&up)));
+    peers.set_members(others().map(|one| PeerMember { id: one.id, name: one.name.clone(), addr: one.quic.clone() }));
+}
+
+/// Publishes the state of the link to `node` as its liveness, if this node is not a member.
+fn publish_link(handle: &Handle, node: NodeId, up: bool) {
+    let view = handle.view();
+    if !view.is_active(handle.me()) {
+        handle.set_view(Arc::new(view.with_up(node, up)));
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use crate::data::consistency::Receipt;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::host::control::ControlPort;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
@@ -19,10 +20,10 @@ use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
-use crate::wire::codec;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::{PeerMessage, Refusal};
+use crate::wire::peer_frame::PeerFrame;
 use crate::wire::status::KeyStatus;
 
 /// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
@@ -63,6 +64,7 @@ struct Inner {
     last_status: Mutex<Vec<ShardStatus>>,
     view: RwLock<Arc<View>>,
     shared: Arc<LaneShared>,
+    control: Arc<ControlPort>,
     requests_max: usize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
@@ -78,7 +80,7 @@ impl Handle {
         me: NodeId,
         incarnation: Incarnation,
         lanes: Vec<LaneSender>,
-        view: Arc<View>,
+        control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
         requests_max: usize,
         waiting_bytes_max: usize,
@@ -89,8 +91,9 @@ impl Handle {
             started_us: clock::mono_us(),
             last_status: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
             lanes,
-            view: RwLock::new(view),
+            view: RwLock::new(Arc::new(control.snapshot().view.with_up(me, true))),
             shared,
+            control,
             requests_max,
             waiting_bytes_max,
             starting: AtomicBool::new(true),
@@ -296,6 +299,10 @@ impl Handle {
         &self.inner.lanes
     }
 
+    pub(super) fn control(&self) -> &ControlPort {
+        &self.inner.control
+    }
+
     /// The current layout and the members this node believes to be up.
     pub fn view(&self) -> Arc<View> {
         self.inner.view.read().expect("no code panics while holding the view").clone()
@@ -323,8 +330,9 @@ impl Handle {
     pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
         let (refusals, rest) = split_refusals(self.name(), messages);
         if !refusals.is_empty() {
+            let frame = PeerFrame::Data { epoch: self.view().epoch(), messages: refusals };
             // If the send fails, the peer's request times out as it would for any lost message.
-            let _ = self.inner.shared.peers.send(from, Class::Foreground, &codec::encode(&refusals));
+            let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode());
         }
         rest
     }

@@ -13,6 +13,7 @@ use crate::host::reply::{ReplyTo, ScanReplyTo};
 use crate::host::request_metrics::RequestMetrics;
 use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
+use crate::wire::control::HandoverMessage;
 use crate::wire::message::PeerMessage;
 use crate::wire::status::KeyStatus;
 
@@ -59,17 +60,26 @@ impl LaneInput {
     }
 }
 
+/// The parts of version 6 frames that accompany a [`LaneInput::Messages`], which cannot gain fields.
+#[derive(Default)]
+pub(super) struct Attachment {
+    /// The epoch of the sending shard.
+    pub epoch: u64,
+    pub handover: Option<Box<HandoverMessage>>,
+}
+
 /// An input in the channel.
 struct Queued {
     input: LaneInput,
     /// The monotonic time of arrival of peer messages and scans; 0 for other inputs. A request carries its own.
     arrived_us: u64,
+    attachment: Attachment,
 }
 
 impl Queued {
-    fn new(input: LaneInput) -> Self {
+    fn new(input: LaneInput, attachment: Attachment) -> Self {
         let can_expire = matches!(input, LaneInput::Messages { .. } | LaneInput::Scan { .. });
-        Self { input, arrived_us: if can_expire { clock::mono_us() } else { 0 } }
+        Self { input, arrived_us: if can_expire { clock::mono_us() } else { 0 }, attachment }
     }
 }
 
@@ -105,7 +115,7 @@ pub fn queue() -> (LaneSender, Inbox) {
     let waiting = Arc::new(Waiting::default());
     (
         LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() },
-        Inbox { inputs, waiting, last_arrived_us: 0 },
+        Inbox { inputs, waiting, last_arrived_us: 0, last_attachment: Attachment::default() },
     )
 }
 
@@ -121,11 +131,16 @@ impl LaneSender {
     /// Queues an input, or returns it if the inbox is full or the lane has stopped.
     #[allow(clippy::result_large_err, reason = "the error returns the input to the caller")]
     pub fn try_send(&self, input: LaneInput) -> Result<(), LaneInput> {
+        self.try_send_with(input, Attachment::default())
+    }
+
+    #[allow(clippy::result_large_err, reason = "the error returns the input to the caller")]
+    pub(super) fn try_send_with(&self, input: LaneInput, attachment: Attachment) -> Result<(), LaneInput> {
         // Count the input before sending it, or the receiver could decrement first.
         if self.waiting.put_in(&input) >= QUEUE_MAX {
             return Err(self.waiting.take_out(input));
         }
-        self.inputs.send(Queued::new(input)).map_err(|error| self.waiting.take_out(error.0.input))
+        self.inputs.send(Queued::new(input, attachment)).map_err(|error| self.waiting.take_out(error.0.input))
     }
 
     /// Queues a control notification, such as a membership change, even if the inbox is full.
@@ -135,7 +150,7 @@ impl LaneSender {
     pub fn tell(&self, news: LaneInput) {
         self.waiting.put_in(&news);
         // A stopped lane needs no notifications.
-        let _ = self.inputs.send(Queued::new(news));
+        let _ = self.inputs.send(Queued::new(news, Attachment::default()));
     }
 
     /// The approximate memory held by queued peer messages and large requests.
@@ -149,6 +164,7 @@ pub struct Inbox {
     inputs: mpsc::UnboundedReceiver<Queued>,
     waiting: Arc<Waiting>,
     last_arrived_us: u64,
+    last_attachment: Attachment,
 }
 
 impl Inbox {
@@ -168,12 +184,18 @@ impl Inbox {
 
     fn open(&mut self, queued: Queued) -> LaneInput {
         self.last_arrived_us = queued.arrived_us;
+        self.last_attachment = queued.attachment;
         self.waiting.take_out(queued.input)
     }
 
     /// The monotonic time at which the most recently received input was queued, if it was a scan or peer messages.
     pub(super) fn last_arrived_us(&self) -> u64 {
         self.last_arrived_us
+    }
+
+    /// Takes the attachment of the most recently received input.
+    pub(super) fn take_attachment(&mut self) -> Attachment {
+        std::mem::take(&mut self.last_attachment)
     }
 }
 

@@ -27,7 +27,8 @@ use crate::data::id::{NodeId, hash64, mix64};
 use crate::data::op::{RequestError, Response};
 use crate::host::blocking::end_process;
 use crate::host::clock;
-use crate::host::inbox::{Inbox, LaneInput, LaneSender, queue};
+use crate::host::control::ControlPort;
+use crate::host::inbox::{Attachment, Inbox, LaneInput, LaneSender, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::shared::LaneShared;
 use crate::node::conditions::NodeCondition;
@@ -118,6 +119,8 @@ struct PreparedBatch {
 /// Messages from one peer that have not been handled yet.
 struct Incoming {
     from: NodeId,
+    /// The epoch of the sending shard.
+    epoch: u64,
     messages: std::vec::IntoIter<PeerMessage>,
     /// The monotonic time at which they entered the inbox.
     arrived_us: u64,
@@ -128,6 +131,8 @@ pub struct Lane {
     number: usize,
     shard: Shard,
     shared: Arc<LaneShared>,
+    /// `None` if the lane runs outside a [`Host`](super::Host).
+    control: Option<Arc<ControlPort>>,
     inputs: Inbox,
     timer: Timer,
     admission: Admission,
@@ -155,6 +160,7 @@ impl Lane {
             number,
             shard,
             shared,
+            control: None,
             inputs,
             timer: Timer::new(),
             admission: Admission::new(sender.requests.clone()),
@@ -169,6 +175,11 @@ impl Lane {
             view,
         };
         (sender, lane)
+    }
+
+    /// Makes the lane report its progress, and peers in other epochs, to the control task.
+    pub(super) fn reporting_to(self, control: Arc<ControlPort>) -> Self {
+        Self { control: Some(control), ..self }
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first
@@ -241,6 +252,9 @@ impl Lane {
                 if let Some(input) = unhandled {
                     refuse(&self.shared.name, self.failed.as_deref().unwrap_or_default(), input, &mut out);
                 }
+            }
+            if let Some(control) = self.control.as_ref().filter(|_| self.failed.is_none()) {
+                control.set_progress(self.number, self.shard.progress());
             }
             for alarm in self.shard.take_alarms() {
                 tracing::error!("ALARM: {alarm}");
@@ -351,6 +365,8 @@ impl Lane {
             if let Some(cause) = &self.failed {
                 let refusal = Refusal::StoreFailed { cause: cause.clone() };
                 refuse_message(&self.shared.name, refusal, from, message, out);
+            } else if !self.shard.admits(from, incoming.epoch, Some(&message.body)) {
+                self.greet(from);
             } else if low && message.body.grows() {
                 self.refuse_peer(from, message, DISK_LOW, out);
             } else {
@@ -367,6 +383,13 @@ impl Lane {
             }
         }
         Ok(())
+    }
+
+    /// Has the control task exchange records with a peer whose message the shard did not admit.
+    fn greet(&self, peer: NodeId) {
+        if let Some(control) = &self.control {
+            control.greet(peer);
+        }
     }
 
     fn handle_input(
@@ -413,8 +436,16 @@ impl Lane {
                 self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
             }
             LaneInput::Messages { from, messages, .. } => {
-                let incoming =
-                    Incoming { from, messages: messages.into_iter(), arrived_us: self.inputs.last_arrived_us() };
+                let Attachment { epoch, handover } = self.inputs.take_attachment();
+                match handover {
+                    Some(message) if self.shard.admits(from, epoch, None) => {
+                        self.shard.handle_handover(now, from, *message, turn, out)?;
+                    }
+                    Some(_) => self.greet(from),
+                    None => {}
+                }
+                let arrived_us = self.inputs.last_arrived_us();
+                let incoming = Incoming { from, epoch, messages: messages.into_iter(), arrived_us };
                 self.handle_messages(now, incoming, turn, out)
             }
             LaneInput::View(view) => {
@@ -439,6 +470,7 @@ impl Lane {
         self.shared.store.fence(cause.clone());
         tracing::error!(%cause, "the store failed and is fenced: this node no longer serves data");
         *out = Outbox::default();
+        self.shard.take_handover_sends();
         let name = self.shared.name.clone();
         let now = clock::now();
         self.shard.fail_all(now, out, |mutation| RequestError::StoreFailed {

@@ -4,6 +4,7 @@
 //!  frontends -- Handle --> lane (task): drain the inbox, run node::Shard, commit once, send --> Peers --QUIC--> peers
 //!  QuicDispatcher <--QUIC-- peers and native clients: frames go to lanes, datagrams to gossip
 //!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
+//!  control (tasks): the cluster record -> gossip; admin requests
 //!  disk_monitor (threads): periodic fsync, free space, hung-disk detection
 //! ```
 //!
@@ -14,6 +15,7 @@ pub(crate) mod admission;
 pub mod blocking;
 pub mod breaker;
 pub mod clock;
+pub(crate) mod control;
 pub mod disk_monitor;
 pub mod faults;
 pub mod gossip;
@@ -69,11 +71,12 @@ use crate::net::link::CloseCode;
 use crate::net::options::NetOptions;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::clock_sync::Clocks;
+use crate::node::control::ControlState;
 use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Turn;
 use crate::node::shard::Shard;
-use crate::ring::view::View;
+use crate::ring::layout::Layout;
 use crate::storage::wipe::{self, Wiped};
 use crate::storage::{
     Batch, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage, StoreError,
@@ -81,14 +84,15 @@ use crate::storage::{
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
 use blocking::StoreCalls;
+use control::{ControlPort, ControlTasks};
 use disk_monitor::DiskMonitor;
 use faults::Faults;
 use gossip::{GossipInput, Timekeeper};
 use handle::Handle;
 use inbox::LaneInput;
 use lane::Lane;
-use options::{NodeConfig, TlsConfig};
-use peers::{PeerMember, Peers, PeersOptions};
+use options::{HostSettings, NodeConfig, TlsConfig};
+use peers::{Peers, PeersOptions};
 use quic_dispatch::QuicDispatcher;
 use shared::{DiskUsage, LaneShared, TrafficCounts};
 use stall_detector::StallDetector;
@@ -122,12 +126,13 @@ pub enum HostError {
 /// A running node without its RESP and HTTP frontends.
 pub struct Host {
     handle: Handle,
-    folder: DataFolder,
+    folder: Arc<DataFolder>,
     incarnation: Incarnation,
     shared: Arc<LaneShared>,
     endpoint: Endpoint,
     gossip: gossip::GossipSender,
     lanes: Vec<tokio::task::JoinHandle<()>>,
+    control: ControlTasks,
     disk_monitor: DiskMonitor,
 }
 
@@ -136,6 +141,15 @@ impl Host {
     /// membership, in that order. It then waits briefly for a majority of members to agree on the time before it starts
     /// the lanes. On error, no task is left running.
     pub async fn start(config: &NodeConfig) -> Result<Self, HostError> {
+        Self::start_with(config, &HostSettings::default(), std::future::pending()).await
+    }
+
+    /// Like [`Host::start`]. A node that joins a cluster waits for the cluster record, and fails if `stop` completes first.
+    pub(crate) async fn start_with(
+        config: &NodeConfig,
+        settings: &HostSettings,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Self, HostError> {
         if let Some(fault) = config.faults().first() {
             return Err(HostError::Config(format!("{}: {}", fault.field, fault.message)));
         }
@@ -165,8 +179,12 @@ impl Host {
         // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
         // rule out a restored snapshot. In both cases its latest writes may be missing.
         let tail_lost = resumed.is_none() && !start.first;
-        let identity = identity.with_layout(config.layout.hash());
-        let net = NetOptions::for_frames(config.quic.frame_bytes_max as usize);
+        let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
+        let identity = identity.with_layout(state.record.origin);
+        let net = NetOptions {
+            stream_window_bytes: settings.stream_window_bytes.try_into().unwrap_or(u32::MAX),
+            ..NetOptions::for_frames(config.quic.frame_bytes_max as usize)
+        };
         let control = config.allow_faults.then(|| FaultControl::new(clock::random_u64()));
         let endpoint = match &control {
             Some(control) => Endpoint::bind_with_faults(config.quic.listen, identity, net, control.clone())?,
@@ -197,9 +215,10 @@ impl Host {
             left: (0..lane_count).map(|_| AtomicBool::new(false)).collect(),
             attention: StallDetector::new(config.swim.probe_period_ms),
         });
-        let (timekeeper, mut settled) =
-            Timekeeper::start(Clocks::new(config.layout.members.len(), config.clock_ahead_max_ms));
-        let view = Arc::new(View::new(Arc::new(config.layout.clone())).with_up(me, true));
+        let peer_count = state.record.active().filter(|member| member.id != me).count();
+        let (timekeeper, mut settled) = Timekeeper::start(Clocks::new(peer_count + 1, config.clock_ahead_max_ms));
+        let (port, control_inputs) = ControlPort::new(config, &state, lane_count.into());
+        let view = Arc::new(port.snapshot().view.with_up(me, true));
         let mut senders = Vec::new();
         let mut lanes = Vec::new();
         for lane in 0..lane_count {
@@ -209,7 +228,7 @@ impl Host {
             drop(turn);
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
-            lanes.push(lane);
+            lanes.push(lane.reporting_to(port.clone()));
         }
         // This must follow the shards' startup reads. The node then runs without serving data, so it can report why.
         if let Some(cause) = store.stop_if_marked_damaged() {
@@ -217,27 +236,24 @@ impl Host {
         }
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
-        let handle = Handle::new(me, incarnation, senders, view, shared.clone(), requests_max, waiting_bytes_max);
+        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), requests_max, waiting_bytes_max);
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
         dispatcher.ready(&handle);
-        let members: Vec<_> = config.layout.members.iter().map(|member| member.id).collect();
+        let folder = Arc::new(folder);
+        let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), start.first);
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
-        let membership = Membership::new(me, generation, store_id, &members, config.swim.clone(), clock::random_u64());
+        // The gossip task takes the members from the record, and starts accepting connections.
+        let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
         tokio::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
-        peers.set_members(config.layout.members.iter().map(|member| PeerMember {
-            id: member.id,
-            name: member.name.clone(),
-            addr: member.quic.clone(),
-        }));
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
         tokio::spawn(watch_certificate(endpoint.identity().clone()));
-        Ok(Self { handle, folder, incarnation, shared, endpoint, gossip: gossip_sender, lanes, disk_monitor })
+        Ok(Self { handle, folder, incarnation, shared, endpoint, gossip: gossip_sender, lanes, control, disk_monitor })
     }
 
     pub fn handle(&self) -> &Handle {
@@ -252,7 +268,7 @@ impl Host {
     /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
     /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
-        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, disk_monitor } = self;
+        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, control, disk_monitor } = self;
         let (done, left) = oneshot::channel();
         if gossip.send(GossipInput::Leave(done)).await.is_ok() {
             drop(tokio::time::timeout(Duration::from_millis(500), left).await);
@@ -261,6 +277,7 @@ impl Host {
         // Give requests in flight a moment to finish.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let ended = async {
+            control.stop().await;
             for lane in handle.lanes() {
                 lane.tell(LaneInput::Stop);
             }
@@ -297,33 +314,27 @@ impl Host {
 }
 
 /// Opens the data directory. A directory created under a different layout is adopted if it holds no data yet, so that
-/// an operator can correct a mistake in the layout.
+/// an operator can correct a mistake in the layout. Once the cluster has changed its layout, the setting is not checked.
 fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
-    let open = || DataFolder::open(&config.data, &config.name, &config.cluster, &config.layout.placement());
-    match open() {
+    let open = |placement| DataFolder::open_with(&config.data, &config.name, &config.cluster, placement);
+    let placement = config.first_layout().map(Layout::placement);
+    match open(placement.as_deref()) {
         Err(FolderError::OtherLayout { path, differences }) => {
             let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
-            if !is_store_empty(&*store)? {
+            let (state, is_empty) = (ControlState::load(&*store)?, control::is_store_empty(&*store)?);
+            drop(store);
+            if state.as_ref().is_some_and(control::overrides_configured_layout) {
+                return Ok(open(None)?);
+            }
+            if !is_empty || state.is_some_and(|state| state.record.epoch > 0) {
                 return Err(FolderError::OtherLayout { path, differences }.into());
             }
-            drop(store);
             tracing::info!(%differences, "the layout has changed and the store is empty; adopting the new layout");
             DataFolder::forget_layout(&path, &config.name, &config.cluster)?;
-            Ok(open()?)
+            Ok(open(placement.as_deref())?)
         }
         opened => Ok(opened?),
     }
-}
-
-fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
-    let mut is_empty = true;
-    for space in [Space::Rows, Space::Log, Space::Hints] {
-        store.scan(space, &[], &[0xff; 16], &mut |_, _| {
-            is_empty = false;
-            false
-        })?;
-    }
-    Ok(is_empty)
 }
 
 /// Loads the node's TLS identity from the configured files.
@@ -464,7 +475,6 @@ fn open_store(_: &Path, _: u64) -> Result<SharedStorage, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::layout::Layout;
 
     #[test]
     fn only_a_recently_stopped_node_resumes_its_incarnation() {

@@ -4,7 +4,7 @@
 //! [`NodeConfig::new`] is the only source of defaults. [`NodeConfig::faults`] checks that the settings are consistent
 //! with each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -12,8 +12,9 @@ use std::path::PathBuf;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::net::fingerprint::Fingerprint;
+use crate::net::options::NetOptions;
 use crate::node::membership::{SwimOptions, SwimOptionsError};
-use crate::ring::layout::{Layout, Member};
+use crate::ring::layout::{Layout, Member, REPLICAS_MAX};
 
 /// Space reserved in a frame beyond the largest key and value, for receipts, causal contexts and other message fields.
 pub const FRAME_OVERHEAD_BYTES: u64 = 256 << 10;
@@ -63,7 +64,8 @@ pub struct NodeConfig {
     pub resp: RespConfig,
     pub http: HttpConfig,
     pub tls: TlsConfig,
-    /// The cluster's members and partitioning. It must be identical on every node.
+    /// The cluster's first layout. It must be identical on every node that has one. A node that joins through the `join`
+    /// setting has a layout with no partitions and with itself as the only member.
     pub layout: Layout,
     pub limits: Limits,
     /// The consistency levels of requests that do not specify their own.
@@ -72,6 +74,22 @@ pub struct NodeConfig {
     pub timeout_ms: u64,
     pub swim: SwimOptions,
     pub log: LogConfig,
+}
+
+/// Settings of the host that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot gain
+/// fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HostSettings {
+    /// `join`: the QUIC addresses from which a node without a stored record fetches one.
+    pub join: Vec<String>,
+    /// `quic.stream_window`: the flow-control window of each stream.
+    pub stream_window_bytes: u64,
+}
+
+impl Default for HostSettings {
+    fn default() -> Self {
+        Self { join: Vec::new(), stream_window_bytes: NetOptions::default().stream_window_bytes.into() }
+    }
 }
 
 /// The QUIC listener for peers and native clients. The advertised address is in this node's layout entry.
@@ -232,18 +250,25 @@ impl NodeConfig {
         self.layout.members.iter().find(|member| member.name == self.name)
     }
 
+    /// Returns the cluster's first layout, or `None` if the node joins through the `join` setting.
+    pub(crate) fn first_layout(&self) -> Option<&Layout> {
+        Some(&self.layout).filter(|layout| layout.partitions > 0)
+    }
+
     /// Validates the settings against each other. The node may start if the result is empty.
     pub fn faults(&self) -> Vec<ConfigError> {
         let mut faults = ConfigErrors::default();
-        self.check_layout(&mut faults);
+        let first_layout = self.first_layout();
+        if first_layout.is_some() || self.member().is_none() {
+            self.check_layout(&mut faults);
+        }
         self.check_listeners(&mut faults);
         self.check_limits(&mut faults);
         self.check_times(&mut faults);
-        if let Err(message) = self.consistency.check(self.layout.replicas) {
+        if let Err(message) = self.consistency.check(first_layout.map_or(REPLICAS_MAX, |layout| layout.replicas)) {
             faults.add("consistency", message);
         }
-        let zones: BTreeSet<&str> = self.layout.members.iter().map(|member| member.zone.as_str()).collect();
-        let zones = zones.len();
+        let zones = first_layout.map_or(0, |layout| layout.zones().len());
         if zones > 0 && usize::from(self.consistency.zones) > zones {
             let asked = self.consistency.zones;
             faults.add("consistency.zones", format!("{asked} zones cannot be met: the members are in {zones}"));
@@ -254,7 +279,9 @@ impl NodeConfig {
     fn check_layout(&self, faults: &mut ConfigErrors) {
         let members = &self.layout.members;
         if members.is_empty() {
-            faults.add("layout.members", "no members are listed: add one [[layout.members]] entry for each node");
+            let message = "no members are listed: add one [[layout.members]] entry for each node of a new cluster, or \
+                           set `join` to the address of a running node";
+            faults.add("layout.members", message);
             return;
         }
         if usize::from(self.layout.replicas) > members.len() {

@@ -3,7 +3,7 @@
 //! ```text
 //!   send(node, class, frame) --> [peer: breaker, current link] --> net
 //!   set_members, kick ---------> [task per peer: dial, back off, dial again]
-//!   incoming connection -------> member: added to its links | client: passed to `Inbound` | other node: refused
+//!   incoming connection -------> member: added to its links | client: passed to `Inbound` | other node: a guest
 //! ```
 //!
 //! Either of two nodes may dial. Both prefer the link dialled by the node with the smaller ID and otherwise use the
@@ -14,6 +14,7 @@
 //! Frames in flight on a broken link are lost without notice, so senders must use timeouts. Sending to a peer without a
 //! link fails at once; the frame is not queued, because it would be stale by the time a link exists.
 
+mod guests;
 pub mod layouts;
 
 use std::collections::BTreeMap;
@@ -31,12 +32,16 @@ use super::breaker::{Backoff, Breaker, Circuit};
 use super::clock;
 use crate::data::id::NodeId;
 use crate::net::endpoint::{Arrival, Endpoint, NetError};
-use crate::net::link::{self, CloseCode, Link, LinkEnd, Sink};
+use crate::net::link::{self, CloseCode, Link, LinkEnd, Route, Sink};
 use crate::net::stats::NetCounts;
-use crate::net::tls::{PeerIdentity, TlsError};
+use crate::net::tls::{PeerIdentity, Protocol, TlsError};
 use crate::wire::frame::{Class, FrameError};
 
+use guests::Guests;
 use layouts::Layouts;
+
+/// The reason given for closing a link to a node of the first release once the upgrade is finalized.
+const V5_REFUSED: &str = "the cluster has finalized version 6, which this link does not speak";
 
 /// A link that lasted this long resets the redial backoff.
 const STABLE_LINK_US: u64 = 1_000_000;
@@ -44,7 +49,7 @@ const STABLE_LINK_US: u64 = 1_000_000;
 /// Receives incoming traffic and link events. Methods run on network tasks: they must not block or call
 /// [`Peers::set_members`].
 pub trait Inbound: Send + Sync + 'static {
-    /// Delivers one or more frames from a member, ordered per link and class. Frames may arrive shortly before `on_up`
+    /// Delivers one or more frames from a node, ordered per link and class. Frames may arrive shortly before `on_up`
     /// or after `on_down`.
     fn on_frames(&self, from: NodeId, class: Class, frames: Vec<Bytes>);
     fn on_datagram(&self, from: NodeId, datagram: Bytes);
@@ -156,6 +161,8 @@ struct Inner {
     inbound: Arc<dyn Inbound>,
     options: PeersOptions,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Locked before `peers` and a peer's `links`, if they are held together.
+    guests: Mutex<Guests>,
     layouts: Layouts,
     clients: AtomicUsize,
     clients_refused: AtomicU64,
@@ -212,6 +219,7 @@ impl Peers {
             inbound,
             options,
             peers: RwLock::default(),
+            guests: Mutex::default(),
             layouts: Layouts::default(),
             clients: AtomicUsize::new(0),
             clients_refused: AtomicU64::new(0),
@@ -245,6 +253,10 @@ impl Peers {
         for peer in gone {
             self.0.remove_member(&peer);
         }
+        let promoted = lock(&self.0.guests).take_members(|link| self.0.peer_of(link));
+        for (peer, link) in promoted {
+            self.0.join(&peer, link);
+        }
         let accept = || tokio::spawn(accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
         lock(&self.0.acceptor).get_or_insert_with(accept);
     }
@@ -257,9 +269,35 @@ impl Peers {
     /// Queues frames for a member in order until one is refused. Returns the number queued and the error, if any. This
     /// takes one lock and one wake-up, so it is cheaper than repeated calls to [`Peers::send`].
     pub fn send_all(&self, to: NodeId, class: Class, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
+        self.send_all_on(to, Route::Class(class), frames)
+    }
+
+    /// Like [`Peers::send_all`], for any stream.
+    pub(super) fn send_all_on(&self, to: NodeId, route: Route, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
         match self.0.peer(to) {
-            Some(peer) => peer.send_all(class, frames, self.0.options.stalled_ms),
+            Some(peer) => peer.send_all(route, frames, self.0.options.stalled_ms),
             None => (0, Err(SendError::NotMember)),
+        }
+    }
+
+    /// Returns a link of version 6 to a member or guest, if there is one. Control messages need such a link.
+    pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
+        let link = match self.0.peer(to) {
+            Some(peer) => peer.current(),
+            None => lock(&self.0.guests).link(to),
+        };
+        link.filter(|link| link.protocol() == Protocol::PeerV6)
+    }
+
+    /// Closes all peer links of version 5 and refuses new ones.
+    pub(super) fn refuse_v5_peers(&self) {
+        self.0.endpoint.identity().refuse_v5_peers();
+        let peers: Vec<_> = self.0.peers.read().expect("no code panics under the lock").values().cloned().collect();
+        for peer in peers {
+            let links = lock(&peer.links);
+            for link in links.dialled.iter().chain(&links.accepted).filter(|link| !link.protocol().is_v6()) {
+                link.close(CloseCode::NotMember, V5_REFUSED);
+            }
         }
     }
 
@@ -289,9 +327,10 @@ impl Peers {
         peers.values().filter_map(|peer| peer.current()).map(|link| link.path().round_trip_us).max().unwrap_or(0)
     }
 
-    /// Returns true if so many members have a different layout that this node must refuse requests.
+    /// Returns true if so many members have a different layout that this node must refuse requests. After
+    /// finalization this is never the case, because the members have agreed on this node's layout.
     pub fn is_outvoted(&self) -> bool {
-        self.0.layouts.is_outvoted()
+        self.0.layouts.is_outvoted() && !self.0.endpoint.identity().refuses_v5_peers()
     }
 
     /// The remote addresses of the links to `node`. They usually equal its listening address, because a node dials from
@@ -372,6 +411,10 @@ impl Inner {
         if peer.removed.load(Ordering::Relaxed) {
             return link.close(CloseCode::NotMember, "no longer a member");
         }
+        // The handshake may have begun before the upgrade was finalized.
+        if !link.protocol().is_v6() && self.endpoint.identity().refuses_v5_peers() {
+            return link.close(CloseCode::NotMember, V5_REFUSED);
+        }
         let now_us = clock::mono_us();
         let mut lost = None;
         let replaced = if link.dialled() {
@@ -433,7 +476,7 @@ impl Inner {
     /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
     /// stale, or the link closes soon and the next dial repeats it.
     fn note_other_layout(&self, peer: &Peer) {
-        if peer.current().is_none() {
+        if peer.current().is_none() && !self.endpoint.identity().refuses_v5_peers() {
             self.layouts.meet(peer.member.id, false);
         }
     }
@@ -453,60 +496,64 @@ impl Inner {
     }
 
     fn arrive(self: &Arc<Self>, arrival: Arrival) {
-        match arrival.peer() {
-            PeerIdentity::Node(name) => match self.member(arrival.peer()) {
-                Some(peer) => {
-                    let link = arrival.welcome(self.clone());
-                    self.join(&peer, link);
-                }
-                None => {
-                    let text = format!("{name} is not a member of the layout");
-                    let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
-                    // The node keeps redialling, so log only at powers of two.
-                    if refused.is_power_of_two() {
-                        tracing::warn!(remote = %arrival.remote(), refused, "refused: {text}");
-                    }
-                    arrival.refuse(CloseCode::NotMember, &text);
-                }
-            },
-            PeerIdentity::Client(_) => {
-                if self.clients.fetch_add(1, Ordering::Relaxed) >= self.options.clients_max {
-                    self.clients.fetch_sub(1, Ordering::Relaxed);
-                    count(&self.clients_refused, 1);
-                    return arrival.refuse(CloseCode::Overloaded, "too many clients on this node; try another");
-                }
-                arrival.welcome(self.clone());
-            }
+        if !arrival.protocol().is_peer() {
+            return self.arrive_client(arrival);
         }
+        // The lock keeps `set_members` from missing a guest that it has just made a member.
+        let mut guests = lock(&self.guests);
+        if let Some(peer) = self.member(arrival.peer()) {
+            drop(guests);
+            return self.join(&peer, arrival.welcome(self.clone()));
+        }
+        let name = arrival.peer().name();
+        let id = NodeId::from_name(name);
+        let has_free_id = id != self.me && self.peer(id).is_none();
+        if arrival.protocol().is_v6() && has_free_id && guests.has_room_for(id) {
+            return guests.insert(id, arrival.welcome(self.clone()));
+        }
+        let text = format!("{name} is not a member of the layout");
+        let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
+        // The node keeps redialling, so log only at powers of two.
+        if refused.is_power_of_two() {
+            tracing::warn!(remote = %arrival.remote(), refused, "refused: {text}");
+        }
+        arrival.refuse(CloseCode::NotMember, &text);
+    }
+
+    fn arrive_client(self: &Arc<Self>, arrival: Arrival) {
+        if self.clients.fetch_add(1, Ordering::Relaxed) >= self.options.clients_max {
+            self.clients.fetch_sub(1, Ordering::Relaxed);
+            count(&self.clients_refused, 1);
+            return arrival.refuse(CloseCode::Overloaded, "too many clients on this node; try another");
+        }
+        arrival.welcome(self.clone());
     }
 }
 
 impl Sink for Inner {
     fn on_frames(&self, link: &Link, class: Class, frames: Vec<Bytes>) {
-        match link.peer() {
-            PeerIdentity::Node(name) => self.inbound.on_frames(NodeId::from_name(name), class, frames),
-            PeerIdentity::Client(_) => self.inbound.on_client_frames(link, frames),
+        if link.protocol().is_peer() {
+            self.inbound.on_frames(NodeId::from_name(link.peer().name()), class, frames);
+        } else {
+            self.inbound.on_client_frames(link, frames);
         }
     }
 
     fn on_datagram(&self, link: &Link, datagram: Bytes) {
         // Only members gossip.
-        if let PeerIdentity::Node(name) = link.peer() {
-            self.inbound.on_datagram(NodeId::from_name(name), datagram);
+        if let Some(peer) = self.peer_of(link).filter(|_| link.protocol().is_peer()) {
+            self.inbound.on_datagram(peer.member.id, datagram);
         }
     }
 
     fn on_closed(&self, link: &Link, end: &LinkEnd) {
-        match link.peer() {
-            PeerIdentity::Node(_) => {
-                if let Some(peer) = self.peer_of(link) {
-                    self.leave(&peer, link, &end.text);
-                }
-            }
-            PeerIdentity::Client(_) => {
-                self.clients.fetch_sub(1, Ordering::Relaxed);
-                self.inbound.on_client_gone(link);
-            }
+        if !link.protocol().is_peer() {
+            self.clients.fetch_sub(1, Ordering::Relaxed);
+            return self.inbound.on_client_gone(link);
+        }
+        lock(&self.guests).remove(link);
+        if let Some(peer) = self.peer_of(link) {
+            self.leave(&peer, link, &end.text);
         }
     }
 }
@@ -537,7 +584,7 @@ impl Peer {
         }
     }
 
-    fn send_all(&self, class: Class, frames: &[Bytes], stalled_ms: u64) -> (usize, Result<(), SendError>) {
+    fn send_all(&self, route: Route, frames: &[Bytes], stalled_ms: u64) -> (usize, Result<(), SendError>) {
         let current = self.current.read().expect("no code panics under the lock");
         let Some(link) = current.as_ref() else {
             count(&self.not_connected, frames.len() as u64);
@@ -548,7 +595,7 @@ impl Peer {
             count(&self.circuit_open, frames.len() as u64);
             return (0, Err(SendError::CircuitOpen));
         }
-        let (taken, outcome) = link.send_all(class, frames);
+        let (taken, outcome) = link.send_all_on(route, frames);
         drop(current);
         if taken > 0 {
             count(&self.sent_frames, taken as u64);

@@ -1,4 +1,5 @@
-//! Dispatches incoming QUIC traffic: peer frames to lanes, client frames to the handle and datagrams to gossip.
+//! Dispatches incoming QUIC traffic: peer frames to lanes and the control task, client frames to the handle and
+//! datagrams to gossip.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -9,16 +10,19 @@ use crate::data::id::NodeId;
 use crate::host::faults;
 use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
-use crate::host::inbox::LaneInput;
+use crate::host::inbox::{Attachment, LaneInput, LaneSender};
 use crate::host::peers::Inbound;
 use crate::host::reply::{ScanReplyTo, send_to_client};
 #[doc(hidden)]
 pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
+use crate::net::tls::Role;
+use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
 use crate::wire::message::PeerMessage;
+use crate::wire::peer_frame::PeerFrame;
 
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
@@ -58,6 +62,42 @@ impl QuicDispatcher {
     fn send_to_gossip(&self, input: GossipInput) {
         // Gossip tolerates loss, so drop the input if the queue is full.
         drop(self.gossip.try_send(input));
+    }
+
+    /// Queues a peer's messages for a lane, or drops them if its inbox is full.
+    fn deliver(&self, handle: &Handle, lane: &LaneSender, from: NodeId, parcel: Parcel, attachment: Attachment) {
+        let Parcel { messages, bytes } = parcel;
+        let count = messages.len() as u64 + u64::from(attachment.handover.is_some());
+        if count > 0
+            && !(handle.has_room(lane, bytes)
+                && lane.try_send_with(LaneInput::Messages { from, messages, bytes }, attachment).is_ok())
+        {
+            // Anti-entropy repairs dropped writes, and the senders' requests time out.
+            self.traffic.dropped.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
+    /// Delivers and empties the parcels, whose messages were all sent in `epoch`.
+    fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel]) {
+        for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
+            self.deliver(handle, lane, from, std::mem::take(parcel), Attachment { epoch, handover: None });
+        }
+    }
+
+    /// Decodes and handles one frame from a client link. Returns the reason if the frame is not acceptable.
+    fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8]) -> Result<(), String> {
+        if codec::is_v6(frame) && link.protocol().is_v6() {
+            match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
+                AdminFrame::Request { ticket, request } => handle.control().ask(link, ticket, request),
+                AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
+            }
+        } else if link.peer().role() == Role::Client {
+            let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
+            self.handle_client_message(handle, link, message);
+        } else {
+            return Err("a node certificate allows only admin requests on a client link".to_owned());
+        }
+        Ok(())
     }
 
     fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage) {
@@ -114,13 +154,27 @@ impl Inbound for QuicDispatcher {
         let Some(handle) = self.handle() else { return };
         let lanes = handle.lanes();
         let mut by_lane: Vec<Parcel> = (0..lanes.len()).map(|_| Parcel::default()).collect();
+        let mut parcels_epoch = 0;
         for frame in frames {
-            match codec::decode::<Vec<PeerMessage>>(&frame, self.frame_bytes_max) {
-                Ok(messages) => {
+            let decoded = PeerFrame::decode(&frame, self.frame_bytes_max);
+            if decoded.as_ref().is_ok_and(PeerFrame::is_bulk) {
+                handle.control().count_page(frame.len());
+            }
+            match decoded {
+                Ok(PeerFrame::Data { epoch, messages }) => {
+                    if epoch != parcels_epoch {
+                        self.deliver_all(&handle, from, std::mem::replace(&mut parcels_epoch, epoch), &mut by_lane);
+                    }
                     let messages =
                         if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
                     Parcel::sort(messages, frame.len(), &mut by_lane);
                 }
+                Ok(PeerFrame::Handover { epoch, message }) => {
+                    let lane = &lanes[message.partition.0 as usize % lanes.len()];
+                    let parcel = Parcel { messages: Vec::new(), bytes: frame.len() + MESSAGE_BYTES };
+                    self.deliver(&handle, lane, from, parcel, Attachment { epoch, handover: Some(message) });
+                }
+                Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");
@@ -128,16 +182,7 @@ impl Inbound for QuicDispatcher {
                 }
             }
         }
-        for (lane, Parcel { messages, bytes }) in lanes.iter().zip(by_lane) {
-            let count = messages.len() as u64;
-            if count > 0
-                && !(handle.has_room(lane, bytes)
-                    && lane.try_send(LaneInput::Messages { from, messages, bytes }).is_ok())
-            {
-                // Anti-entropy repairs dropped writes, and the senders' requests time out.
-                self.traffic.dropped.fetch_add(count, Ordering::Relaxed);
-            }
-        }
+        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane);
     }
 
     fn on_datagram(&self, from: NodeId, datagram: Bytes) {
@@ -146,6 +191,9 @@ impl Inbound for QuicDispatcher {
 
     fn on_up(&self, node: NodeId) {
         self.send_to_gossip(GossipInput::LinkUp(node));
+        if let Some(handle) = self.handle() {
+            handle.control().greet(node);
+        }
     }
 
     fn on_down(&self, node: NodeId, why: &str) {
@@ -156,16 +204,12 @@ impl Inbound for QuicDispatcher {
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
         for frame in frames {
-            match codec::decode::<ClientMessage>(&frame, self.frame_bytes_max) {
-                Ok(message) => self.handle_client_message(&handle, link, message),
-                Err(error) => {
-                    if let Some(refused) = self.refuse() {
-                        let client = link.peer().name();
-                        tracing::warn!(client, remote = %link.remote(), refused, %error, "cannot decode a client's frame");
-                    }
-                    link.close(CloseCode::BadFrame, &error.to_string());
-                    return;
+            if let Err(error) = self.handle_client_frame(&handle, link, &frame) {
+                if let Some(refused) = self.refuse() {
+                    let client = link.peer().name();
+                    tracing::warn!(client, remote = %link.remote(), refused, %error, "cannot decode a client's frame");
                 }
+                return link.close(CloseCode::BadFrame, &error);
             }
         }
     }

@@ -76,6 +76,15 @@ impl LaneShared {
         Ok(())
     }
 
+    /// Runs a store call on a blocking thread, and abandons it with an error if the store hangs.
+    pub(super) async fn run_blocking<T: Send + 'static>(
+        &self,
+        doing: &'static str,
+        work: impl FnOnce(&dyn Storage) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        run_blocking_watched(&self.store, &self.came_back, CHECK_INTERVAL, doing, |store| store.progress(), work).await
+    }
+
     /// Tries to commit on the current thread; returns false if the store would stall the write.
     ///
     /// A commit is usually just a copy into the page cache, and a thread handoff would add latency to every request. If

@@ -37,6 +37,18 @@ use crate::wire::transit::TransitDelay;
 /// dialler's handshake completes before the acceptor has checked the dialler's certificate.
 pub(super) const WELCOME: &[u8; 8] = b"welcome\n";
 
+/// The number of streams per direction on a peer link of version 6. Other links lack the last one.
+pub(super) const STREAMS_MAX: usize = Class::COUNT + 1;
+
+/// The stream on which a frame is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Route {
+    Class(Class),
+    /// Pages of bulk transfers. A peer link of version 6 has a stream for them, with the lowest priority. On other links
+    /// they share the background stream. The receiver sees them as [`Class::Background`].
+    Bulk,
+}
+
 /// Write rounds before the writer yields to other tasks.
 const ROUNDS_MAX: usize = 16;
 
@@ -164,7 +176,7 @@ struct Inner {
 }
 
 struct Queue {
-    classes: [Backlog; Class::COUNT],
+    classes: [Backlog; STREAMS_MAX],
     /// The writer task's waker, set while the writer has no work it can do.
     writer: Option<Waker>,
     closed: bool,
@@ -247,11 +259,21 @@ impl Link {
     /// Queues frames in order until one is refused, with a single lock and wake-up. Returns the number queued and the
     /// error that stopped it, if any.
     pub fn send_all(&self, class: Class, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
+        self.send_all_on(Route::Class(class), frames)
+    }
+
+    /// Like [`Link::send_all`], for any stream.
+    pub(crate) fn send_all_on(&self, route: Route, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
+        let stream = match route {
+            Route::Class(class) => class.index(),
+            Route::Bulk if self.stream_count() > Class::COUNT => Class::COUNT,
+            Route::Bulk => Class::Background.index(),
+        };
         let mut queue = self.0.lock();
         if queue.closed {
             return (0, Err(SendError::Closed));
         }
-        let waiting = &mut queue.classes[class.index()];
+        let waiting = &mut queue.classes[stream];
         let mut taken = 0;
         let mut outcome = Ok(());
         for frame in frames {
@@ -276,6 +298,10 @@ impl Link {
             add(&self.0.stats.queue_full, (frames.len() - taken) as u64);
         }
         (taken, outcome)
+    }
+
+    fn stream_count(&self) -> usize {
+        if self.protocol() == Protocol::PeerV6 { STREAMS_MAX } else { Class::COUNT }
     }
 
     /// Returns the bytes and frames queued in `class`, including the batch being written.
@@ -386,10 +412,10 @@ async fn supervise(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>
     if let Some(stream) = welcomed {
         readers.spawn(read(link.clone(), Class::Foreground, stream, sink.clone()));
     }
-    // quinn yields streams in index order, and the transport settings allow no fourth stream.
+    // quinn yields streams in index order, and the transport settings allow no more than `STREAMS_MAX`.
     while let Ok(stream) = link.0.connection.accept_uni().await {
-        let Some(class) = Class::ALL.get(stream.id().index() as usize) else { break };
-        readers.spawn(read(link.clone(), *class, stream, sink.clone()));
+        let class = Class::ALL.get(stream.id().index() as usize).copied().unwrap_or(Class::Background);
+        readers.spawn(read(link.clone(), class, stream, sink.clone()));
     }
     let end = link.closed().await;
     let writer = {
@@ -474,8 +500,8 @@ async fn write(link: Link) {
     poll_fn(|context| outgoing.poll(&link, context)).await;
 }
 
-/// The writer's side of the three streams.
-struct Outgoing([Stream; Class::COUNT]);
+/// The writer's side of the streams.
+struct Outgoing(Vec<Stream>);
 
 struct Stream {
     stream: SendStream,
@@ -487,19 +513,19 @@ struct Stream {
 }
 
 impl Outgoing {
-    /// Opens all three streams, which is free until data is written. Returns `None` if the link has ended.
+    /// Opens all streams, which is free until data is written. Returns `None` if the link has ended.
     async fn open(link: &Link) -> Option<Self> {
-        let mut streams = Vec::with_capacity(Class::COUNT);
-        for class in Class::ALL {
+        let mut streams = Vec::with_capacity(STREAMS_MAX);
+        for index in 0..link.stream_count() {
             let stream = link.0.connection.open_uni().await.ok()?;
             // Priorities also order the data that quinn has already buffered.
-            stream.set_priority(-(class.index() as i32)).ok()?;
+            stream.set_priority(-(index as i32)).ok()?;
             streams.push(Stream { stream, batch: Gathered::default(), at: 0, blocked: false });
         }
         if !link.0.dialled {
             streams[Class::Foreground.index()].batch.pieces.push(Bytes::from_static(WELCOME));
         }
-        streams.try_into().ok().map(Self)
+        Some(Self(streams))
     }
 
     /// Writes until the queues are empty or all streams are blocked. Returns `Ready` when the link has ended.

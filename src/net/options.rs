@@ -6,7 +6,8 @@ use std::time::Duration;
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
-use crate::wire::frame::{Class, FRAME_BYTES_MAX_DEFAULT};
+use super::link::STREAMS_MAX;
+use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
 
 /// Transport settings for an endpoint's links. Sizes are in bytes and times in milliseconds. [`NetOptions::clamped`]
 /// enforces the stated ranges.
@@ -93,17 +94,17 @@ impl NetOptions {
         let idle = IdleTimeout::from(VarInt::from_u32(self.idle_timeout_ms as u32));
         transport.max_idle_timeout(Some(idle)).keep_alive_interval(Some(Duration::from_millis(self.keep_alive_ms)));
 
-        // Exactly one stream per direction and class. Tidewater peers never open more.
-        transport.max_concurrent_uni_streams(VarInt::from_u32(Class::COUNT as u32));
+        // One stream per direction and class, and one for bulk transfers. Tidewater peers never open more.
+        transport.max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX as u32));
         transport.max_concurrent_bidi_streams(VarInt::from_u32(0));
 
         // This isolates the classes. Each stream is limited to its own window, and the connection windows hold all
         // stream windows twice (quinn keeps a chunk until all of it is acknowledged). So a stuck class cannot use up
         // another's capacity.
         let stream = u64::from(self.stream_window_bytes);
-        let link = stream * Class::COUNT as u64 * 2;
+        let link = stream * STREAMS_MAX as u64 * 2;
         transport.stream_receive_window(VarInt::from_u32(self.stream_window_bytes));
-        transport.receive_window(VarInt::from_u64(link).expect("three clamped windows fit in 62 bits"));
+        transport.receive_window(VarInt::from_u64(link).expect("four clamped windows fit in 62 bits"));
         transport.send_window(link);
         // Each stream has its own priority, so fairness between equal priorities never applies.
         transport.send_fairness(false);

@@ -77,6 +77,12 @@ impl Clocks {
         Self { members, near_us, readings: BTreeMap::new() }
     }
 
+    /// Replaces the peers whose clocks count, and discards the readings of all others.
+    pub(crate) fn set_peers(&mut self, peers: &[NodeId]) {
+        self.members = peers.len() + 1;
+        self.readings.retain(|node, _| peers.contains(node));
+    }
+
     /// Records a peer's wall-clock reading, received at `now_us` on this machine's steady clock.
     pub fn heard(&mut self, from: NodeId, wall_ms: u64, now_us: u64) {
         let ahead_us = (wall_ms.min(WALL_MS_MAX) * 1_000).cast_signed().saturating_sub_unsigned(now_us);

@@ -243,6 +243,20 @@ pub trait Storage {
     /// request.
     fn size_bytes(&self) -> u64;
 
+    /// Estimates the bytes that each range of keys (`from <= key < to`) occupies, including entries that are still in
+    /// write buffers. It may read from the disk, so do not call it per request.
+    fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
+        let measure = |(from, to): &(Vec<u8>, Vec<u8>)| {
+            let mut bytes = 0;
+            self.scan(space, from, to, &mut |key, value| {
+                bytes += (key.len() + value.len()) as u64;
+                true
+            })?;
+            Ok(bytes)
+        };
+        ranges.iter().map(measure).collect()
+    }
+
     /// Returns the free space of the underlying file system, if there is one. The node uses it to refuse writes
     /// *before* the disk is full, because a full disk stops the store. It makes a system call; call it about once a
     /// second.
@@ -292,6 +306,9 @@ macro_rules! forward_storage {
             }
             fn size_bytes(&self) -> u64 {
                 (**self).size_bytes()
+            }
+            fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
+                (**self).range_bytes(space, ranges)
             }
             fn free_bytes(&self) -> Option<u64> {
                 (**self).free_bytes()

@@ -127,6 +127,10 @@ impl<S: Storage> Storage for FailStop<S> {
         self.storage.size_bytes()
     }
 
+    fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
+        self.guard(|storage| storage.range_bytes(space, ranges))
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.storage.free_bytes()
     }

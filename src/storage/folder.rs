@@ -37,8 +37,11 @@ use thiserror::Error;
 use super::wipe::WIPE;
 use crate::data::id::{Incarnation, hash64};
 
-/// The version of the on-disk format. This program reads and writes only this version.
+/// The on-disk format of a new data directory, which the first release reads too.
 pub const FORMAT: u64 = 6;
+/// The format of a directory whose cluster has finalized version 6. Its cluster record, not the configured layout,
+/// determines which keys it holds, so the first release must refuse it.
+pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
 
 pub(super) const MARKER: &str = "tidewater.toml";
 pub(super) const MARKER_NEW: &str = "tidewater.toml.new";
@@ -58,7 +61,10 @@ const HARMLESS: [&str; 8] = [LOCK, MARKER_NEW, WIPE, "node.pid", "node.pid.new",
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
-    starts: u64,
+    node_name: String,
+    cluster_name: String,
+    /// The marker as it was written when the directory was opened.
+    marker: Marker,
     /// Holds the lock for as long as it is open.
     _lock: File,
 }
@@ -113,8 +119,8 @@ pub enum FolderError {
     WrongCluster { path: PathBuf, found: String, expected: String },
 
     #[error(
-        "data directory {} has format {found}, but this program reads only format {FORMAT}; start it with the version \
-         that wrote it",
+        "data directory {} has format {found}, but this program reads only format {FORMAT} and format \
+         {FORMAT_WITH_RECORD}; start it with the version that wrote it",
         path.display()
     )]
     UnknownFormat { path: PathBuf, found: u64 },
@@ -123,8 +129,8 @@ pub enum FolderError {
         "data directory {} was filled under another layout, which places keys differently: {differences}; set [layout] \
          back to its previous values. If only this node's layout was wrong, empty its data directory and it resyncs \
          from the others, but writes that only this node acknowledged are lost (\"A wrong layout\" in \
-         docs/operations.md explains how to save them). To change the layout of the whole cluster, run `tidewater \
-         export`, start all nodes with empty data directories, then run `tidewater import`",
+         docs/operations.md explains how to save them). To change the layout of the whole cluster, leave [layout] as \
+         it was and use `tidewater layout`",
         path.display()
     )]
     OtherLayout { path: PathBuf, differences: String },
@@ -153,6 +159,16 @@ impl DataFolder {
         cluster_name: &str,
         placement: &str,
     ) -> Result<(DataFolder, Start), FolderError> {
+        Self::open_with(path, node_name, cluster_name, Some(placement))
+    }
+
+    /// Like [`DataFolder::open`]. If `placement` is `None`, the stored placement is neither checked nor replaced.
+    pub(crate) fn open_with(
+        path: &Path,
+        node_name: &str,
+        cluster_name: &str,
+        placement: Option<&str>,
+    ) -> Result<(DataFolder, Start), FolderError> {
         check_name("node", node_name)?;
         check_name("cluster", cluster_name)?;
         create(path)?;
@@ -160,15 +176,16 @@ impl DataFolder {
         refuse_foreign(path)?;
         let lock = take_lock(path)?;
         let former = read_marker(path, node_name, cluster_name)?;
-        let (first, starts_before) = (former.is_none(), former.as_ref().map_or(0, |marker| marker.starts));
-        if let Some(differences) = former.and_then(|marker| differences(&marker.placement, placement)) {
+        let first = former.is_none();
+        let former = former.unwrap_or(Marker { format: FORMAT, starts: 0, placement: String::new() });
+        if let Some(differences) = placement.and_then(|placement| differences(&former.placement, placement)) {
             return Err(FolderError::OtherLayout { path: path.to_owned(), differences });
         }
         if first {
             // Check again under the lock, because another process may have written in between.
             refuse_foreign(path)?;
         }
-        let clean = if first { None } else { read_clean_mark(path, starts_before) };
+        let clean = if first { None } else { read_clean_mark(path, former.starts) };
         let (clean, stopped_ms) = clean.map_or((None, 0), |(incarnation, at_ms)| (Some(incarnation), at_ms));
 
         remove_if_there(&path.join(CLEAN))?;
@@ -177,9 +194,27 @@ impl DataFolder {
         if !store.is_dir() {
             DirBuilder::new().mode(0o700).create(&store).map_err(|error| failed("creating", &store, &error))?;
         }
-        let starts = starts_before + 1;
-        write_marker(path, node_name, cluster_name, starts, placement)?;
-        Ok((DataFolder { path: path.to_owned(), starts, _lock: lock }, Start { clean, stopped_ms, first, starts }))
+        let starts = former.starts + 1;
+        let marker =
+            Marker { format: former.format, starts, placement: placement.map_or(former.placement, str::to_owned) };
+        write_marker(path, node_name, cluster_name, &marker)?;
+        let (node_name, cluster_name) = (node_name.to_owned(), cluster_name.to_owned());
+        let folder = DataFolder { path: path.to_owned(), node_name, cluster_name, marker, _lock: lock };
+        Ok((folder, Start { clean, stopped_ms, first, starts }))
+    }
+
+    /// Returns the placement that the marker records, or an empty text if it records none.
+    pub(crate) fn placement(&self) -> &str {
+        &self.marker.placement
+    }
+
+    /// Durably raises the directory to [`FORMAT_WITH_RECORD`]. Call it before a record of version 6 is stored.
+    pub(crate) fn raise_format(&self) -> Result<(), FolderError> {
+        if self.marker.format == FORMAT_WITH_RECORD {
+            return Ok(());
+        }
+        let marker = Marker { format: FORMAT_WITH_RECORD, ..self.marker.clone() };
+        write_marker(&self.path, &self.node_name, &self.cluster_name, &marker)
     }
 
     pub fn path(&self) -> &Path {
@@ -191,7 +226,7 @@ impl DataFolder {
     pub fn forget_layout(path: &Path, node_name: &str, cluster_name: &str) -> Result<(), FolderError> {
         let _lock = take_lock(path)?;
         match read_marker(path, node_name, cluster_name)? {
-            Some(marker) => write_marker(path, node_name, cluster_name, marker.starts, ""),
+            Some(marker) => write_marker(path, node_name, cluster_name, &Marker { placement: String::new(), ..marker }),
             None => Ok(()),
         }
     }
@@ -216,7 +251,7 @@ impl DataFolder {
         remove_if_there(&new)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new).map_err(failed)?;
         let fingerprint = Fingerprint::of(&self.path, &file).map_err(failed)?;
-        file.write_all(clean_text(incarnation, self.starts, &fingerprint).as_bytes()).map_err(failed)?;
+        file.write_all(clean_text(incarnation, self.marker.starts, &fingerprint).as_bytes()).map_err(failed)?;
         file.sync_all().map_err(failed)?;
         // Renaming preserves the inode and the birth time.
         fs::rename(&new, &path).map_err(failed)?;
@@ -359,7 +394,9 @@ pub(super) fn take_lock(folder: &Path) -> Result<File, FolderError> {
 }
 
 /// The contents of `tidewater.toml`, other than the node and cluster names.
+#[derive(Clone, Debug)]
 pub(super) struct Marker {
+    format: u64,
     starts: u64,
     /// The stored layout settings. Empty if none are recorded, in which case any layout is accepted.
     placement: String,
@@ -393,11 +430,10 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
     };
     // Check the format first, because an unknown format may have different fields.
     let format = number("format")?;
-    if format != FORMAT {
+    if ![FORMAT, FORMAT_WITH_RECORD].contains(&format) {
         return Err(FolderError::UnknownFormat { path: folder.to_owned(), found: format });
     }
-    let placement: Vec<&str> = found.lines().filter(|line| line.starts_with("layout.")).collect();
-    let placement = placement.join("\n");
+    let placement = found.lines().filter(|line| line.starts_with("layout.")).flat_map(|line| [line, "\n"]).collect();
     let (path, found) = (folder.to_owned(), field("cluster")?.to_owned());
     if found != cluster_name {
         return Err(FolderError::WrongCluster { path, found, expected: cluster_name.to_owned() });
@@ -413,7 +449,7 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
             what: format!("\"starts\" is {starts}, which is too large"),
         });
     }
-    Ok(Some(Marker { starts, placement }))
+    Ok(Some(Marker { format, starts, placement }))
 }
 
 /// Describes the settings that differ between two placements. Returns `None` if none differ or no earlier placement was
@@ -437,17 +473,12 @@ fn differences(was: &str, is: &str) -> Option<String> {
     (!differences.is_empty()).then(|| differences.join("; "))
 }
 
-fn write_marker(
-    folder: &Path,
-    node_name: &str,
-    cluster_name: &str,
-    starts: u64,
-    placement: &str,
-) -> Result<(), FolderError> {
+fn write_marker(folder: &Path, node_name: &str, cluster_name: &str, marker: &Marker) -> Result<(), FolderError> {
+    let Marker { format, starts, placement } = marker;
     let (new, path) = (folder.join(MARKER_NEW), folder.join(MARKER));
     let text = format!(
         "# This folder holds the data of one Tidewater node. Written by the node; not to be edited or copied to another.\n\
-         format = {FORMAT}\ncluster = \"{cluster_name}\"\nnode = \"{node_name}\"\nstarts = {starts}\n{placement}"
+         format = {format}\ncluster = \"{cluster_name}\"\nnode = \"{node_name}\"\nstarts = {starts}\n{placement}"
     );
     let failed = |error: io::Error| failed("writing", &new, &error);
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new).map_err(failed)?;

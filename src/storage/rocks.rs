@@ -29,7 +29,7 @@ use rocksdb::properties::{
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactionDecision, DB,
     DBCompressionType, DBRecoveryMode, ErrorKind, FlushOptions, LogLevel, LruCacheOptions, Options, PerfContext,
-    PerfMetric, ReadOptions, SliceTransform, WriteBatch, WriteBufferManager, WriteOptions,
+    PerfMetric, Range, ReadOptions, ReadTier, SliceTransform, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use super::contract::{Batch, Op, Space, Storage, StoreError, prefix_end};
@@ -392,6 +392,25 @@ impl Storage for RocksStore {
     /// Returns the total size of the store's files, including the write-ahead log.
     fn size_bytes(&self) -> u64 {
         self.files_bytes(|_| true)
+    }
+
+    fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
+        let bounds: Vec<Range> = ranges.iter().map(|(from, to)| Range::new(from, to)).collect();
+        let mut sizes = self.db.get_approximate_sizes_cf(self.family(space), &bounds);
+        // RocksDB's estimate covers only tables. The write buffers are small enough to be measured entry by entry.
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Memtable);
+        options.set_total_order_seek(true);
+        let mut buffered = self.db.raw_iterator_cf_opt(self.family(space), options);
+        for ((from, to), bytes) in ranges.iter().zip(&mut sizes) {
+            buffered.seek(from);
+            while let Some((key, value)) = buffered.item().filter(|(key, _)| *key < to.as_slice()) {
+                *bytes += (key.len() + value.len()) as u64;
+                buffered.next();
+            }
+            buffered.status().map_err(|error| failed("measuring the store", error))?;
+        }
+        Ok(sizes)
     }
 
     fn free_bytes(&self) -> Option<u64> {

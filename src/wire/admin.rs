@@ -59,6 +59,8 @@ pub(crate) struct ControlStatus {
     pub is_done: bool,
     /// True if the cluster has dropped this node while it held data. Its data directory must be emptied.
     pub is_retired: bool,
+    /// True if the node's configuration has a `[layout]` whose placement differs from the record's.
+    pub has_outdated_layout: bool,
     /// The number of partitions on which the node must catch up in this phase, and the number that remain.
     pub partitions: u32,
     pub partitions_left: u32,
@@ -66,11 +68,11 @@ pub(crate) struct ControlStatus {
     pub permille: u32,
     /// The number of old copies that the node has not deleted yet.
     pub copies_left: u32,
-    /// The bytes of rows and log entries that the node has received by anti-entropy since it started.
+    /// The bytes of rows, log entries and operation IDs that the node has received in pages since it started.
     pub bytes_received: u64,
     /// The bytes per second that the node has received in this phase, and the estimated time until it finishes the phase.
     pub bytes_per_second: u64,
     pub time_left_ms: Option<u64>,
-    /// The free space on the node's disk, if it is known.
+    /// The free space on the node's disk beyond the reserve that the node keeps, if it is known.
     pub disk_free_bytes: Option<u64>,
 }

@@ -1,8 +1,8 @@
 //! The names and descriptions of a node's metrics, used by `/metrics` and by simulator reports.
 
 use super::status::{
-    CERTIFICATE_DAYS, DISK_FREE, DISK_LOW, DISK_NEEDED, HINT_BYTES_MAX, HINTS_FULLEST, LANES_SILENT, LAYOUT_HASH,
-    OUTVOTED, TIME, WALL_CLOCK,
+    CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH, HINT_BYTES_MAX,
+    HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME, WALL_CLOCK,
 };
 
 /// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
@@ -12,6 +12,9 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
+    (EPOCH, "epoch of the cluster record, which rises with every layout command and every phase of a change"),
+    (CLUSTER_VERSION, "cluster version: 5 until an upgrade is finalized"),
+    (CLUSTER_VERSION_MAX, "newest cluster version that this node's program supports"),
     ("commit_steps_total", "records written to or deleted from the store"),
     ("commits_total", "batches committed to the store"),
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
@@ -47,7 +50,9 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("incarnations_minted_total", "new incarnations started because the store had lost some of this node's writes"),
     ("increments_doubted_total", "reads that asked the owners whether a retried increment was counted twice"),
     (LANES_SILENT, "unresponsive lanes, whose last known figures are included in the other metrics"),
-    (LAYOUT_HASH, "hash of the layout, excluding addresses"),
+    (LAYOUT_HASH, "hash of the cluster's first layout, excluding addresses"),
+    (PARTITIONS_LEFT, "partitions on which this node must still catch up in the current phase of a layout change"),
+    (PHASE, "phase of the layout change: 0 none, 1 copy, 2 dual, 3 catch-up, 4 switch, 5 drain, 6 release"),
     (OUTVOTED, "1 while the node rejects requests because most members have a different layout"),
     ("links_accepted_total", "incoming QUIC connections accepted"),
     ("lives_reopened_total", "keys whose expired initial TTL generation was cleared for reuse"),
@@ -56,6 +61,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
         "logs_too_long_total",
         "anti-entropy rounds in which the replication log was too long to keep for unreachable owners",
     ),
+    (IS_MEMBER, "1 if this node is a member, and 0 if it waits to be added or has been removed"),
     ("members_fenced_total", "members fenced for exceeding the maximum downtime (horizon)"),
     ("messages_dropped_total", "peer messages dropped because a lane's queue was full"),
     ("messages_refused_total", "peer messages rejected because their partition does not exist"),
@@ -63,6 +69,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("objects_read_total", "keys read from the store"),
     ("objects_remembered_total", "keys found in the object cache"),
     ("op_ids_forgotten_total", "operation IDs dropped after their deduplication window"),
+    ("page_bytes_received_total", "bytes received in pages of full syncs, replication logs and operation IDs"),
+    ("partitions_released_total", "copies of partitions deleted after their new owners had stored them"),
     ("pulls_total", "anti-entropy pulls requested"),
     ("read_repairs_left_total", "read repairs left to anti-entropy because the repair queue was full"),
     ("read_repairs_total", "read repairs sent to owners"),

@@ -38,7 +38,7 @@ pub enum Class {
     Foreground,
     /// Traffic that no client is waiting for: hinted handoff, read repair and anti-entropy.
     Background,
-    /// Bulk data transfer. No message currently uses this class.
+    /// Large replies to reads, which would otherwise delay small messages.
     Transfer,
 }
 

@@ -299,6 +299,11 @@ impl Refusal {
 }
 
 impl Body {
+    /// Returns true if the message is a page of a full sync or of the replication log.
+    pub(crate) fn is_page(&self) -> bool {
+        matches!(self, Body::PullReply { .. } | Body::SyncPage { .. })
+    }
+
     /// Returns true if handling the message may add data to the store.
     pub fn grows(&self) -> bool {
         match self {

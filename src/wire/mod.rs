@@ -18,5 +18,6 @@ pub mod frame;
 pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
+pub(crate) mod peer_frame;
 pub mod status;
 pub(crate) mod transit;

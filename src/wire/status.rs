@@ -19,10 +19,22 @@ use crate::wire::fault::FaultStatus;
 pub const WALL_CLOCK: &str = "wall_clock_ms";
 /// The time that the node uses, as agreed with a majority of the members, in Unix milliseconds.
 pub const TIME: &str = "time_ms";
-/// The hash of the node's layout, excluding addresses. Nodes with different hashes exchange no data.
+/// The hash of the cluster's first layout, excluding addresses. Nodes with different hashes exchange no data.
 pub const LAYOUT_HASH: &str = "layout_hash";
 /// 1 while the node rejects requests because most members have a different layout.
 pub const OUTVOTED: &str = "layout_outvoted";
+/// The epoch of the node's cluster record.
+pub(crate) const EPOCH: &str = "cluster_epoch";
+/// The cluster version in the node's record.
+pub(crate) const CLUSTER_VERSION: &str = "cluster_version";
+/// The newest cluster version that the node's program supports. Nodes of the first release do not report it.
+pub(crate) const CLUSTER_VERSION_MAX: &str = "cluster_version_max";
+/// The position of the current phase of a layout change, counted from 1, or 0 if no change is in progress.
+pub(crate) const PHASE: &str = "layout_phase";
+/// The number of partitions on which the node must still catch up in the current phase.
+pub(crate) const PARTITIONS_LEFT: &str = "layout_partitions_left";
+/// 1 if the node is a member that is not evicted.
+pub(crate) const IS_MEMBER: &str = "member";
 /// The number of days until the node's certificate expires.
 pub const CERTIFICATE_DAYS: &str = "certificate_days_left";
 

@@ -12,10 +12,12 @@ use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::node::shard::ShardStatus;
+use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::COUNTERS;
 use crate::wire::status::{
-    AbsenceStatus, CERTIFICATE_DAYS, DISK_FREE, DISK_LOW, DISK_NEEDED, HINT_BYTES_MAX, HINTS_FULLEST, LANES_SILENT,
-    LAYOUT_HASH, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, TIME, WALL_CLOCK,
+    AbsenceStatus, CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH,
+    HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PARTITIONS_LEFT, PHASE,
+    PeerStatus, RequestStatus, SyncStatus, TIME, WALL_CLOCK,
 };
 
 /// How long a status request waits for all lanes together. It is shorter than the caller's timeout, so that the caller
@@ -42,6 +44,28 @@ impl Handle {
         LaneTotals::sum(parts, &mut self.inner.last_status.lock().expect("no code panics under the lock"))
     }
 
+    /// Returns the progress of the full syncs of all lanes.
+    pub(in crate::host) async fn sync_status(&self) -> SyncStatus {
+        self.query_lanes().await.sum.sync
+    }
+
+    /// Returns the metrics that describe the cluster record and this node's part in a layout change.
+    fn record_gauges(&self) -> [(&'static str, u64); 8] {
+        let (control, snapshot) = (self.control(), self.control().snapshot());
+        let record = &snapshot.record;
+        let phase = Phase::ALL.into_iter().position(|phase| Some(phase) == record.phase());
+        [
+            (LAYOUT_HASH, record.origin),
+            (EPOCH, record.epoch),
+            (CLUSTER_VERSION, record.version.into()),
+            (CLUSTER_VERSION_MAX, LATEST_VERSION.into()),
+            (PHASE, phase.map_or(0, |at| at as u64 + 1)),
+            (PARTITIONS_LEFT, control.progress(record.epoch).partitions_left.into()),
+            (IS_MEMBER, (record.is_active(self.me()) && !snapshot.is_retired).into()),
+            ("page_bytes_received_total", control.page_bytes()),
+        ]
+    }
+
     /// Returns this node's status, after querying every lane.
     pub async fn status(&self) -> NodeStatus {
         let LaneTotals { sum, mut counters } = self.query_lanes().await;
@@ -56,7 +80,7 @@ impl Handle {
         counters.insert(OUTVOTED.into(), shared.peers.is_outvoted().into());
         counters.insert(WALL_CLOCK.into(), clock::machine_wall_ms());
         counters.insert(TIME.into(), clock::wall_ms());
-        counters.insert(LAYOUT_HASH.into(), self.view().layout.hash());
+        counters.extend(self.record_gauges().map(|(name, value)| (name.to_owned(), value)));
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
         let traffic = &shared.traffic;

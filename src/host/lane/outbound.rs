@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-
 use super::Lane;
 use super::admit::TOO_MANY_LARGE_READS;
 use crate::data::id::NodeId;
@@ -13,10 +11,11 @@ use crate::data::row::{Register, Row};
 use crate::host::admission::LARGE_BYTES;
 use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::host::{clock, peers};
+use crate::net::link::Route;
 use crate::node::io::{Input, Outbox, Traffic};
-use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::message::{Body, PeerMessage, Refusal, Rows, row_bytes};
+use crate::wire::peer_frame::PeerFrame;
 
 /// Messages to the same peer are packed into frames of about this size.
 const FRAME_MESSAGES_BYTES: usize = 128 << 10;
@@ -28,7 +27,7 @@ const LARGE_QUEUE_BYTES_MAX: usize = 48 << 20;
 /// The messages of one frame.
 struct Frame {
     to: NodeId,
-    class: Class,
+    route: Route,
     messages: Vec<PeerMessage>,
     /// The estimated encoded size.
     bytes: usize,
@@ -39,6 +38,12 @@ impl Lane {
         let mut frames = self.pack(out.sends);
         while let Some(frame) = frames.pop_front() {
             self.send_frame(frame, &mut frames);
+        }
+        for (to, message) in self.shard.take_handover_sends() {
+            let frame = PeerFrame::Handover { epoch: self.shard.epoch(), message: Box::new(message) };
+            let route = if frame.is_bulk() { Route::Bulk } else { Route::Class(Class::Background) };
+            // The shard repeats a question that gets no answer.
+            let _ = self.send_on(to, route, &frame);
         }
         let now_us = if out.replies.is_empty() { 0 } else { clock::mono_us() };
         for (ticket, response) in out.replies {
@@ -53,15 +58,19 @@ impl Lane {
         }
     }
 
-    /// Groups messages into frames by peer and class.
+    /// Groups messages into frames by peer and stream.
     fn pack(&mut self, sends: Vec<(NodeId, Traffic, PeerMessage)>) -> VecDeque<Frame> {
         let mut frames: VecDeque<Frame> = VecDeque::new();
         for (to, traffic, mut message) in sends {
             let is_read = self.admission.finish_peer_read(to, &message);
             let mut bytes = encoded_size(&message.body);
-            let mut class = if traffic == Traffic::Foreground { Class::Foreground } else { Class::Background };
+            let mut route = match traffic {
+                Traffic::Foreground => Route::Class(Class::Foreground),
+                _ if message.body.is_page() => Route::Bulk,
+                _ => Route::Class(Class::Background),
+            };
             if bytes >= LARGE_BYTES && matches!(message.body, Body::ReadReply { .. } | Body::ForwardReply { .. }) {
-                let packed = frames.iter().filter(|frame| frame.to == to && frame.class == LARGE_CLASS);
+                let packed = frames.iter().filter(|frame| frame.to == to && frame.route == Route::Class(LARGE_CLASS));
                 let queued_bytes =
                     self.shared.peers.queued_bytes(to, LARGE_CLASS) + packed.map(|frame| frame.bytes).sum::<usize>();
                 if bytes > ANSWER_BYTES_MAX {
@@ -69,34 +78,40 @@ impl Lane {
                 } else if is_read && queued_bytes > LARGE_QUEUE_BYTES_MAX {
                     replace_by_refusal(&self.shared.name, &mut message.body);
                 } else {
-                    class = LARGE_CLASS;
+                    route = Route::Class(LARGE_CLASS);
                 }
                 bytes = encoded_size(&message.body);
             }
-            match frames.iter_mut().rev().find(|frame| frame.to == to && frame.class == class) {
+            match frames.iter_mut().rev().find(|frame| frame.to == to && frame.route == route) {
                 Some(frame) if frame.bytes + bytes <= FRAME_MESSAGES_BYTES => {
                     frame.messages.push(message);
                     frame.bytes += bytes;
                 }
-                _ => frames.push_back(Frame { to, class, messages: vec![message], bytes }),
+                _ => frames.push_back(Frame { to, route, messages: vec![message], bytes }),
             }
         }
         frames
     }
 
+    /// Encodes a frame, queues it for a peer and counts its bytes.
+    fn send_on(&self, to: NodeId, route: Route, frame: &PeerFrame) -> Result<(), peers::SendError> {
+        let encoded = frame.encode();
+        self.shared.peers.send_all_on(to, route, std::slice::from_ref(&encoded)).1?;
+        let sent_bytes = match route {
+            Route::Class(Class::Background) | Route::Bulk => &self.shared.traffic.background_sent_bytes,
+            Route::Class(_) => &self.shared.traffic.foreground_sent_bytes,
+        };
+        sent_bytes.fetch_add(encoded.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Sends one frame. If it is too large, its replacements are added to `retries`.
     fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
-        let Frame { to, class, mut messages, .. } = frame;
-        let encoded: Bytes = codec::encode(&messages);
-        let Err(error) = self.shared.peers.send(to, class, &encoded) else {
-            let counts = &self.shared.traffic;
-            let sent_bytes =
-                if class == Class::Background { &counts.background_sent_bytes } else { &counts.foreground_sent_bytes };
-            sent_bytes.fetch_add(encoded.len() as u64, Ordering::Relaxed);
-            return;
-        };
+        let Frame { to, route, messages, .. } = frame;
+        let data = PeerFrame::Data { epoch: self.shard.epoch(), messages };
+        let (Err(error), PeerFrame::Data { mut messages, .. }) = (self.send_on(to, route, &data), data) else { return };
         if let peers::SendError::Unframeable(FrameError::TooLarge { max, .. }) = error {
-            let alone = |message| Frame { to, class, messages: vec![message], bytes: 0 };
+            let alone = |message| Frame { to, route, messages: vec![message], bytes: 0 };
             if messages.len() > 1 {
                 // Send the messages one by one, so that only the oversized one fails.
                 retries.extend(messages.into_iter().map(alone));

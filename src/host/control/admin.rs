@@ -1,0 +1,169 @@
+//! The task that serves admin requests, one at a time. It passes commands on to the control task.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+
+use super::port::AdminCaller;
+use crate::data::id::Partition;
+use crate::host::clock;
+use crate::host::handle::Handle;
+use crate::host::options::NodeConfig;
+use crate::host::shared::LaneShared;
+use crate::node::replica::upper_bound;
+use crate::node::shard::Progress;
+use crate::ring::layout::{Layout, Member};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION};
+use crate::storage::Space;
+use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
+use crate::wire::status::SyncStatus;
+
+/// The most layouts that stay staged. A further one replaces the oldest.
+const STAGED_MAX: usize = 16;
+
+pub(super) struct AdminTask {
+    handle: Handle,
+    shared: Arc<LaneShared>,
+    commands: mpsc::Sender<(AdminCaller, Command)>,
+    /// This node as its configuration describes it.
+    member: Member,
+    /// The placement hash of the layout in the configuration file, if there is one.
+    configured_hash: Option<u64>,
+    /// The staged layouts with their plan hashes, oldest first.
+    staged: VecDeque<(u64, Layout)>,
+}
+
+impl AdminTask {
+    pub(super) fn new(
+        config: &NodeConfig,
+        handle: Handle,
+        shared: Arc<LaneShared>,
+        commands: mpsc::Sender<(AdminCaller, Command)>,
+    ) -> Self {
+        let member = config.member().expect("a valid configuration lists its own node").clone();
+        let configured_hash = config.first_layout().map(Layout::hash);
+        Self { handle, shared, commands, member, configured_hash, staged: VecDeque::new() }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<(AdminCaller, AdminRequest)>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
+        loop {
+            tokio::select! {
+                _ = &mut stopped => return,
+                Some((caller, request)) = requests.recv() => self.serve(caller, request).await,
+            }
+        }
+    }
+
+    async fn serve(&mut self, caller: AdminCaller, request: AdminRequest) {
+        let reply = match request {
+            // A client that has given up must not start a command that it would not learn the outcome of.
+            _ if caller.link.end().is_some() => return,
+            AdminRequest::Stage { .. } | AdminRequest::Run(_) if !caller.link.is_admin() => AdminReply::NotAdmin,
+            AdminRequest::Status => AdminReply::Status(Box::new(self.status().await)),
+            AdminRequest::Sizes => AdminReply::Sizes(self.sizes().await),
+            AdminRequest::Stage { hash, layout } => self.stage(hash, layout),
+            AdminRequest::Staged { hash } => AdminReply::Staged(
+                self.staged.iter().find(|(staged, _)| *staged == hash).map(|(_, layout)| layout.clone()),
+            ),
+            AdminRequest::Run(command) => return self.pass_on(caller, command),
+        };
+        caller.reply(reply);
+    }
+
+    fn pass_on(&self, caller: AdminCaller, command: Command) {
+        match self.commands.try_send((caller, command)) {
+            Ok(()) => {}
+            Err(TrySendError::Full((caller, _))) => caller.reply(AdminReply::Refused(CommandError::Busy)),
+            // The control task ends when the store stops.
+            Err(TrySendError::Closed((caller, _))) => caller.reply(AdminReply::Refused(CommandError::NotAVoter)),
+        }
+    }
+
+    fn stage(&mut self, hash: u64, layout: Layout) -> AdminReply {
+        if let Err(error) = layout.validate() {
+            return AdminReply::Refused(CommandError::Invalid(error.to_string()));
+        }
+        self.staged.retain(|(staged, _)| *staged != hash);
+        if self.staged.len() == STAGED_MAX {
+            self.staged.pop_front();
+        }
+        self.staged.push_back((hash, layout));
+        AdminReply::Done
+    }
+
+    async fn status(&self) -> ControlStatus {
+        let (port, snapshot) = (self.handle.control(), self.handle.control().snapshot());
+        let progress = port.progress(snapshot.record.epoch);
+        let is_copying = progress.partitions_left > 0;
+        let syncs = if is_copying { self.handle.sync_status().await } else { SyncStatus::default() };
+        let permille =
+            if is_copying || progress.is_done || progress.partitions > 0 { permille(&progress, &syncs) } else { 0 };
+        let (bytes_received, elapsed_ms) = (port.page_bytes(), (clock::mono_us() - snapshot.began_us) / 1_000);
+        let rate = (bytes_received - snapshot.page_bytes_before) * 1_000 / elapsed_ms.max(1);
+        let disk = &self.shared.disk;
+        let (free_bytes, needed_bytes) =
+            (disk.free_bytes.load(Ordering::Relaxed), disk.needed_bytes.load(Ordering::Relaxed));
+        ControlStatus {
+            member: self.member.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            version_max: LATEST_VERSION,
+            record: (*snapshot.record).clone(),
+            is_done: snapshot.is_done,
+            is_retired: snapshot.is_retired,
+            has_outdated_layout: self.configured_hash.is_some_and(|hash| hash != snapshot.record.layout.hash()),
+            partitions: progress.partitions,
+            partitions_left: progress.partitions_left,
+            permille,
+            copies_left: progress.copies_left,
+            bytes_received,
+            bytes_per_second: if is_copying { rate } else { 0 },
+            time_left_ms: time_left_ms(elapsed_ms, permille).filter(|_| is_copying),
+            disk_free_bytes: (needed_bytes > 0).then(|| free_bytes.saturating_sub(needed_bytes)),
+        }
+    }
+
+    /// Returns the size of the rows of each partition that this node holds, or no sizes if the store has stopped.
+    async fn sizes(&self) -> Vec<(Partition, u64)> {
+        let (view, me) = (self.handle.view(), self.handle.me());
+        let held: Vec<_> = (0..view.layout.partitions).map(Partition).filter(|at| view.is_holder(*at, me)).collect();
+        let prefixes = held.iter().map(|partition| partition.0.to_be_bytes());
+        let ranges: Vec<_> = prefixes.map(|prefix| (prefix.to_vec(), upper_bound(&prefix))).collect();
+        let sizes =
+            self.shared.run_blocking("measuring the store", move |store| store.range_bytes(Space::Rows, &ranges));
+        held.into_iter().zip(sizes.await.unwrap_or_default()).collect()
+    }
+}
+
+/// Returns the finished share of a phase's catch-up in thousandths, counting the copied parts of running full syncs.
+fn permille(progress: &Progress, syncs: &SyncStatus) -> u32 {
+    let (all, left) = (u64::from(progress.partitions), u64::from(progress.partitions_left));
+    let finished = all.saturating_sub(left) * 1_000 + syncs.under_way.min(left) * syncs.permille.min(999);
+    finished.checked_div(all).unwrap_or(1_000) as u32
+}
+
+/// Extrapolates the time left from the progress so far. Returns `None` before the first progress.
+fn time_left_ms(elapsed_ms: u64, permille: u32) -> Option<u64> {
+    (elapsed_ms * u64::from(1_000 - permille)).checked_div(permille.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_counts_partly_copied_partitions_and_gives_the_time_left() {
+        let progress = |partitions, partitions_left| Progress { partitions, partitions_left, ..Progress::default() };
+        let syncs = |under_way, permille| SyncStatus { under_way, permille, ..SyncStatus::default() };
+        assert_eq!(permille(&progress(10, 6), &syncs(2, 500)), 500);
+        assert_eq!(permille(&progress(10, 1), &syncs(4, 1_000)), 999, "it is not finished");
+        assert_eq!(permille(&progress(0, 0), &syncs(0, 0)), 1_000, "there is nothing to copy");
+        assert_eq!((time_left_ms(3_000, 250), time_left_ms(3_000, 0)), (Some(9_000), None));
+    }
+}

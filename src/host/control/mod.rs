@@ -1,0 +1,75 @@
+//! Runs the control plane (`node::control`) and serves admin requests.
+//!
+//! ```text
+//!  peers' control messages --> control task: decide, fsync, then send --> Snapshot --> gossip task --> views, links
+//!  lanes' progress ----------------^    ^ commands                           |
+//!  admin requests -----------> admin task <----------------------------------'
+//! ```
+//!
+//! The two tasks are separate, so that a slow fsync delays no status request and a slow request delays no vote. All other
+//! parts of the node reach them through the [`ControlPort`].
+
+mod admin;
+mod port;
+mod startup;
+mod task;
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+
+use super::handle::Handle;
+use super::options::NodeConfig;
+use super::shared::LaneShared;
+use crate::node::control::ControlState;
+use crate::storage::DataFolder;
+
+pub(super) use port::{ControlInputs, ControlPort};
+pub(super) use startup::{initial_state, is_store_empty, overrides_configured_layout};
+
+/// The reason given to clients and in the log once this node is retired.
+pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
+     bring deleted values back; to use the node again, empty its data directory, set `join` instead of [layout], and add \
+     it with `tidewater layout add`";
+
+/// The running control and admin tasks.
+pub(super) struct ControlTasks {
+    /// Dropping these senders stops the tasks.
+    stop_signals: [oneshot::Sender<()>; 2],
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl ControlTasks {
+    /// Starts both tasks. `state` must be the state from which the port of `handle` was created. `is_first_start` is true
+    /// if this process has created the data directory.
+    pub(super) fn start(
+        config: &NodeConfig,
+        state: ControlState,
+        inputs: ControlInputs,
+        handle: &Handle,
+        shared: &Arc<LaneShared>,
+        folder: Arc<DataFolder>,
+        is_first_start: bool,
+    ) -> Self {
+        let ControlInputs { messages, requests } = inputs;
+        // The control plane works on one command at a time, so a longer queue would only delay the refusal.
+        let (command_sender, commands) = mpsc::channel(1);
+        let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
+        let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, is_first_start);
+        let admin = admin::AdminTask::new(config, handle.clone(), shared.clone(), command_sender);
+        let tasks = [
+            tokio::spawn(control.run(messages, commands, control_stopped)),
+            tokio::spawn(admin.run(requests, admin_stopped)),
+        ];
+        Self { stop_signals: [stop_control, stop_admin], tasks }
+    }
+
+    /// Stops both tasks after their current store calls, which must not outlive the store.
+    pub(super) async fn stop(self) {
+        drop(self.stop_signals);
+        for task in self.tasks {
+            drop(task.await);
+        }
+    }
+}

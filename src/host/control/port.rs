@@ -1,0 +1,225 @@
+//! The state and the queues that connect the control and admin tasks to the rest of the node.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::{mpsc, watch};
+
+use crate::data::id::NodeId;
+use crate::host::clock;
+use crate::host::options::NodeConfig;
+use crate::net::link::Link;
+use crate::node::control::ControlState;
+use crate::node::shard::Progress;
+use crate::ring::layout::Layout;
+use crate::ring::record::{CommandError, Record};
+use crate::ring::view::View;
+use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::codec;
+use crate::wire::control::ControlMessage;
+use crate::wire::frame::Class;
+
+/// The most control messages that may wait. Further ones are dropped, and their senders repeat them.
+const MESSAGES_MAX: usize = 1_024;
+/// The most admin requests that may wait. Further ones are refused.
+const REQUESTS_MAX: usize = 64;
+
+/// The stored record and this node's part in it, as the control task last published them.
+#[derive(Clone)]
+pub(in crate::host) struct Snapshot {
+    /// The record, with the addresses that this node uses.
+    pub record: Arc<Record>,
+    /// The view of `record`, with every member down.
+    pub view: Arc<View>,
+    /// True if this node has finished the current phase.
+    pub is_done: bool,
+    pub is_retired: bool,
+    /// The monotonic time at which this process began the epoch, and the page bytes that it had received by then.
+    pub began_us: u64,
+    pub page_bytes_before: u64,
+}
+
+impl Snapshot {
+    /// Builds the snapshot of a new record. This builds placement tables, which is slow. `configured` is the layout in the
+    /// configuration file, if there is one.
+    pub(super) fn new(state: &ControlState, configured: Option<&Layout>, page_bytes_before: u64) -> Self {
+        let record = with_current_addresses(state.record.clone(), configured);
+        let (view, record) = (Arc::new(View::of_record(&record)), Arc::new(record));
+        Self {
+            record,
+            view,
+            is_done: false,
+            is_retired: state.is_retired,
+            began_us: clock::mono_us(),
+            page_bytes_before,
+        }
+    }
+}
+
+/// Updates the addresses in a record whose reads still use the first layout. Operators change those addresses in the
+/// configuration files, so the record's may be outdated. A node without `[layout]` takes them from the next layout.
+fn with_current_addresses(mut record: Record, configured: Option<&Layout>) -> Record {
+    let source = configured.or(record.change.as_ref().map(|change| &change.other));
+    for member in record.layout.members.iter_mut().filter(|_| record.layout.version == 1) {
+        if let Some(current) = source.and_then(|layout| layout.member(member.id)) {
+            (member.quic, member.resp, member.http) =
+                (current.quic.clone(), current.resp.clone(), current.http.clone());
+        }
+    }
+    record
+}
+
+/// The client that waits for the reply to an admin request.
+pub(super) struct AdminCaller {
+    pub link: Link,
+    ticket: u64,
+}
+
+impl AdminCaller {
+    pub(super) fn reply(self, reply: AdminReply) {
+        let frame = codec::encode_v6(&AdminFrame::Reply { ticket: self.ticket, reply });
+        if let Err(error) = self.link.send(Class::Foreground, &frame) {
+            tracing::debug!(client = self.link.peer().name(), %error, "the reply to an admin request was not sent");
+        }
+    }
+}
+
+/// The receiving ends of a [`ControlPort`]'s queues.
+pub(in crate::host) struct ControlInputs {
+    pub(super) messages: mpsc::Receiver<(NodeId, ControlMessage)>,
+    pub(super) requests: mpsc::Receiver<(AdminCaller, AdminRequest)>,
+}
+
+/// The interface of the control and admin tasks. No method blocks.
+pub(in crate::host) struct ControlPort {
+    messages: mpsc::Sender<(NodeId, ControlMessage)>,
+    requests: mpsc::Sender<(AdminCaller, AdminRequest)>,
+    /// The peers to greet at the next tick. Each has had a link since the last tick, which bounds their number.
+    to_greet: Mutex<BTreeSet<NodeId>>,
+    /// Each lane's progress as of its latest commit.
+    progress: Vec<Mutex<Progress>>,
+    page_bytes: AtomicU64,
+    snapshot: watch::Sender<Snapshot>,
+}
+
+impl ControlPort {
+    pub(in crate::host) fn new(config: &NodeConfig, state: &ControlState, lanes: usize) -> (Arc<Self>, ControlInputs) {
+        let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
+        let (request_sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let port = Self {
+            messages: message_sender,
+            requests: request_sender,
+            to_greet: Mutex::default(),
+            progress: (0..lanes).map(|_| Mutex::default()).collect(),
+            page_bytes: AtomicU64::new(0),
+            snapshot: watch::Sender::new(Snapshot::new(state, config.first_layout(), 0)),
+        };
+        (Arc::new(port), ControlInputs { messages, requests })
+    }
+
+    /// Queues a peer's control message.
+    pub(in crate::host) fn receive(&self, from: NodeId, message: ControlMessage) {
+        drop(self.messages.try_send((from, message)));
+    }
+
+    /// Queues an admin request. The reply is sent on `link`.
+    pub(in crate::host) fn ask(&self, link: &Link, ticket: u64, request: AdminRequest) {
+        if let Err(refused) = self.requests.try_send((AdminCaller { link: link.clone(), ticket }, request)) {
+            refused.into_inner().0.reply(AdminReply::Refused(CommandError::Busy));
+        }
+    }
+
+    /// Schedules an exchange of epochs with a peer that has just connected, or whose message was not admitted.
+    pub(in crate::host) fn greet(&self, peer: NodeId) {
+        lock(&self.to_greet).insert(peer);
+    }
+
+    pub(super) fn take_peers_to_greet(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut lock(&self.to_greet))
+    }
+
+    /// Records a lane's progress. The batch that made the progress must be committed.
+    pub(in crate::host) fn set_progress(&self, lane: usize, progress: Progress) {
+        *lock(&self.progress[lane]) = progress;
+    }
+
+    /// Returns the sum of the lanes' progress in `epoch`. A lane that is in another epoch is not done.
+    pub(in crate::host) fn progress(&self, epoch: u64) -> Progress {
+        let mut sum = Progress { epoch, is_done: true, ..Progress::default() };
+        for lane in self.progress.iter().map(|lane| *lock(lane)) {
+            sum.is_done &= lane.is_done && lane.epoch == epoch;
+            if lane.epoch == epoch {
+                sum.partitions += lane.partitions;
+                sum.partitions_left += lane.partitions_left;
+                sum.copies_left += lane.copies_left;
+            }
+        }
+        sum
+    }
+
+    /// Counts a received page of a bulk transfer.
+    pub(in crate::host) fn count_page(&self, bytes: usize) {
+        self.page_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes of all pages that this process has received.
+    pub(in crate::host) fn page_bytes(&self) -> u64 {
+        self.page_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::host) fn snapshot(&self) -> Snapshot {
+        self.snapshot.borrow().clone()
+    }
+
+    /// Returns a receiver that is notified of each new record.
+    pub(in crate::host) fn snapshots(&self) -> watch::Receiver<Snapshot> {
+        self.snapshot.subscribe()
+    }
+
+    pub(super) fn publish(&self, snapshot: Snapshot) {
+        self.snapshot.send_replace(snapshot);
+    }
+
+    /// Updates [`Snapshot::is_done`] without notifying the receivers.
+    pub(super) fn set_done(&self, is_done: bool) {
+        self.snapshot.send_if_modified(|snapshot| {
+            snapshot.is_done = is_done;
+            false
+        });
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no code panics under the lock")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::options::TlsConfig;
+    use crate::ring::record::tests::layout;
+
+    #[test]
+    fn configured_addresses_count_only_while_the_first_layout_serves_reads() {
+        let first = layout(2, &["a", "b"]);
+        let mut configured = first.clone();
+        configured.members[1].quic = "moved:1".into();
+        let record = Record::first(first.clone());
+        assert_eq!(with_current_addresses(record.clone(), Some(&configured)).layout, configured);
+        let later = Record { layout: first.successor(), ..record };
+        assert_eq!(with_current_addresses(later.clone(), Some(&configured)), later);
+    }
+
+    #[test]
+    fn a_node_is_done_only_when_every_lane_has_finished_the_epoch() {
+        let config = NodeConfig::new("c".into(), "a".into(), "data".into(), TlsConfig::default(), layout(1, &["a"]));
+        let (port, _) = ControlPort::new(&config, &ControlState::new(Record::first(config.layout.clone())), 2);
+        let done = |epoch| Progress { epoch, is_done: true, partitions: 3, ..Progress::default() };
+        port.set_progress(0, done(4));
+        port.set_progress(1, done(3));
+        assert_eq!(port.progress(4), Progress { is_done: false, ..done(4) });
+        port.set_progress(1, done(4));
+        assert_eq!(port.progress(4), Progress { partitions: 6, ..done(4) });
+    }
+}

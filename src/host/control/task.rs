@@ -1,0 +1,207 @@
+//! The task that drives [`Control`]. After each call it stores the state, publishes a new record, and only then sends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::MissedTickBehavior;
+
+use super::RETIRED;
+use super::port::{AdminCaller, Snapshot};
+use super::startup::{is_store_empty, store_state};
+use crate::data::id::NodeId;
+use crate::host::clock;
+use crate::host::handle::Handle;
+use crate::host::options::NodeConfig;
+use crate::host::shared::LaneShared;
+use crate::node::clock_sync;
+use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::layout::Layout;
+use crate::ring::record::{Command, CommandError, FIRST_VERSION, Record};
+use crate::storage::{DataFolder, StoreError};
+use crate::wire::admin::AdminReply;
+use crate::wire::control::ControlMessage;
+use crate::wire::frame::Class;
+use crate::wire::peer_frame::PeerFrame;
+
+pub(super) struct ControlTask {
+    control: Control,
+    handle: Handle,
+    shared: Arc<LaneShared>,
+    folder: Arc<DataFolder>,
+    /// The layout in the configuration file, if there is one.
+    configured: Option<Layout>,
+    /// True if this process has created the data directory.
+    is_first_start: bool,
+    /// The client that waits for the outcome of the command in progress.
+    caller: Option<AdminCaller>,
+}
+
+impl ControlTask {
+    pub(super) fn new(
+        config: &NodeConfig,
+        state: ControlState,
+        handle: Handle,
+        shared: Arc<LaneShared>,
+        folder: Arc<DataFolder>,
+        is_first_start: bool,
+    ) -> Self {
+        let (control, configured) = (new_control(handle.me(), state), config.first_layout().cloned());
+        let task = Self { control, handle, shared, folder, configured, is_first_start, caller: None };
+        task.apply_record();
+        task
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut messages: mpsc::Receiver<(NodeId, ControlMessage)>,
+        mut commands: mpsc::Receiver<(AdminCaller, Command)>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
+        let mut ticks = tokio::time::interval(Duration::from_micros(TICK_US));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // A node whose store has stopped can neither vote nor finish a phase.
+        while self.shared.store.fenced().is_none() {
+            let mut out = ControlOutbox::default();
+            tokio::select! {
+                _ = &mut stopped => return,
+                _ = ticks.tick() => self.tick(&mut out),
+                Some((from, message)) = messages.recv() => self.receive(from, message, &mut out),
+                Some((caller, command)) = commands.recv() => self.submit(caller, command, &mut out),
+            }
+            if let Err(error) = self.act_on(out).await {
+                tracing::error!(%error, "cannot store the cluster record: this node no longer serves data");
+                self.shared.store.fence(error.to_string());
+            }
+        }
+        self.handle.control().set_done(false);
+        if let Some(caller) = self.caller.take() {
+            caller.reply(AdminReply::Refused(CommandError::Undecided));
+        }
+    }
+
+    fn tick(&mut self, out: &mut ControlOutbox) {
+        let (port, epoch) = (self.handle.control(), self.control.record().epoch);
+        let up = self.handle.view().up_members().map(|member| member.id).collect();
+        let finished = port.progress(epoch).is_done.then_some(epoch);
+        self.control.tick(clock::mono_us(), up, finished, out);
+        for peer in port.take_peers_to_greet() {
+            self.control.greet(peer, out);
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, message: ControlMessage, out: &mut ControlOutbox) {
+        // A node that waits to be added gets no gossip, but must know the cluster's time before its lanes start.
+        if !self.control.record().is_active(from)
+            && let Some(link) = self.shared.peers.control_link(from)
+        {
+            let _ = link.send_datagram(clock_sync::encode(clock::machine_wall_ms()));
+        }
+        self.control.handle(clock::mono_us(), from, message, out);
+    }
+
+    fn submit(&mut self, caller: AdminCaller, command: Command, out: &mut ControlOutbox) {
+        let described = describe_command(&command, self.control.record());
+        tracing::info!(client = caller.link.peer().name(), "command: {described}");
+        match self.control.submit(clock::mono_us(), command, out) {
+            Ok(()) => self.caller = Some(caller),
+            Err(error) => caller.reply(AdminReply::Refused(error)),
+        }
+    }
+
+    async fn act_on(&mut self, out: ControlOutbox) -> Result<(), StoreError> {
+        if out.must_store {
+            self.store().await?;
+        }
+        self.handle.control().set_done(self.control.is_done());
+        for (to, message) in out.sends {
+            if let Some(link) = self.shared.peers.control_link(to) {
+                // The control plane repeats lost messages.
+                let _ = link.send(Class::Foreground, &PeerFrame::Control(message).encode());
+            }
+        }
+        if let Some(outcome) = out.outcome
+            && let Some(caller) = self.caller.take()
+        {
+            caller.reply(outcome.map_or_else(AdminReply::Refused, |()| AdminReply::Done));
+        }
+        Ok(())
+    }
+
+    /// Fsyncs the state, and publishes its record if that is new.
+    async fn store(&mut self) -> Result<(), StoreError> {
+        let before = self.handle.control().snapshot().record;
+        let mut state = self.control.state().clone();
+        // An emptied node with an outdated `[layout]` has taken itself for a member. Without data it need not retire.
+        if state.is_retired
+            && before.epoch == 0
+            && self.is_first_start
+            && self.shared.run_blocking("reading the store", is_store_empty).await?
+        {
+            state.is_retired = false;
+            self.control = new_control(self.handle.me(), state.clone());
+        }
+        let is_new = state.record.epoch != before.epoch;
+        let raised = (state.record.version > before.version).then(|| self.folder.clone());
+        let (configured, page_bytes) = (self.configured.clone(), self.handle.control().page_bytes());
+        let stored = self.shared.run_blocking("storing the cluster record", move |store| {
+            store_state(store, &state, raised.as_deref())?;
+            Ok(is_new.then(|| Snapshot::new(&state, configured.as_ref(), page_bytes)))
+        });
+        if let Some(snapshot) = stored.await? {
+            // The lanes may use a later epoch only once no link of version 5 is left.
+            self.apply_record();
+            self.handle.control().publish(snapshot);
+        }
+        Ok(())
+    }
+
+    /// Logs the stored record, and acts on its version and on this node's retirement.
+    fn apply_record(&self) {
+        let (record, me) = (self.control.record(), self.handle.me());
+        let (epoch, version) = (record.epoch, record.version);
+        tracing::info!(epoch, version, "cluster record: {}", describe_record(record));
+        if version > FIRST_VERSION {
+            self.shared.peers.refuse_v5_peers();
+        }
+        if self.control.state().is_retired {
+            tracing::error!("this node is retired and serves no data: {RETIRED}");
+            self.shared.store.fence(RETIRED);
+            // A new member may have this node's name, and must not lose its links to this one.
+            self.shared.peers.set_members([]);
+        } else if !record.is_active(me) {
+            tracing::info!("this node is not a member; it waits for `tidewater layout add`");
+        }
+    }
+}
+
+fn new_control(me: NodeId, state: ControlState) -> Control {
+    Control::new(me, state, clock::random_u64(), InjectedBug::default())
+}
+
+fn describe_record(record: &Record) -> String {
+    let mut text = describe_layout(&record.layout);
+    if let Some(change) = &record.change {
+        text += &format!(", in phase {} of a change with {}", change.phase.name(), describe_layout(&change.other));
+    }
+    let evicted = record.members().filter(|member| record.evicted.contains(&member.id));
+    evicted.fold(text, |text, member| format!("{text}; {} is evicted", member.name))
+}
+
+fn describe_layout(layout: &Layout) -> String {
+    let names: Vec<&str> = layout.members.iter().map(|member| member.name.as_str()).collect();
+    format!("layout {} (replicas {}: {})", layout.version, layout.replicas, names.join(" "))
+}
+
+fn describe_command(command: &Command, record: &Record) -> String {
+    match command {
+        Command::Finalize => "finalize the upgrade".to_owned(),
+        Command::Apply(layout) => format!("apply {}", describe_layout(layout)),
+        Command::Abort { version } => format!("abort the change to layout {version}"),
+        Command::Evict { node, accept_data_loss } => {
+            let name = record.members().find(|member| member.id == *node).map_or("an unknown node", |one| &one.name);
+            format!("evict {name}{}", if *accept_data_loss { ", accepting data loss" } else { "" })
+        }
+    }
+}

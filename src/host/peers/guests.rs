@@ -1,0 +1,45 @@
+//! The links from guests: nodes of this cluster that are not members in this node's record.
+//!
+//! A guest waits to be added, has been removed, or is a member according to a record that this node has not received yet.
+//! Its link serves to exchange records. The lanes ignore its data messages, and its datagrams are dropped.
+
+use std::collections::BTreeMap;
+
+use crate::data::id::NodeId;
+use crate::net::link::{CloseCode, Link};
+use crate::ring::layout::MEMBERS_MAX;
+
+/// The most guests at a time. A node with an old record may be dialled by every member of the current one.
+const GUESTS_MAX: usize = MEMBERS_MAX;
+
+#[derive(Default)]
+pub(super) struct Guests(BTreeMap<NodeId, Link>);
+
+impl Guests {
+    pub(super) fn has_room_for(&self, node: NodeId) -> bool {
+        self.0.len() < GUESTS_MAX || self.0.contains_key(&node)
+    }
+
+    /// Registers a guest's link, and closes its earlier one.
+    pub(super) fn insert(&mut self, node: NodeId, link: Link) {
+        if let Some(replaced) = self.0.insert(node, link) {
+            replaced.close(CloseCode::Replaced, "replaced by a newer link");
+        }
+    }
+
+    /// Unregisters `link` if it is a guest's current link.
+    pub(super) fn remove(&mut self, link: &Link) {
+        self.0.retain(|_, held| held != link);
+    }
+
+    pub(super) fn link(&self, node: NodeId) -> Option<Link> {
+        self.0.get(&node).cloned()
+    }
+
+    /// Removes the links for which `member_of` finds a member, and returns each with that member.
+    pub(super) fn take_members<M>(&mut self, member_of: impl Fn(&Link) -> Option<M>) -> Vec<(M, Link)> {
+        let mut taken = Vec::new();
+        self.0.retain(|_, link| member_of(link).map(|member| taken.push((member, link.clone()))).is_none());
+        taken
+    }
+}
