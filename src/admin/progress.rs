@@ -13,6 +13,7 @@ use crate::net::entropy;
 
 /// The interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
+const SHARE_TEMPLATE: &str = "  {prefix} {bar:20.cyan/dim} {wide_msg}";
 
 /// Thread-safe item and byte counters with a progress display.
 pub struct Progress {
@@ -150,11 +151,53 @@ impl Drop for Progress {
     }
 }
 
+/// Shows the finished share of a long task, with a description that the caller keeps up to date.
+pub(crate) struct ShareProgress {
+    label: &'static str,
+    /// `None` if standard error is not a terminal.
+    bar: Option<ProgressBar>,
+    last_line: Option<Instant>,
+}
+
+impl ShareProgress {
+    pub(crate) fn new(label: &'static str) -> Self {
+        let bar = std::io::stderr().is_terminal().then(|| styled(ProgressBar::new(1_000), SHARE_TEMPLATE, label));
+        Self { label, bar, last_line: None }
+    }
+
+    /// Shows that `permille` thousandths are finished.
+    pub(crate) fn show(&mut self, permille: u32, description: String) {
+        match &self.bar {
+            Some(bar) => {
+                bar.set_message(description);
+                bar.set_position(permille.into());
+            }
+            None if self.last_line.is_none_or(|at| at.elapsed() >= LINE_EVERY) => {
+                self.last_line = Some(entropy::instant());
+                eprintln!("{}: {description}", self.label);
+            }
+            None => {}
+        }
+    }
+}
+
+impl Drop for ShareProgress {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}
+
 fn bar(label: &'static str, total: Option<u64>) -> ProgressBar {
     let (bar, template) = match total {
         Some(total) => (ProgressBar::new(total), "  {prefix:<12} {bar:28.cyan/dim} {pos:>8}/{len}  {msg:.dim}"),
         None => (ProgressBar::no_length(), "  {prefix:<12} {spinner:.cyan} {pos:>8}  {msg:.dim}"),
     };
+    styled(bar, template, label)
+}
+
+fn styled(bar: ProgressBar, template: &str, label: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is a constant that the tests have built");
     bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(10));
     bar.set_style(style.progress_chars("━╸─"));
@@ -169,6 +212,7 @@ mod tests {
     fn the_bars_can_be_built() {
         bar("import", Some(10)).finish_and_clear();
         bar("import", None).finish_and_clear();
+        styled(ProgressBar::new(1_000), SHARE_TEMPLATE, "layout").finish_and_clear();
     }
 
     #[test]

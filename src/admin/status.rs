@@ -29,8 +29,21 @@ pub(crate) struct ClockReading {
 }
 
 impl ClusterStatus {
-    /// Polls all members concurrently. Returns within `timeout`.
+    /// Polls all members concurrently. Returns within `timeout`. If a member reports a newer layout than the client's,
+    /// the client fetches it for later polls.
     pub async fn poll(client: &Client, timeout: Duration) -> Self {
+        let until = entropy::instant() + timeout;
+        let cluster = Self::poll_known_members(client, timeout).await;
+        if cluster.nodes.iter().any(|(_, status)| status.as_ref().is_ok_and(|status| status.layout > cluster.layout)) {
+            // The fetch outlives this call if an unreachable member has used up the time.
+            let client = client.clone();
+            let fetch = tokio::spawn(async move { drop(client.refresh_layout().await) });
+            drop(tokio::time::timeout_at(until, fetch).await);
+        }
+        cluster
+    }
+
+    async fn poll_known_members(client: &Client, timeout: Duration) -> Self {
         let (layout, _) = client.layout();
         let client = client.within(timeout);
         let mut asked = JoinSet::new();

@@ -2,6 +2,7 @@
 
 pub mod faults;
 pub mod keys;
+pub(super) mod layout;
 pub mod sim;
 pub mod start;
 pub mod tls;
@@ -21,11 +22,20 @@ pub use crate::config::{duration, host_port};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::OpId;
 use crate::net::tls::PROTOCOL;
-use crate::storage::folder::FORMAT;
+use crate::ring::record::LATEST_VERSION;
+use crate::storage::folder::{FORMAT, FORMAT_WITH_RECORD};
 
 /// The `--version` text. It includes the store format and protocol versions, which determine how nodes can be upgraded.
-static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (store format {FORMAT}, protocol {PROTOCOL})", env!("CARGO_PKG_VERSION")));
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "{} (store format {FORMAT}, protocol {PROTOCOL}); after `upgrade finalize`: store format {FORMAT_WITH_RECORD}, \
+         protocol {LATEST_VERSION}",
+        env!("CARGO_PKG_VERSION")
+    )
+});
+
+/// The default of `--connect`: the first three nodes of `tidewater dev`.
+pub(super) const DEFAULT_SEEDS: &str = "127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,6 +44,7 @@ Examples:
   tidewater get greeting --explain       read, and show the replicas that replied
   tidewater where greeting               show the nodes that hold a key
   tidewater status                       show each node's health
+  tidewater layout add db4:9001          plan the addition of a node
 
 Exit codes:
   0  success
@@ -98,7 +109,7 @@ pub struct ConnectArgs {
         value_name = "HOST:PORT[,…]",
         env = "TIDEWATER_CONNECT",
         value_delimiter = ',',
-        default_value = "127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003",
+        default_value = DEFAULT_SEEDS,
         value_parser = host_port
     )]
     pub connect: Vec<String>,
@@ -204,6 +215,7 @@ LOG         writes that not every owner has confirmed yet
 LAG         writes that the node has and other owners lacked at their last report
 BEHIND      writes that other owners have reported and the node lacks
 TO DROP     tombstones and expired data waiting for garbage collection
+PROTOCOL    the newest cluster version that the node supports; see `tidewater upgrade --help`
 
 The cluster is in sync when HINTS, LAG and BEHIND are 0 on every node. A fenced node was unreachable
 for longer than the `horizon` setting and is excluded until it rejoins with an empty data directory.
@@ -325,8 +337,8 @@ impl ImportFormat {
     }
 }
 
-/// The complete command-line definition: [`Cli`] plus `import --format`. That flag is not a field of [`ImportArgs`],
-/// because a new field would break programs that construct the struct.
+/// The complete command-line definition: [`Cli`] plus the subcommands and flags that are newer than the first release.
+/// They are defined apart, because a new variant or field would break programs that match or construct the public types.
 pub(super) fn command() -> Command {
     let format = Arg::new("format")
         .long("format")
@@ -335,7 +347,11 @@ pub(super) fn command() -> Command {
         .default_value("auto")
         .help("How to read the files named on the command line")
         .help_heading(None::<&str>);
-    Cli::command().mut_subcommand("import", |import| import.arg(format))
+    let released = Cli::command();
+    let about = released.get_about().cloned().unwrap_or_default();
+    // Deriving from a type also copies its doc comment into the help text.
+    let command = layout::ClusterVerb::augment_subcommands(released).about(about).long_about(None);
+    command.mut_subcommand("import", |import| import.arg(format)).mut_subcommand("dev", start::Resize::add_flags)
 }
 
 /// `tidewater export`
@@ -420,8 +436,9 @@ mod tests {
 
     #[test]
     fn every_subcommand_has_help() {
-        let mut command = Cli::command();
+        let mut command = command();
         command.build();
+        assert_eq!(command.get_about(), Cli::command().get_about());
         for verb in command.get_subcommands() {
             assert!(verb.get_about().is_some(), "{} has no help", verb.get_name());
         }

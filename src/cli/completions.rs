@@ -22,7 +22,7 @@ mod tests {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut command(), "tidewater", &mut script);
             let script = String::from_utf8(script).expect("scripts are text");
-            for verb in ["dev", "smembers", "completions"] {
+            for verb in ["dev", "smembers", "completions", "evict", "finalize", "add-node"] {
                 assert!(script.contains(verb), "{shell}: {verb}");
             }
         }

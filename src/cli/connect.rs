@@ -1,10 +1,11 @@
 //! Builds a [`Client`] from the connection flags.
 
 use super::CliError;
-use super::args::{ConnectArgs, RequestArgs};
+use super::args::{ConnectArgs, DEFAULT_SEEDS, RequestArgs};
 pub use crate::admin::certificates::{AUTHORITY, identity};
 use crate::client::{Client, ClientOptions};
 use crate::data::consistency::Consistency;
+use crate::devcluster::resized_addresses;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The largest value allowed for the `quic.frame_size_max` setting. The command line uses it as its own limit because
@@ -21,8 +22,18 @@ pub async fn connect(args: &ConnectArgs, consistency: Consistency) -> Result<Cli
     Ok(Client::connect(options(args, consistency)?).await?)
 }
 
+/// Returns the addresses of `--connect`. A local cluster may have removed the nodes at the default addresses, so the
+/// default also includes the present nodes of the resized local cluster to which `--tls-dir` belongs.
+pub(super) fn seeds(args: &ConnectArgs) -> Vec<String> {
+    let is_default = args.connect.join(",") == DEFAULT_SEEDS;
+    let mut seeds = args.tls_dir.parent().filter(|_| is_default).map(resized_addresses).unwrap_or_default();
+    let others: Vec<String> = args.connect.iter().filter(|seed| !seeds.contains(seed)).cloned().collect();
+    seeds.extend(others);
+    seeds
+}
+
 fn options(args: &ConnectArgs, consistency: Consistency) -> Result<ClientOptions, CliError> {
-    let defaults = ClientOptions::new(args.connect.clone(), identity(&args.tls_dir)?);
+    let defaults = ClientOptions::new(seeds(args), identity(&args.tls_dir)?);
     Ok(ClientOptions {
         consistency,
         zone: args.zone.clone(),

@@ -1,12 +1,14 @@
 //! `tidewater dev`: starts a local cluster, prints its addresses, reports node exits and stops the nodes on Ctrl-C.
+//! From a second terminal, it also restarts, adds and removes nodes.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::args::start::DevArgs;
-use super::{CliError, print};
-use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, demo_marker, restart, restart_command};
+use super::args::start::{DevArgs, Resize};
+use super::{CliError, print, render};
+use crate::admin::progress::ShareProgress;
+use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, Resizer, demo_marker, restart, restart_command};
 #[doc(hidden)]
 pub use crate::devcluster::{StopSignals, own_program};
 
@@ -47,15 +49,47 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     watched.map(|()| ExitCode::SUCCESS)
 }
 
+/// Adds a node to the running cluster or removes one, and returns when the cluster is stable.
+pub(super) async fn resize(args: DevArgs, resize: Resize) -> Result<ExitCode, CliError> {
+    let mut resizer = Resizer::open(&args.data)?;
+    let mut progress = ShareProgress::new("layout");
+    let show = |permille, description| progress.show(permille, description);
+    let (done, resized) = match resize {
+        Resize::Add => {
+            let (node, resized) =
+                resizer.add_node(&own_program()?, args.allow_faults, args.ready_timeout, show).await?;
+            (format!("{} has joined (Redis {}, QUIC {}, HTTP {})", node.name, node.resp, node.quic, node.http), resized)
+        }
+        Resize::Remove(number) => {
+            (format!("n{number} has left and is stopped"), resizer.remove_node(number, show).await?)
+        }
+    };
+    drop(progress);
+    let (nodes, owners) =
+        (render::counted(resized.members.into(), "node"), render::counted(resized.replicas.into(), "owner"));
+    print(&format!("{done}.\nThe cluster is stable: {nodes}, {owners} of each key.\n"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
 async fn watch(cluster: &mut LocalCluster, stop: &mut StopSignals) -> Result<(), CliError> {
     print(&welcome(cluster))?;
+    let mut known: Vec<String> = cluster.nodes().iter().map(|node| node.name.clone()).collect();
     loop {
         tokio::select! {
             () = stop.received() => return Ok(()),
             () = tokio::time::sleep(WATCH_EVERY) => {}
         }
         for event in cluster.poll() {
-            print(&describe(&event, cluster))?;
+            match &event {
+                LocalEvent::Back { name, pid } if !known.contains(name) => {
+                    print(&format!("{name} has started (pid {pid}).\n"))?;
+                    known.push(name.clone());
+                }
+                _ => print(&describe(&event, cluster))?,
+            }
+        }
+        for name in known.extract_if(.., |name| !cluster.nodes().iter().any(|node| node.name == *name)) {
+            print(&format!("{name} was removed.\n"))?;
         }
     }
 }
@@ -82,9 +116,14 @@ async fn stop_all(cluster: &mut LocalCluster, stop: &mut StopSignals) {
 }
 
 fn welcome(cluster: &LocalCluster) -> String {
-    let plan = &cluster.plan;
-    let mut text =
-        format!("\n{} nodes, {} owners of each key, in {}\n\n", plan.nodes, plan.replicas, cluster.data.display());
+    let nodes = cluster.nodes();
+    let (Some(first), Some(last)) = (nodes.first(), nodes.last()) else { return String::new() };
+    let mut text = format!(
+        "\n{} nodes, {} owners of each key, in {}\n\n",
+        nodes.len(),
+        cluster.replicas(),
+        cluster.data.display()
+    );
     let _ = writeln!(text, "  {:<5} {:>8}  {:<16} {:<16} {:<23} LOG", "NODE", "PID", "REDIS", "QUIC", "HTTP");
     for node in cluster.nodes() {
         let pid = node.pid().map_or("down".into(), |pid| pid.to_string());
@@ -98,8 +137,7 @@ fn welcome(cluster: &LocalCluster) -> String {
             node.log.display()
         );
     }
-    let last = plan.resp_port + plan.nodes - 1;
-    let (first, second) = (plan.resp_port, last);
+    let [first, second] = [first, last].map(|node| node.resp.rsplit(':').next().unwrap_or_default());
     let mut clients = String::new();
     if cluster.addresses()[0] != "127.0.0.1:9001" {
         let _ = write!(clients, " --connect {}", cluster.addresses()[0]);
@@ -108,7 +146,7 @@ fn welcome(cluster: &LocalCluster) -> String {
         let _ = write!(clients, " --tls-dir {}", cluster.tls_dir().display());
     }
     let faults = if cluster.allow_faults { format!("\x20 tidewater faults show{clients}\n") } else { String::new() };
-    let victim = cluster.nodes().last().and_then(|node| node.pid()).unwrap_or_default();
+    let victim = last.pid().unwrap_or_default();
     let _ = write!(
         text,
         "\nTry, in another terminal:\n\
@@ -117,7 +155,7 @@ fn welcome(cluster: &LocalCluster) -> String {
          \x20 tidewater status{clients}\n{faults}\
          \x20 kill -9 {victim}; redis-cli -p {first} incr a; {}\n\n\
          Ctrl-C stops all nodes.\n\n",
-        restart_command(&cluster.data, plan.nodes, cluster.allow_faults)
+        restart_command(&cluster.data, last.number, cluster.allow_faults)
     );
     text
 }

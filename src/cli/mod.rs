@@ -20,6 +20,7 @@ pub mod export;
 pub mod faults;
 pub mod import;
 pub mod keys;
+mod layout;
 pub mod log;
 pub mod node;
 pub mod render;
@@ -33,12 +34,14 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{ArgMatches, FromArgMatches};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
 #[doc(hidden)]
 pub use aliases::*;
+use args::layout::ClusterVerb;
+use args::start::Resize;
 use args::{Cli, ImportFormat, Verb};
 
 /// How long to wait for blocking threads after a subcommand returns. The wait is bounded because a thread blocked on an
@@ -55,8 +58,11 @@ pub fn print(text: &str) -> Result<(), CliError> {
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
     let matches = args::command().get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut args::command()).exit());
-    match run(cli.verb, &matches) {
+    let result = match matches.subcommand_name().is_some_and(ClusterVerb::has_subcommand) {
+        true => wait(layout::run(parsed(&matches))),
+        false => run(parsed::<Cli>(&matches).verb, &matches),
+    };
+    match result {
         Ok(code) => code,
         // The reader closed the pipe: exit silently, but with a failure code because the output is incomplete.
         Err(CliError::Io { error, .. }) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(EXIT_FAILED),
@@ -65,6 +71,11 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Converts a parsed command line, or exits with a usage error.
+fn parsed<T: FromArgMatches>(matches: &ArgMatches) -> T {
+    T::from_arg_matches(matches).unwrap_or_else(|error| error.format(&mut args::command()).exit())
 }
 
 /// Builds a Tokio runtime with `threads` workers (0 means one per CPU). One thread uses the current-thread scheduler,
@@ -92,7 +103,10 @@ fn wait(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCo
 fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     match verb {
         Verb::Completions(args) => completions::run(args),
-        Verb::Dev(args) => wait(dev::run(args)),
+        Verb::Dev(args) => match Resize::of(matches) {
+            Some(resize) => wait(dev::resize(args, resize)),
+            None => wait(dev::run(args)),
+        },
         Verb::Node(args) => node::run(args),
         Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches)),
         Verb::Keys(verb) => wait(keys::run(verb)),

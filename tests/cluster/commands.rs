@@ -162,7 +162,7 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
 
         let dev_with = async |words: &[&str]| output_of(command(["dev", "--data"]).arg(&data).args(words)).await;
         told(&dev_with(&[]).await.expect(1).err, &["another `tidewater dev` is already running", "--data"]);
-        told(&dev_with(&["--nodes", "5"]).await.expect(2).err, &["was made with --nodes 3", "layout is fixed"]);
+        told(&dev_with(&["--nodes", "5"]).await.expect(2).err, &["was made with --nodes 3", "--add-node"]);
 
         ReadyFile::read(&data.join("n2/store")).expect("open").signal(Signal::Kill).expect("ours");
         dev.says("n2 was killed (signal 9, SIGKILL). Start it again: tidewater dev --data ").await;

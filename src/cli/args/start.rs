@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command};
 
 use super::duration;
 
@@ -16,11 +16,13 @@ Examples:
   tidewater dev --data /tmp/tide --resp-port 7101 --quic-port 9101 --http-port 8101
   tidewater dev --allow-faults                let `tidewater faults` partition, pause and kill the nodes
   tidewater dev --restart 2                   from another terminal: start node 2 again after it was killed
+  tidewater dev --add-node                    from another terminal: grow the running cluster by one node
+  tidewater dev --remove-node 1               from another terminal: move node 1's data away and stop it
 
 Ctrl-C stops all nodes cleanly. A node that is killed stays down until you restart it,
 with --restart or with `tidewater node --config DIR/nK/node.toml`.")]
 pub struct DevArgs {
-    /// Number of nodes [default: 3, or the number the data directory was created with]
+    /// Number of nodes [default: 3, or the number that the data directory has]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub nodes: Option<u16>,
     /// Directory for certificates, settings, stores and logs
@@ -46,7 +48,7 @@ pub struct DevArgs {
         long,
         value_name = "K",
         conflicts_with_all = ["nodes", "resp_port", "quic_port", "http_port", "replicas", "zones"],
-        value_parser = clap::value_parser!(u16).range(1..=64)
+        value_parser = clap::value_parser!(u16).range(1..)
     )]
     pub restart: Option<u16>,
     /// Allow `tidewater faults` to inject faults into the nodes started now
@@ -55,6 +57,38 @@ pub struct DevArgs {
     /// How long to wait until every node is ready
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub ready_timeout: Duration,
+}
+
+/// The value of `dev --add-node` or `dev --remove-node K`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum Resize {
+    Add,
+    Remove(u16),
+}
+
+impl Resize {
+    pub(super) fn add_flags(dev: Command) -> Command {
+        let others = ["nodes", "resp_port", "quic_port", "http_port", "replicas", "zones", "restart"];
+        let add = Arg::new("add_node")
+            .long("add-node")
+            .action(ArgAction::SetTrue)
+            .conflicts_with_all(others)
+            .help("Add a node to a running cluster, wait until it has its data, then exit");
+        let remove = Arg::new("remove_node")
+            .long("remove-node")
+            .value_name("K")
+            .value_parser(clap::value_parser!(u16).range(1..))
+            .conflicts_with_all(others)
+            .conflicts_with_all(["add_node", "allow_faults", "ready_timeout"])
+            .help("Remove node K from a running cluster, wait until its data has moved, stop it, then exit");
+        dev.arg(add).arg(remove)
+    }
+
+    /// Extracts the flags from a parsed command line.
+    pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
+        let dev = matches.subcommand_matches("dev")?;
+        dev.get_one("remove_node").copied().map(Self::Remove).or(dev.get_flag("add_node").then_some(Self::Add))
+    }
 }
 
 /// `tidewater node`

@@ -5,6 +5,7 @@
 
 mod json;
 mod text;
+mod versions;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use self::text::held_by;
+use self::versions::Versions;
 use super::args::{ConnectArgs, Output, StatusArgs, StatusWait};
 use super::{CliError, EXIT_FAILED, connect, print, render};
 use crate::admin::ClusterStatus;
@@ -28,22 +30,24 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    let (client, cluster) = match args.wait {
+    let (client, cluster, versions) = match args.wait {
         None => {
             let client = connect::connect(&args.connect, Consistency::default()).await?;
-            let cluster = ClusterStatus::poll(&client, args.connect.timeout).await;
-            (client, cluster)
+            let polled = ClusterStatus::poll(&client, args.connect.timeout);
+            let (cluster, versions) = tokio::join!(polled, Versions::ask(&client, &args.connect, args.connect.timeout));
+            (client, cluster, versions?)
         }
         Some(state) => {
             let until = entropy::instant() + args.connect.timeout;
             let client = connect_until(until, &args.connect).await?;
             let cluster = wait(&client, state, until, args.connect.timeout).await?;
-            (client, cluster)
+            let versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+            (client, cluster, versions)
         }
     };
     match args.connect.output {
-        Output::Text => print(&cluster.text())?,
-        Output::Json => print(&format!("{}\n", cluster.json()))?,
+        Output::Text => print(&cluster.text_with(Some(&versions)))?,
+        Output::Json => print(&format!("{}\n", versions.added_to(cluster.json(), &cluster)))?,
     }
     client.close();
     Ok(if cluster.is_healthy() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })

@@ -185,3 +185,24 @@ fn full_sync_progress_is_reported() {
     assert!(text.contains("n1 is running a full sync of 2 partitions (43 % copied); 30 more"), "{text}");
     assert_eq!(cluster.json()["nodes"][0]["sync"]["permille"], 434);
 }
+
+#[test]
+fn versions_and_an_outdated_layout_are_reported() {
+    use super::versions::Versions;
+    use crate::admin::layout::{ChangeError, Survey};
+    use crate::ring::record::Record;
+
+    let cluster = cluster(vec![("n1", Ok(status("n1"))), ("n2", Ok(status("n2")))]);
+    let released = Versions(Err(ChangeError::FirstRelease));
+    assert!(cluster.text_with(Some(&released)).ends_with("  5\n\ncluster version 5\n"));
+    let json = released.added_to(cluster.json(), &cluster);
+    assert!(json["cluster_version"] == 5 && json["nodes"][1]["protocol"] == 5 && json["change"].is_null(), "{json}");
+
+    let record = Record::first(crate::ring::record::tests::layout(2, &["n1", "n2"]));
+    let upgraded =
+        Versions(Ok(Survey::sample(&record, |status| status.has_outdated_layout = status.member.name == "n2")));
+    let text = cluster.text_with(Some(&upgraded));
+    for expected in ["  6\n", "`tidewater upgrade finalize` raises it to 6", "configuration of n2 is outdated"] {
+        assert!(text.contains(expected), "{text}");
+    }
+}

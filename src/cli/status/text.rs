@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use super::versions::Versions;
 use crate::admin::status::{ClockReading, ClusterStatus};
 use crate::cli::faults::format;
 use crate::cli::render::{self, columns};
@@ -65,7 +66,12 @@ impl ClusterStatus {
 
     /// Formats the status as a table with one row per node, followed by warnings.
     pub fn text(&self) -> String {
-        let heads = [
+        self.text_with(None)
+    }
+
+    /// Like [`Self::text`], with the versions and the layout change that `versions` reports.
+    pub(super) fn text_with(&self, versions: Option<&Versions>) -> String {
+        let mut heads = vec![
             "NODE",
             "ZONE",
             "UP",
@@ -79,14 +85,15 @@ impl ClusterStatus {
             "UPTIME",
             "VERSION",
         ];
-        let mut rows = vec![heads.map(str::to_owned).to_vec()];
-        let mut notes = String::new();
+        heads.extend(versions.map(|_| "PROTOCOL"));
+        let mut rows = vec![heads.iter().map(|head| (*head).to_owned()).collect::<Vec<_>>()];
+        let mut notes = versions.map(Versions::notes).unwrap_or_default();
         for (member, status) in &self.nodes {
             let (name, zone) = (member.name.clone(), member.zone.clone());
             match status {
                 Ok(status) => {
                     let lag: u64 = status.peer_lag.values().sum();
-                    rows.push(vec![
+                    let mut row = vec![
                         name.clone(),
                         zone,
                         if status.fenced.is_some() { "failed" } else { "up" }.to_owned(),
@@ -99,7 +106,11 @@ impl ClusterStatus {
                         render::bytes(status.store_bytes),
                         render::duration(Duration::from_millis(status.uptime_ms)),
                         status.version.clone(),
-                    ]);
+                    ];
+                    row.extend(
+                        versions.map(|all| all.of_node(member).map_or("-".into(), |version| version.to_string())),
+                    );
+                    rows.push(row);
                     for (peer, hints) in status.hints_for.iter().filter(|(_, hints)| **hints > 0) {
                         let _ = writeln!(notes, "{name} keeps {} for {peer}", render::counted(*hints, "hint"));
                     }

@@ -1,0 +1,75 @@
+//! The reasons why an operator's command fails, and their exit codes.
+
+use thiserror::Error;
+
+use super::PlanHash;
+use crate::admin::format::bytes;
+use crate::admin::{CliError, EXIT_ABSENT, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
+use crate::ring::record::CommandError;
+
+/// A failure to plan, start or follow a layout change or an upgrade.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub(crate) enum ChangeError {
+    #[error(transparent)]
+    Refused(#[from] CommandError),
+    #[error(
+        "no node answers:\n{0}\nIs the cluster running? Start one with `tidewater dev`, or name its nodes with --connect \
+         HOST:PORT."
+    )]
+    NoAnswer(String),
+    #[error("the nodes run a release with a fixed layout; upgrade each of them, then run `tidewater upgrade finalize`")]
+    FirstRelease,
+    #[error("the node did not accept this certificate as an admin certificate; see `tidewater tls issue --help`")]
+    NotAdmin,
+    /// The request describes a layout that no cluster can have, or no change at all.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the cluster has no member {name}; it has {members}")]
+    UnknownMember { name: String, members: String },
+    #[error(
+        "no reachable member has the plan {0}; members forget plans when they restart, so run `tidewater layout add`, \
+         `remove` or `set` again"
+    )]
+    UnknownPlan(PlanHash),
+    #[error(
+        "the name {name} is already taken by the member at {address}; give the new node another name, or change that \
+         member's address with `tidewater layout set`"
+    )]
+    DuplicateName { name: String, address: String },
+    #[error("the node at {address} cannot join: {reason}")]
+    CannotJoin { address: String, reason: String },
+    #[error(
+        "{name} needs {} of disk space for its new partitions and has {} available; free some space or lower its weight",
+        bytes(*.needed),
+        bytes(*.free)
+    )]
+    NoSpace { name: String, needed: u64, free: u64 },
+    #[error("{name} did not reply ({cause}), so the command may still take effect; check `tidewater layout show`")]
+    NoReply { name: String, cause: String },
+    #[error("the change was aborted; the cluster is stable at layout {0}")]
+    Aborted(u64),
+    #[error("the change is still in progress and continues in the background: {0}")]
+    StillChanging(String),
+}
+
+impl ChangeError {
+    /// Returns the process exit code for this error.
+    pub(crate) fn exit_code(&self) -> u8 {
+        match self {
+            Self::Invalid(_) => EXIT_USAGE,
+            Self::NoReply { .. } | Self::Refused(CommandError::Undecided) => EXIT_UNKNOWN,
+            Self::UnknownMember { .. } | Self::UnknownPlan(_) | Self::Refused(CommandError::NotAMember) => EXIT_ABSENT,
+            _ => EXIT_FAILED,
+        }
+    }
+}
+
+impl From<ChangeError> for CliError {
+    /// Keeps the message. Every exit code other than that of a usage error becomes [`EXIT_FAILED`].
+    fn from(error: ChangeError) -> Self {
+        match error.exit_code() {
+            EXIT_USAGE => Self::usage(error.to_string()),
+            _ => Self::failed(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The operator's side of layout changes and upgrades.
+//!
+//! ```text
+//!  survey     every node's cluster record and progress
+//!  edit       the operator's request -> the next layout                          (pure)
+//!  plan       two layouts and the partition sizes -> moves, disk use, warnings   (pure)
+//!  progress   a survey -> the finished share of a change, and its time left      (pure)
+//!  nodes      sends requests to many nodes at once, and finds the members from a few seeds
+//!  operator   the commands: plans, applies, aborts, evicts, finalizes and waits
+//! ```
+//!
+//! The checks here give early and specific errors. The voters check every command again (`ring::record`).
+
+mod edit;
+mod error;
+mod nodes;
+mod operator;
+mod plan;
+mod progress;
+mod survey;
+
+pub(crate) use edit::{Edit, MemberEdit};
+pub(crate) use error::ChangeError;
+pub(crate) use nodes::{AskError, Nodes};
+pub(crate) use operator::Operator;
+pub(crate) use plan::{NodePlan, Plan, PlanHash};
+pub(crate) use progress::ChangeProgress;
+pub(crate) use survey::Survey;

@@ -1,0 +1,125 @@
+//! Sends admin requests to many nodes at once, and finds a cluster's members from a few seed addresses.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::task::JoinSet;
+
+use super::survey::Replies;
+use super::{ChangeError, Survey};
+use crate::admin::CliError;
+use crate::net::admin::{AdminClient, AdminError};
+use crate::net::tls::Identity;
+use crate::ring::record::Record;
+use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
+
+/// The reason why a node gave no usable answer.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub(crate) enum AskError {
+    #[error("it runs a release with a fixed layout")]
+    FirstRelease,
+    /// The request was not sent.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The node may have carried out the request.
+    #[error("{0}")]
+    NoReply(String),
+}
+
+/// The nodes of one cluster, as an admin client reaches them.
+#[derive(Clone)]
+pub(crate) struct Nodes {
+    client: AdminClient,
+    seeds: Vec<String>,
+    /// The newest record seen so far. Its members are asked too, so a long wait survives the removal of all seeds.
+    record: Option<Record>,
+    timeout: Duration,
+}
+
+impl Nodes {
+    /// `timeout` is the time that one node gets to answer one request. Needs a Tokio runtime.
+    pub(crate) fn new(identity: Identity, seeds: Vec<String>, timeout: Duration) -> Result<Self, CliError> {
+        let client = AdminClient::new(identity, timeout).map_err(|error| CliError::failed(error.to_string()))?;
+        Ok(Self { client, seeds, record: None, timeout })
+    }
+
+    pub(crate) async fn close(&self) {
+        self.client.close().await;
+    }
+
+    /// Sends a request to one node. The node gets `extra` more time than usual for its reply.
+    pub(super) async fn ask(
+        &self,
+        address: &str,
+        request: AdminRequest,
+        extra: Duration,
+    ) -> Result<AdminReply, AskError> {
+        self.client.call(address, request, self.timeout + extra).await.map_err(|error| match error {
+            AdminError::OldRelease { .. } => AskError::FirstRelease,
+            AdminError::Unreachable(error) => AskError::Unreachable(error.to_string()),
+            AdminError::NoReply { why, .. } => AskError::NoReply(why),
+        })
+    }
+
+    /// Sends a request to every member that answered the survey, and returns the replies that arrive.
+    pub(super) async fn ask_members(&self, survey: &Survey, request: AdminRequest) -> Vec<AdminReply> {
+        let mut asked = JoinSet::new();
+        for (address, _) in survey.record.active().filter_map(|member| survey.reached(member)) {
+            let (nodes, address, request) = (self.clone(), address.to_owned(), request.clone());
+            asked.spawn(async move { nodes.ask(&address, request, Duration::ZERO).await });
+        }
+        asked.join_all().await.into_iter().flatten().collect()
+    }
+
+    pub(super) async fn status(&self, address: &str) -> Result<ControlStatus, AskError> {
+        match self.ask(address, AdminRequest::Status, Duration::ZERO).await? {
+            AdminReply::Status(status) => Ok(*status),
+            _ => Err(AskError::NoReply("the reply is not a status".into())),
+        }
+    }
+
+    /// Asks the seeds for their status, and also the members of each newer record that a reply contains. Returns as soon
+    /// as all members have answered, without waiting for a seed that is gone.
+    pub(crate) async fn survey(&mut self) -> Result<Survey, ChangeError> {
+        let (mut tasks, mut asked, mut replies) = (JoinSet::new(), BTreeSet::new(), Replies::new());
+        loop {
+            let members = || self.record.iter().flat_map(Record::active).map(|member| &member.quic);
+            if self.record.is_some() && members().all(|address| replies.get(address).is_some_and(Result::is_ok)) {
+                break;
+            }
+            for address in self.seeds.iter().chain(members()).filter(|address| asked.insert((*address).clone())) {
+                let (nodes, address) = (self.clone(), address.clone());
+                tasks.spawn(async move { (nodes.status(&address).await, address) });
+            }
+            let Some(joined) = tasks.join_next().await else { break };
+            let Ok((reply, address)) = joined else { continue };
+            if let Ok(status) = &reply
+                && self.record.as_ref().is_none_or(|known| supersedes(status, known))
+            {
+                self.record = Some(status.record.clone());
+            }
+            replies.insert(address, reply);
+        }
+        match &self.record {
+            Some(record) if replies.values().any(Result::is_ok) => Ok(Survey { record: record.clone(), replies }),
+            _ if replies.values().any(|reply| matches!(reply, Err(AskError::FirstRelease))) => {
+                Err(ChangeError::FirstRelease)
+            }
+            _ => {
+                let causes = replies
+                    .iter()
+                    .filter_map(|(address, reply)| Some(format!("  {address}: {}", reply.as_ref().err()?)));
+                Err(ChangeError::NoAnswer(causes.collect::<Vec<_>>().join("\n")))
+            }
+        }
+    }
+}
+
+/// Returns true if a node's record should replace `known`. Within one epoch a member's record is preferred, because the
+/// addresses of the first layout come from the members' configuration files.
+fn supersedes(status: &ControlStatus, known: &Record) -> bool {
+    let record = &status.record;
+    let is_member = record.layout.member(status.member.id).is_some();
+    record.origin == known.origin && (record.epoch > known.epoch || record.epoch == known.epoch && is_member)
+}

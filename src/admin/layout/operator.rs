@@ -1,0 +1,249 @@
+//! The operator's commands: planning, applying, aborting, evicting, finalizing, and waiting for a change to end.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::edit::member_named;
+use super::{AskError, ChangeError, ChangeProgress, MemberEdit, Nodes, Plan, PlanHash, Survey};
+use crate::net::entropy;
+use crate::ring::layout::{Layout, Member};
+use crate::ring::record::{Command, CommandError, Record};
+use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
+
+/// A node reports the outcome of a command within this time, even if it cannot reach a majority.
+const COMMAND_TIME: Duration = Duration::from_secs(10);
+/// A command is repeated for this long while its voter is busy, or has not yet noticed that a member stopped or returned.
+const RETRY_TIME: Duration = Duration::from_secs(12);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The first and the longest pause between two surveys of a running change. Each survey opens new connections.
+const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// A wait fails if no node answers for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Carries out an operator's commands on one cluster.
+pub(crate) struct Operator {
+    nodes: Nodes,
+}
+
+impl Operator {
+    pub(crate) fn new(nodes: Nodes) -> Self {
+        Self { nodes }
+    }
+
+    pub(crate) async fn close(&self) {
+        self.nodes.close().await;
+    }
+
+    pub(crate) async fn survey(&mut self) -> Result<Survey, ChangeError> {
+        self.nodes.survey().await
+    }
+
+    /// Asks the waiting nodes at `addresses` to describe themselves, and applies `edit` to each description.
+    pub(crate) async fn joiners(
+        &self,
+        survey: &Survey,
+        addresses: &[String],
+        edit: &MemberEdit,
+    ) -> Result<Vec<Member>, ChangeError> {
+        let mut members = Vec::new();
+        for address in addresses {
+            members.push(edit.applied_to(self.joiner(&survey.record, address).await?.member));
+        }
+        Ok(members)
+    }
+
+    /// Returns the status of the node at `address` if that node may join the cluster of `record`.
+    async fn joiner(&self, record: &Record, address: &str) -> Result<ControlStatus, ChangeError> {
+        let reason = match self.nodes.status(address).await {
+            Ok(status) if status.record.origin != record.origin => {
+                "it belongs to a cluster with another first layout; start it with `join`, without [layout], and with an \
+                 empty data directory"
+                    .to_owned()
+            }
+            Ok(status) if status.is_retired => {
+                "it holds data from an earlier membership; empty its data directory and restart it".to_owned()
+            }
+            Ok(status) => return Ok(status),
+            Err(error @ AskError::FirstRelease) => error.to_string(),
+            Err(error) => format!("it does not answer ({error})"),
+        };
+        Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
+    }
+
+    /// Returns the layout of a staged plan, after checking that the plan follows the cluster's present layout.
+    pub(crate) async fn staged(&self, survey: &Survey, hash: PlanHash) -> Result<Layout, ChangeError> {
+        let record = &survey.record;
+        let replies = self.nodes.ask_members(survey, AdminRequest::Staged { hash: hash.0 }).await;
+        let found = replies.into_iter().find_map(|reply| match reply {
+            AdminReply::Staged(layout) => layout.filter(|layout| PlanHash::of(record.origin, layout) == hash),
+            _ => None,
+        });
+        let layout = found.ok_or(ChangeError::UnknownPlan(hash))?;
+        survey.check_stable()?;
+        if (layout.version, layout.parent) != (record.layout.version + 1, record.layout.hash()) {
+            return Err(CommandError::Stale { current: record.layout.version }.into());
+        }
+        layout.validate().map_err(|error| CommandError::Invalid(error.to_string()))?;
+        Ok(layout)
+    }
+
+    /// Plans the change to `next` from the present partition sizes. Fails if a joining node cannot be reached at the
+    /// address that `next` gives it, or may not join.
+    pub(crate) async fn plan(&self, survey: &Survey, next: Layout) -> Result<Plan, ChangeError> {
+        survey.check_stable()?;
+        let record = &survey.record;
+        let mut disk_free = survey.disk_free();
+        for member in next.members.iter().filter(|member| record.layout.member(member.id).is_none()) {
+            let status = self.joiner(record, &member.quic).await?;
+            if status.member.id != member.id {
+                let reason = format!("it is called {}, not {}", status.member.name, member.name);
+                return Err(ChangeError::CannotJoin { address: member.quic.clone(), reason });
+            }
+            disk_free.extend(status.disk_free_bytes.map(|free| (member.id, free)));
+        }
+        let mut sizes = BTreeMap::new();
+        for reply in self.nodes.ask_members(survey, AdminRequest::Sizes).await {
+            let AdminReply::Sizes(reported) = reply else { continue };
+            for (partition, bytes) in reported {
+                sizes.entry(partition).and_modify(|largest| *largest = bytes.max(*largest)).or_insert(bytes);
+            }
+        }
+        Ok(Plan::new(record, next, &sizes, &disk_free))
+    }
+
+    /// Stores a plan on every reachable member, so that any operator can apply it by its hash.
+    pub(crate) async fn stage(&self, survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+        let request = AdminRequest::Stage { hash: plan.hash.0, layout: plan.after.clone() };
+        let replies = self.nodes.ask_members(survey, request).await;
+        if replies.contains(&AdminReply::Done) {
+            return Ok(());
+        }
+        Err(match replies.into_iter().next() {
+            Some(AdminReply::Refused(error)) => error.into(),
+            Some(AdminReply::NotAdmin) => ChangeError::NotAdmin,
+            _ => ChangeError::NoAnswer("  no member stored the plan".into()),
+        })
+    }
+
+    /// Fails if a member is down or a node lacks disk space. New addresses may be applied while members are down.
+    pub(crate) fn check(survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+        let down = survey.down();
+        if !down.is_empty() && plan.after.hash() != plan.before.hash() {
+            return Err(CommandError::MembersDown(down).into());
+        }
+        plan.disk_errors().next().map_or(Ok(()), Err)
+    }
+
+    /// Checks a plan and starts its change.
+    pub(crate) async fn apply(&self, survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+        Self::check(survey, plan)?;
+        self.run(survey, Command::Apply(plan.after.clone())).await
+    }
+
+    /// Returns the command that aborts the surveyed change, if that change can still be aborted.
+    pub(crate) fn abort_command(survey: &Survey) -> Result<Command, ChangeError> {
+        let change = survey.record.change.as_ref().ok_or(CommandError::NothingToAbort)?;
+        let command = Command::Abort { version: change.other.version.max(survey.record.layout.version) };
+        if !survey.record.reflects(&command) {
+            survey.record.after(&command, |_| true)?;
+        }
+        Ok(command)
+    }
+
+    /// Returns the command that evicts the member `name`, if the survey gives no reason to refuse it.
+    pub(crate) fn evict_command(survey: &Survey, name: &str, accept_data_loss: bool) -> Result<Command, ChangeError> {
+        let members: Vec<Member> = survey.record.members().cloned().collect();
+        let member = &members[member_named(&members, name)?];
+        let command = Command::Evict { node: member.id, accept_data_loss };
+        if !survey.record.reflects(&command) {
+            // A member that is only cut off from its peers would go on serving its clients.
+            survey.record.after(&command, |_| survey.status(member).is_some_and(|status| !status.is_retired))?;
+        }
+        Ok(command)
+    }
+
+    /// Raises the cluster version, unless it is the latest already.
+    pub(crate) async fn finalize(&self, survey: &Survey) -> Result<(), ChangeError> {
+        if survey.record.reflects(&Command::Finalize) {
+            return Ok(());
+        }
+        survey.check_upgraded()?;
+        self.run(survey, Command::Finalize).await
+    }
+
+    /// Runs a command on a voter with the newest record. Tries another voter if the first certainly changed nothing.
+    pub(crate) async fn run(&self, survey: &Survey, command: Command) -> Result<(), ChangeError> {
+        let record = &survey.record;
+        let voters = record.voters().filter_map(|node| survey.reached(record.layout.member(node)?));
+        let mut voters: Vec<(&str, &ControlStatus)> = voters.filter(|(_, status)| !status.is_retired).collect();
+        voters.sort_by_key(|(_, status)| std::cmp::Reverse(status.record.epoch));
+        let until = entropy::instant() + RETRY_TIME;
+        let mut error = CommandError::NoMajority;
+        for (address, status) in voters.iter().cycle() {
+            match self.nodes.ask(address, AdminRequest::Run(command.clone()), COMMAND_TIME).await {
+                Ok(AdminReply::Done) => return Ok(()),
+                Ok(AdminReply::NotAdmin) => return Err(ChangeError::NotAdmin),
+                Ok(AdminReply::Refused(refusal)) if may_pass(&refusal) => error = refusal,
+                Ok(AdminReply::Refused(refusal)) => return Err(refusal.into()),
+                Err(AskError::Unreachable(_) | AskError::FirstRelease) => {}
+                reply => {
+                    let cause = reply.map_or_else(|error| error.to_string(), |_| "the reply is of another kind".into());
+                    return Err(ChangeError::NoReply { name: status.member.name.clone(), cause });
+                }
+            }
+            if entropy::instant() >= until {
+                break;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Err(error.into())
+    }
+
+    /// Waits until the cluster is stable, for at most `longest`, and passes each survey of a running change to `watch`.
+    pub(crate) async fn until_stable(
+        &mut self,
+        longest: Option<Duration>,
+        mut watch: impl FnMut(&Survey, &ChangeProgress),
+    ) -> Result<Survey, ChangeError> {
+        let began = entropy::instant();
+        let (mut answered, mut pause) = (began, POLL_MIN);
+        loop {
+            let is_late = || longest.is_some_and(|longest| began.elapsed() >= longest);
+            match self.survey().await {
+                Ok(survey) => {
+                    let Some(progress) = ChangeProgress::of(&survey) else { return Ok(survey) };
+                    if is_late() {
+                        return Err(ChangeError::StillChanging(progress.to_string()));
+                    }
+                    watch(&survey, &progress);
+                    answered = entropy::instant();
+                }
+                Err(error) if is_late() || answered.elapsed() >= SILENCE_MAX => return Err(error),
+                Err(_) => {}
+            }
+            tokio::time::sleep(pause).await;
+            pause = POLL_MAX.min(pause * 5 / 4);
+        }
+    }
+
+    /// Like [`Self::until_stable`], but fails if the change to `layout` was aborted.
+    pub(crate) async fn until_applied(
+        &mut self,
+        layout: &Layout,
+        longest: Option<Duration>,
+        watch: impl FnMut(&Survey, &ChangeProgress),
+    ) -> Result<Survey, ChangeError> {
+        let survey = self.until_stable(longest, watch).await?;
+        match &survey.record.layout {
+            stable if stable == layout || stable.version > layout.version => Ok(survey),
+            stable => Err(ChangeError::Aborted(stable.version)),
+        }
+    }
+}
+
+/// Returns true if a refusal changed nothing, and another voter or a later attempt may not give it.
+fn may_pass(refusal: &CommandError) -> bool {
+    use CommandError::{Busy, MembersDown, NoMajority, NotAVoter, NotFinalized, NotUpgraded, StillUp};
+    matches!(refusal, Busy | NotAVoter | NoMajority | NotFinalized | NotUpgraded(_) | MembersDown(_) | StillUp(_))
+}

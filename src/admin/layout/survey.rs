@@ -1,0 +1,102 @@
+//! The newest cluster record that any node reports, together with each member's status.
+
+use std::collections::BTreeMap;
+
+use super::{AskError, ChangeError};
+use crate::data::id::NodeId;
+use crate::ring::layout::Member;
+use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Record};
+use crate::wire::admin::ControlStatus;
+
+/// The answers to status requests, by the address that was asked.
+pub(super) type Replies = BTreeMap<String, Result<ControlStatus, AskError>>;
+
+/// A snapshot of the control plane of a cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Survey {
+    pub record: Record,
+    pub(super) replies: Replies,
+}
+
+impl Survey {
+    /// Returns the status of a member and the address at which it answered. A member that has moved may have answered
+    /// at a seed address instead of the one in the layout.
+    pub(super) fn reached(&self, member: &Member) -> Option<(&str, &ControlStatus)> {
+        let own = self.replies.get_key_value(&member.quic);
+        own.into_iter().chain(&self.replies).find_map(|(address, reply)| {
+            let status = reply.as_ref().ok()?;
+            (status.member.id == member.id && status.record.origin == self.record.origin)
+                .then_some((&address[..], status))
+        })
+    }
+
+    /// Returns the status of a member, if it answered.
+    pub(crate) fn status(&self, member: &Member) -> Option<&ControlStatus> {
+        self.reached(member).map(|(_, status)| status)
+    }
+
+    /// Returns the newest cluster version that a member supports, if that is known.
+    pub(crate) fn version_max(&self, member: &Member) -> Option<u16> {
+        match self.replies.get(&member.quic) {
+            Some(Err(AskError::FirstRelease)) => Some(FIRST_VERSION),
+            _ => self.status(member).map(|status| status.version_max),
+        }
+    }
+
+    /// Returns the names of the members that are not evicted and did not answer.
+    pub(crate) fn down(&self) -> Vec<String> {
+        let down = self.record.active().filter(|member| self.version_max(member).is_none());
+        down.map(|member| member.name.clone()).collect()
+    }
+
+    /// Returns the disk space available to each node that reported it.
+    pub(super) fn disk_free(&self) -> BTreeMap<NodeId, u64> {
+        let free = |member: &Member| Some((member.id, self.status(member)?.disk_free_bytes?));
+        self.record.members().filter_map(free).collect()
+    }
+
+    /// Fails unless every member answers and supports the latest cluster version.
+    pub(crate) fn check_upgraded(&self) -> Result<(), ChangeError> {
+        let old = self.record.active().filter(|member| self.version_max(member) < Some(LATEST_VERSION));
+        let old: Vec<String> = old.map(|member| member.name.clone()).collect();
+        if old.is_empty() { Ok(()) } else { Err(CommandError::NotUpgraded(old).into()) }
+    }
+
+    /// Fails unless the cluster can start a layout change.
+    pub(crate) fn check_stable(&self) -> Result<(), ChangeError> {
+        match &self.record {
+            record if record.version == FIRST_VERSION => Err(CommandError::NotFinalized.into()),
+            record if !record.is_stable() => Err(CommandError::InProgress.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+impl Survey {
+    /// Returns the survey of a cluster in which every member has `record`, after `adjust` has changed each status.
+    pub(crate) fn sample(record: &Record, adjust: impl Fn(&mut ControlStatus)) -> Self {
+        let reply = |member: &Member| {
+            let mut status = ControlStatus {
+                member: member.clone(),
+                release: "0.1.0".into(),
+                version_max: LATEST_VERSION,
+                record: record.clone(),
+                is_done: true,
+                is_retired: false,
+                has_outdated_layout: false,
+                partitions: 0,
+                partitions_left: 0,
+                permille: 1_000,
+                copies_left: 0,
+                bytes_received: 0,
+                bytes_per_second: 0,
+                time_left_ms: None,
+                disk_free_bytes: None,
+            };
+            adjust(&mut status);
+            (member.quic.clone(), Ok(status))
+        };
+        Self { record: record.clone(), replies: record.members().map(reply).collect() }
+    }
+}

@@ -1,0 +1,78 @@
+//! The part of `tidewater status` that comes from the cluster record: the versions, and a running layout change.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::admin::layout::{ChangeError, ChangeProgress, Nodes, Survey};
+use crate::admin::{CliError, ClusterStatus};
+use crate::cli::args::ConnectArgs;
+use crate::cli::connect;
+use crate::cli::layout::show::change_json;
+use crate::client::Client;
+use crate::ring::layout::Member;
+use crate::ring::record::{FIRST_VERSION, LATEST_VERSION};
+
+/// The members' answers about the cluster record. Nodes of the first release have no record.
+pub(super) struct Versions(pub Result<Survey, ChangeError>);
+
+impl Versions {
+    /// Asks the members of the client's layout.
+    pub(super) async fn ask(client: &Client, args: &ConnectArgs, timeout: Duration) -> Result<Self, CliError> {
+        let seeds = client.layout().0.members.into_iter().map(|member| member.quic).collect();
+        let mut nodes = Nodes::new(connect::identity(&args.tls_dir)?, seeds, timeout)?;
+        let survey = nodes.survey().await;
+        nodes.close().await;
+        Ok(Self(survey))
+    }
+
+    fn of_cluster(&self) -> Option<u16> {
+        match &self.0 {
+            Ok(survey) => Some(survey.record.version),
+            Err(error) => (*error == ChangeError::FirstRelease).then_some(FIRST_VERSION),
+        }
+    }
+
+    /// Returns the newest cluster version that a member supports. The member must be up.
+    pub(super) fn of_node(&self, member: &Member) -> Option<u16> {
+        self.0.as_ref().map_or(self.of_cluster(), |survey| survey.version_max(member))
+    }
+
+    /// Returns the lines that follow the table of nodes.
+    pub(super) fn notes(&self) -> String {
+        let Some(version) = self.of_cluster() else { return String::new() };
+        let Ok(survey) = &self.0 else { return format!("cluster version {version}\n") };
+        let mut notes = match version < LATEST_VERSION && survey.check_upgraded().is_ok() {
+            true => format!("cluster version {version}; `tidewater upgrade finalize` raises it to {LATEST_VERSION}\n"),
+            false => format!("cluster version {version}\n"),
+        };
+        if let Some(progress) = ChangeProgress::of(survey) {
+            let _ = writeln!(notes, "changing to layout {}: {progress}", progress.target);
+        }
+        let is_outdated = |member: &&Member| survey.status(member).is_some_and(|status| status.has_outdated_layout);
+        let outdated: Vec<&str> = survey.record.active().filter(is_outdated).map(|member| &member.name[..]).collect();
+        if !outdated.is_empty() && survey.record.is_stable() {
+            let _ = writeln!(
+                notes,
+                "the [layout] in the configuration of {} is outdated: replace it with `join`, or a node that loses its \
+                 data directory starts under the old layout",
+                outdated.join(", ")
+            );
+        }
+        notes
+    }
+
+    /// Adds the versions and the change to `object`, which is the JSON form of `cluster`.
+    pub(super) fn added_to(&self, mut object: Value, cluster: &ClusterStatus) -> Value {
+        let survey = self.0.as_ref().ok();
+        object["cluster_version"] = json!(self.of_cluster());
+        object["change"] = survey.map_or(Value::Null, change_json);
+        for (at, (member, _)) in cluster.nodes.iter().enumerate().filter(|(_, (_, status))| status.is_ok()) {
+            let status = survey.and_then(|survey| survey.status(member));
+            object["nodes"][at]["protocol"] = json!(self.of_node(member));
+            object["nodes"][at]["outdated_layout"] = json!(status.is_some_and(|status| status.has_outdated_layout));
+        }
+        object
+    }
+}
