@@ -11,7 +11,7 @@ use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, parse_row_key};
-use crate::data::row::{Put, Row};
+use crate::data::row::{Put, Row, tally_is_live};
 use crate::node::hints::inspect_hint;
 use crate::node::replica::{LogEntry, inspect, inspect_checkpoint, inspect_log};
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
@@ -73,6 +73,8 @@ pub struct Oracle {
     totals: BTreeMap<RowId, (u64, u64)>,
     /// For each counter row, the highest dot counter that any node has reset.
     floors: BTreeMap<RowId, u64>,
+    /// The counter rows that a node stores as completely reset, each with the dot counter of the total's last mutation.
+    reset_totals: BTreeMap<(usize, RowId), u64>,
     /// The timestamp of each write to a register or hash field.
     stamps: BTreeMap<GlobalDot, Stamp>,
     lost: BTreeSet<GlobalDot>,
@@ -148,7 +150,7 @@ impl Oracle {
             }
         }
         self.saw_checkpoints(node, batch);
-        self.saw_totals(&allocated, batch)?;
+        self.saw_totals(node, &allocated, batch)?;
         check_dots_match_log(&allocated, batch)
     }
 
@@ -171,7 +173,12 @@ impl Oracle {
         *known = upto.max(*known);
     }
 
-    fn saw_totals(&mut self, allocated: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch) -> Result<(), String> {
+    fn saw_totals(
+        &mut self,
+        node: usize,
+        allocated: &BTreeMap<GlobalDot, LogEntry>,
+        batch: &Batch,
+    ) -> Result<(), String> {
         for op in batch {
             if let Op::Delete { space: Space::Rows, key } = op
                 && let Some((partition, _, of, path)) = parse_row_key(key)
@@ -194,7 +201,15 @@ impl Oracle {
             if let Some(floor) = floor {
                 self.removed(place.clone(), floor.upto);
             }
+            let was_reset = match tally.filter(|_| !tally_is_live(&tally, &floor)) {
+                Some(tally) => self.reset_totals.insert((node, place.clone()), tally.dot.counter),
+                None => self.reset_totals.remove(&(node, place.clone())),
+            };
             if let Some(tally) = tally.filter(|tally| allocated.contains_key(&(partition, tally.dot))) {
+                // Another owner may have garbage-collected the reset, and would count the whole total again.
+                if tally.added == tally.dot.counter && was_reset.is_some_and(|last| tally.run < last) {
+                    return Err(format!("node {node} continues the total at {place:?}, which was completely reset"));
+                }
                 self.counts(place, tally.run, (tally.dot.counter, tally.added))?;
             }
         }
@@ -354,6 +369,7 @@ impl Oracle {
         let kept = taken.map_or(0, |taken| disk.commits - taken);
         let synced = disk.synced;
         disk.synced = disk.commits;
+        self.reset_totals.retain(|(at, _), _| *at != node);
         // A power cut with no unsynced batch loses nothing.
         if taken != Some(0) {
             self.losses.push((now_us, node));

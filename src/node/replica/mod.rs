@@ -67,6 +67,7 @@ pub use keys::upper_bound;
 pub use log::{LogEntry, inspect_log};
 use object_cache::Objects;
 pub use operations::RECENT_US;
+pub(crate) use operations::stores_operation;
 use recent_ops::RecentOps;
 pub use state::{PartitionState, inspect};
 

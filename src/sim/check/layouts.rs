@@ -3,25 +3,31 @@
 //! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release.
 //! 2. A vote is on disk before it is sent, and a node that lost its disk never falls behind a vote that it has sent.
 //! 3. A phase ends only when every active member has reached it and has no earlier request in flight.
-//! 4. When reads move, the new owners have every write that an owner acknowledged before the catch-up began.
+//! 4. When reads move, the new owners have every write that an owner acknowledged before the catch-up began, and
+//!    its operation ID.
 //! 5. While two layouts count, a write with `owners_only` reaches its consistency level in both.
 //! 6. A node that lost its record gets no acknowledgement from other nodes, and an evicted node is not heard.
 //! 7. A copy is deleted only when every holder has fsynced its writes, and a member leaves without hints.
-//! 8. After healing, the change ends, every node has the last record, and no old copy remains.
+//! 8. A node with an old copy promises no GC watermark. Of two successive first owners, only the earlier one may add an
+//!    increment with a client's operation ID to its running total.
+//! 9. After healing, the change ends, every node has the last record, and no old copy remains.
 
 use super::super::history::{Call, End};
+use super::super::plan::Kind;
 use super::super::world::World;
-use super::{floors, rows};
+use super::{floors, rows, rows_on};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
+use crate::data::mutation::Mutation;
 use crate::node::control::ControlState;
-use crate::node::replica::inspect;
+use crate::node::replica::{inspect, stores_operation};
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::sim::oracle::Knowledge;
 use crate::storage::Space;
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
+use crate::wire::message::{Answer, Body, PeerMessage, Role};
 
 /// Checks rules 1, 3, 4 and 7 for a record that a node has stored.
 pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
@@ -76,6 +82,17 @@ fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
         for call in world.history.calls.iter().filter(is_due) {
             if world.ghost.minted(call.op_id()).any(|(dot, _)| is_new(dot.0) && !knowledge.has(dot)) {
                 return Err(format!("reads move to node {node}, which lacks {call:?}"));
+            }
+            let partition = world.partition_of(&call.request.key);
+            // Clocks differ, so an ID may be dropped a little before its window ends.
+            let is_kept = call.request.remember
+                && world.now_us + 1_000_000 < call.begun_us + world.plan.op_id_window_ms * 1_000
+                && world.plan.faults.iter().all(|fault| fault.kind != Kind::ClockLeap);
+            if is_kept
+                && is_new(partition)
+                && !floors::read(world, node, |disk| stores_operation(disk, partition, call.op_id()))
+            {
+                return Err(format!("reads move to node {node}, which lacks the operation ID of {call:?}"));
             }
         }
     }
@@ -209,7 +226,36 @@ pub(crate) fn released(
     Ok(())
 }
 
-/// Checks rule 8.
+/// Checks rule 8 for a message that node `at` is sending.
+pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &PeerMessage) -> Result<(), String> {
+    let Some(moves) = &world.moves else { return Ok(()) };
+    let me = world.nodes[at].id;
+    match body {
+        Body::Answered { answer: Answer::Floor(Some(_)), .. }
+            if !world.view_of_shard(at, *partition).is_holder(*partition, me)
+                && !floors::read(world, at, |disk| rows_on(disk, *partition)).is_empty() =>
+        {
+            Err(format!("node {at} promises a GC watermark while it has an old copy of {partition:?}"))
+        }
+        Body::Replicate { delta, role: Role::Owner, .. } if delta.mutations.iter().any(Mutation::adds_to_a_tally) => {
+            let Some(call) = world.history.calls.iter().rev().find(|call| call.request.op_id == delta.op_id) else {
+                return Ok(());
+            };
+            let is_shared =
+                call.request.alike && !call.sole && world.plan.faults.iter().all(|fault| fault.kind != Kind::ClockLeap);
+            let began = moves.at(call.begun_us);
+            let is_successor = began.view.owners(*partition).next() != Some(me)
+                && world.view_of_shard(at, *partition).epoch() > began.record.epoch;
+            if is_shared && is_successor && world.ghost.minted(call.op_id()).all(|(_, node)| node == at) {
+                return Err(format!("node {at} became the first owner after {call:?} began, and adds it to its total"));
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks rule 9.
 pub(crate) fn ended(world: &World) -> Result<(), String> {
     let Some(latest) = world.moves.as_ref().map(|moves| moves.latest()) else { return Ok(()) };
     if !latest.record.is_stable() {

@@ -32,6 +32,9 @@ pub(crate) struct Moves {
     pub old_release: BTreeSet<usize>,
     /// The nodes whose configuration lists the first layout. The others fetch the record when they start empty.
     pub configured: BTreeSet<usize>,
+    /// For each node that is slow to learn the record, the times until which it receives no control messages and no handover
+    /// messages.
+    pub deaf_until_us: BTreeMap<usize, (u64, u64)>,
     pub random: Random,
 }
 
@@ -68,7 +71,15 @@ impl World {
         let node = &mut self.nodes[at];
         let known = if moves.configured.contains(&at) { &moves.epochs[&0] } else { moves.latest() };
         let stored = ControlState::load(&node.disk).expect("a node starts on a disk that works");
+        let is_fetched = stored.is_none() && !moves.configured.contains(&at);
         let state = stored.unwrap_or_else(|| ControlState::new(known.record.clone()));
+        if is_fetched {
+            let batch = state.batch(&node.disk);
+            node.disk.commit(&batch, true).expect("a node starts on a disk that works");
+            self.ghost.committed(at, node.incarnation, &batch, true).expect("the batch has no dots");
+            let reached = moves.reached.entry(at).or_default();
+            *reached = state.record.epoch.max(*reached);
+        }
         node.placement = moves.epochs[&state.record.epoch].view.clone();
         node.control = Some(Control::new(node.id, state, moves.random.draw(), self.planted));
         let process = node.process + 1;
@@ -169,7 +180,10 @@ impl World {
 
     pub(super) fn deliver_new(&mut self, from: usize, to: usize, message: NewMessage) {
         let sender = self.nodes[from].id;
+        let deaf = self.moves.as_ref().and_then(|moves| moves.deaf_until_us.get(&to)).copied().unwrap_or_default();
         match message {
+            NewMessage::Control(_) if self.now_us < deaf.0 => {}
+            NewMessage::Handover(..) if self.now_us < deaf.1 => {}
             NewMessage::Control(message) => {
                 self.trace.mark(&[self.now_us, 6, to as u64, from as u64, hash64(&codec::encode(&message))]);
                 if !matches!(message.body, ControlBody::Record(_) | ControlBody::Accept { .. } | ControlBody::Voted(_))
@@ -244,15 +258,16 @@ impl World {
 }
 
 impl Moves {
-    pub(super) fn new(first: Record, random: Random) -> Self {
+    pub(super) fn new(first: Record, mut random: Random) -> Self {
         let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect();
         let view = View::new(Arc::new(first.layout.clone()));
         Self {
             epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
-            old_release: configured.iter().copied().filter(|_| random.fork("release").chance(200_000)).collect(),
+            old_release: configured.iter().copied().filter(|_| random.chance(200_000)).collect(),
             configured,
+            deaf_until_us: BTreeMap::new(),
             random,
         }
     }

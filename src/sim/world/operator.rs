@@ -40,8 +40,14 @@ impl World {
         let (record, old) = (moves.latest().record.clone(), moves.old_release.first().copied());
         self.after(random.between(20_000, 600_000), Event::Operate);
         if let Some(old) = old.filter(|_| random.chance(700_000)) {
-            self.moves.iter_mut().for_each(|moves| drop(moves.old_release.remove(&old)));
+            if let Some(moves) = &mut self.moves {
+                moves.old_release.remove(&old);
+            }
             return self.kill(old, false, 10_000);
+        }
+        if record.is_stable() && record.layout.version > 1 && random.chance(40_000) {
+            let victim = *random.pick(&self.members());
+            return self.lose_record(victim);
         }
         // Sometimes two operators act at once, on different nodes.
         for _ in 0..1 + u64::from(random.chance(300_000)) {
@@ -72,10 +78,26 @@ impl World {
         }
     }
 
+    /// Empties a member's disk, and delays the record's return. If its configuration lists the first layout, the node works
+    /// by that layout for a while and then has old copies.
+    fn lose_record(&mut self, at: usize) {
+        if !self.nodes.iter().all(|node| node.is_running()) || !self.may_lose_disk() {
+            return;
+        }
+        self.count("sim_records_lost", 1);
+        if let Some(moves) = &mut self.moves {
+            moves.deaf_until_us.insert(at, (self.now_us + 1_000_000, self.now_us + 4_000_000));
+        }
+        self.kill(at, false, 10_000);
+        self.wipe(at);
+    }
+
     /// Empties the data directory of a node that the cluster has dropped, and starts it as a node that waits to be added.
     pub(super) fn replace_retired(&mut self, at: usize) {
         self.count("sim_stores_retired", 1);
-        self.moves.iter_mut().for_each(|moves| drop(moves.configured.remove(&at)));
+        if let Some(moves) = &mut self.moves {
+            moves.configured.remove(&at);
+        }
         self.kill(at, false, 100_000);
         self.wipe(at);
     }

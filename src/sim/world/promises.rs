@@ -111,6 +111,9 @@ impl World {
         {
             self.violate("dots", message);
         }
+        if let Err(message) = layouts::sent(self, from, message) {
+            self.violate("layouts", message);
+        }
         let process = self.nodes[from].process;
         if let Err(message) = self.tickets.sent(from, process, body) {
             self.violate("answers", message);
