@@ -78,9 +78,9 @@ pub struct Delta {
 /// compare it with their own state to detect a misplaced write.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Basis {
-    /// The timestamp of the generation's expiry row, or `None` if the coordinator knew of none.
+    /// The timestamp of the TTL generation's expiry row, or `None` if the coordinator knew of none.
     pub deadline: Option<Stamp>,
-    /// The anchor: the live entry whose generation the write joins. Set only if that generation expires.
+    /// The anchor: the live entry whose TTL generation the write joins. Set only if that generation expires.
     pub beside: Option<Box<Entry>>,
     /// For an increment: the dot counter of the previous increment in the running total that it extends.
     pub added: Option<u64>,

@@ -175,7 +175,7 @@ impl Object {
             })
     }
 
-    /// Returns how many times a retried increment must be added to its generation's running totals to count exactly
+    /// Returns how many times a retried increment must be added to its TTL generation's running totals to count exactly
     /// once (or not at all, if it was removed). The result is negative if the totals include it too often.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
         self.retry_state(path, retried).times()

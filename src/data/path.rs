@@ -28,9 +28,9 @@ pub enum Component {
     Register = 1,
     /// The expiry of one TTL generation, if set after the generation began. Member: generation.
     Deadline = 2,
-    /// One incarnation's running total of increments. Member: generation, incarnation.
+    /// One incarnation's running total of increments. Member: TTL generation, incarnation.
     Counter = 3,
-    /// A retried increment. Member: generation, operation ID.
+    /// A retried increment. Member: TTL generation, operation ID.
     Retry = 4,
     /// The flag. Member: empty.
     Flag = 5,
@@ -38,9 +38,9 @@ pub enum Component {
     Sibling = 6,
     /// A hash field's register. Member: the field.
     Field = 7,
-    /// A hash field's running total. Member: field length u32, field, generation, incarnation.
+    /// A hash field's running total. Member: field length u32, field, TTL generation, incarnation.
     FieldCounter = 8,
-    /// A hash field's retried increment. Member: field length u32, field, generation, operation ID.
+    /// A hash field's retried increment. Member: field length u32, field, TTL generation, operation ID.
     FieldRetry = 9,
     /// A set member. Member: the member itself.
     Member = 10,

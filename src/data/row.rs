@@ -177,7 +177,7 @@ pub enum Put {
         stamp: Stamp,
         /// The TTL generation.
         life: Generation,
-        /// The expiry in Unix milliseconds, if the write starts a generation that expires.
+        /// The expiry in Unix milliseconds, if the write starts a TTL generation that expires.
         deadline_ms: Option<u64>,
         /// The value, or `None` for a tombstone.
         payload: Option<Bytes>,

@@ -57,7 +57,8 @@ impl Phase {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub phase: Phase,
-    /// The layout that does not serve reads: the new one before [`Phase::Switch`], and the old or aborted one afterwards.
+    /// The layout that does not serve reads: the new one before [`Phase::Switch`], and the old or aborted one
+    /// afterwards.
     pub other: Layout,
 }
 
@@ -68,8 +69,8 @@ pub(crate) struct Record {
     pub origin: u64,
     /// 0 for the record that the configuration file implies, which is never stored.
     pub epoch: u64,
-    /// The latest epoch that every member is known to have reached. A message from an earlier epoch comes from a node that
-    /// lost its record, and is ignored.
+    /// The latest epoch that every member is known to have reached. A message from an earlier epoch comes from a node
+    /// that lost its record, and is ignored.
     pub settled: u64,
     /// The cluster version. Nodes send and store only the forms that this version allows.
     pub version: u16,
@@ -243,7 +244,8 @@ impl Record {
         next
     }
 
-    /// An abort drains towards the old layout. It evicts the joining nodes that are down, so that it cannot wait for them.
+    /// An abort drains towards the old layout. It evicts the joining nodes that are down, so that it cannot wait for
+    /// them.
     fn after_abort(&self, version: u64, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let mut next = self.successor();
         let change = next.change.as_mut().ok_or(CommandError::NothingToAbort)?;
@@ -273,8 +275,8 @@ impl Record {
         }
     }
 
-    /// Counts the partitions of `node` in which the evicted owners form a quorum. They may have acknowledged a write that no
-    /// other node has.
+    /// Counts the partitions of `node` in which the evicted owners form a quorum. They may have acknowledged a write
+    /// that no other node has.
     fn partitions_at_risk(&self, node: NodeId) -> u32 {
         let at_risk = |layout: &Layout| {
             let view = View::new(Arc::new(layout.clone()));
@@ -285,7 +287,8 @@ impl Record {
         at_risk(&self.layout)
     }
 
-    /// Returns the record that follows once every active member has finished this epoch, or `None` if the cluster is stable.
+    /// Returns the record that follows once every active member has finished this epoch, or `None` if the cluster is
+    /// stable.
     pub(crate) fn advanced(&self) -> Option<Self> {
         let Some(Change { phase, other }) = &self.change else {
             return (!self.evicted.is_empty()).then(|| self.starting(self.layout_without_evicted()));

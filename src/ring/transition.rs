@@ -1,5 +1,5 @@
-//! The parts of a [`View`] that come from the cluster record: the epoch, the evicted members and, during a layout change,
-//! the second layout.
+//! The parts of a [`View`] that come from the cluster record: the epoch, the evicted members and, during a layout
+//! change, the second layout.
 //!
 //! During a change a partition has two sets of nodes:
 //!
@@ -98,8 +98,8 @@ impl View {
         self.member(node).is_some() && !self.is_evicted(node)
     }
 
-    /// Returns true if `node` may start requests. A joining node may once its peers can have switched to the new layout. A
-    /// departing node may until it has to give up its hints.
+    /// Returns true if `node` may start requests. A joining node may once its peers can have switched to the new
+    /// layout. A departing node may until it has to give up its hints.
     pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
         let is_in_between = matches!(self.phase(), Some(Phase::CatchUp | Phase::Switch | Phase::Drain));
         self.is_active(node) && (is_in_between || !self.epoch.extra_members.iter().any(|member| member.id == node))

@@ -503,8 +503,8 @@ impl Plan {
         }
     }
 
-    /// The plan's nodes are the machines from which the operator builds layouts (`world::operator`). A change waits for every
-    /// member, so most runs keep only some of their faults.
+    /// The plan's nodes are the machines from which the operator builds layouts (`world::operator`). A change waits for
+    /// every member, so most runs keep only some of their faults.
     fn of_moves(mut self, draw: &mut Random) -> Self {
         let (nodes, kept_ppm) = (draw.between(4, 6) as usize, *draw.pick(&[0, 200_000, 400_000, 1_000_000]));
         self.faults.retain(|_| draw.chance(kept_ppm));

@@ -242,15 +242,16 @@ pub const BESIDE_MAX: usize = 16;
 /// out of date, and the coordinator uses this report to find out which.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct PlacementReport {
-    /// The timestamp of the generation's expiry at the owner, if it is later than the one that the coordinator assumed.
+    /// The timestamp of the TTL generation's expiry at the owner, if it is later than the one that the coordinator
+    /// assumed.
     pub news: Option<Stamp>,
-    /// True if the generation has already expired according to that later expiry.
+    /// True if the TTL generation has already expired according to that later expiry.
     pub ended: bool,
     /// The key's other live entries, latest expiry first, up to [`BESIDE_MAX`].
     pub beside: Vec<Entry>,
-    /// True if the first of those entries has a different expiry than the write's generation.
+    /// True if the first of those entries has a different expiry than the write's TTL generation.
     pub apart: bool,
-    /// True if the owner has removed the anchor, the entry whose generation the write joined.
+    /// True if the owner has removed the anchor, the entry whose TTL generation the write joined.
     pub gone: bool,
     /// The owner's causal context, including its pre-removed dots.
     pub seen: Context,

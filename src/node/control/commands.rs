@@ -43,7 +43,8 @@ impl Control {
         Ok(())
     }
 
-    /// Ends the pending command if its outcome is known. Otherwise returns the record to propose for it, if it is ready.
+    /// Ends the pending command if its outcome is known. Otherwise returns the record to propose for it, if it is
+    /// ready.
     pub(super) fn review_command(&mut self, now_us: u64, out: &mut ControlOutbox) -> Option<Record> {
         let pending = self.command.as_ref()?;
         let outcome = if self.state.record.reflects(&pending.command) {

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Each node runs one [`Control`], beside its shards. Requests never wait for it. The caller passes in messages and
-//! ticks, and then acts on the [`ControlOutbox`]. Every message carries the sender's epoch, so any contact between two nodes
-//! brings the older one up to date. See `docs/design/membership.md`.
+//! ticks, and then acts on the [`ControlOutbox`]. Every message carries the sender's epoch, so any contact between two
+//! nodes brings the older one up to date. See `docs/design/membership.md`.
 
 mod commands;
 mod paxos;
@@ -73,7 +73,8 @@ pub(crate) struct Control {
 impl Control {
     /// Creates the control plane of a process. `seed` must differ between processes.
     pub(crate) fn new(me: NodeId, mut state: ControlState, seed: u64, bug: InjectedBug) -> Self {
-        state.may_vote |= bug == InjectedBug::WipedNodesVote;
+        // The survey that restores a vote also waits for nodes of the first release, so both bugs skip it.
+        state.may_vote |= matches!(bug, InjectedBug::WipedNodesVote | InjectedBug::FinalizeUnchecked);
         Self {
             me,
             state,
@@ -216,8 +217,8 @@ impl Control {
         }
     }
 
-    /// Records an answer to the survey. A store may have voted before it was emptied, so it votes again only after it has
-    /// copied the votes of all active members.
+    /// Records an answer to the survey. A store may have voted before it was emptied, so it votes again only after it
+    /// has copied the votes of all active members.
     fn take_survey_answer(&mut self, from: NodeId, nonce: u64, version: u16, vote: Vote, out: &mut ControlOutbox) {
         let Some(survey) = self.survey.as_mut().filter(|survey| survey.nonce == nonce) else { return };
         survey.versions.insert(from, version);

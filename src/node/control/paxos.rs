@@ -1,8 +1,8 @@
 //! Single-decree Paxos, which chooses the record of one epoch.
 //!
 //! The caller stores its [`Vote`] durably before it sends any message, and a proposer votes first for its own proposal.
-//! The proposer's disk therefore knows of every vote that another node has cast for it. [`merge`] relies on that to restore
-//! the vote of a node that lost its disk.
+//! The proposer's disk therefore knows of every vote that another node has cast for it. [`merge`] relies on that to
+//! restore the vote of a node that lost its disk.
 
 use std::collections::BTreeSet;
 

@@ -17,8 +17,8 @@ impl Control {
         if now_us < self.propose_at_us || !self.can_vote() {
             return;
         }
-        // A proposal that one voter has accepted may have been chosen. Completing it now prevents it from taking effect at
-        // some later vote, long after its operator has given up.
+        // A proposal that one voter has accepted may have been chosen. Completing it now prevents it from taking effect
+        // at some later vote, long after its operator has given up.
         let unfinished = || self.state.vote.accepted.as_ref().map(|(_, record)| record.clone());
         let Some(record) = commanded.or_else(|| self.next_phase()).or_else(unfinished) else {
             self.proposal = None;

@@ -23,8 +23,8 @@ pub(crate) struct ControlState {
     pub vote: Vote,
     /// False until this store has made sure that it contradicts no vote of an earlier store of the same node.
     pub may_vote: bool,
-    /// True if the cluster has dropped this member while its store still held data. That data could bring deleted values
-    /// back, so the store never takes part again.
+    /// True if the cluster has dropped this member while its store still held data. That data could bring deleted
+    /// values back, so the store never takes part again.
     pub is_retired: bool,
 }
 

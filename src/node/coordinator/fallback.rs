@@ -37,7 +37,8 @@ impl Coordinator {
             Payload::Delta(delta) => return Ok(Some(delta.clone())),
             Payload::ExistingState(state) => state,
         };
-        // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the hint.
+        // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the
+        // hint.
         if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
             return Ok(None);
         }
@@ -46,8 +47,8 @@ impl Coordinator {
         let Some(mut hint) = hint.filter(|hint| !is_too_large(hint, cx.options.message_bytes_max)) else {
             return Ok(None);
         };
-        // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint that
-        // contains other operations' dots therefore ends with an empty mutation of its own.
+        // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint
+        // that contains other operations' dots therefore ends with an empty mutation of its own.
         if hint.op_id.is_none() && !hint.mutations.is_empty() {
             let marker = cx.replica.build_delta(cx.turn, cx.now, key, None, false, Hlc(0), |dots| {
                 vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
@@ -92,8 +93,8 @@ impl Coordinator {
         }
     }
 
-    /// Lists the nodes that may serve as fallback nodes, with their zones, in the order in which to try them: this node if
-    /// it is not an owner, then the responsive nodes in preference order, then the unresponsive ones.
+    /// Lists the nodes that may serve as fallback nodes, with their zones, in the order in which to try them: this node
+    /// if it is not an owner, then the responsive nodes in preference order, then the unresponsive ones.
     pub(super) fn fallback_candidates(
         &self,
         cx: &CoordinatorContext,

@@ -282,7 +282,8 @@ impl Coordinator {
             }
             chosen.push(node);
             reads.asked.insert(node, None);
-            // The owner that left this very request unanswered may have applied it, so it always gets a chance to reply.
+            // The owner that left this very request unanswered may have applied it, so it always gets a chance to
+            // reply.
             let is_unreachable = running.unanswered_forward != Some(node)
                 && self.peers.is_silent_for(node, now_us, reads.overdue_at.silence_us);
             if is_unreachable && !reads.strict {
@@ -294,8 +295,8 @@ impl Coordinator {
         chosen
     }
 
-    /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them as
-    /// asked. A coordinator that is not an owner comes first; it has already read its own hints.
+    /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them
+    /// as asked. A coordinator that is not an owner comes first; it has already read its own hints.
     fn choose_fallbacks(
         &self,
         cx: &CoordinatorContext,

@@ -259,7 +259,8 @@ fn push_answer(out: &mut Outbox, origin: Origin, partition: Partition, response:
             out.sends.push((node, Traffic::Foreground, PeerMessage { partition, body }));
         }
         Origin::Scan { ticket, place } => {
-            // An owner has listed the key. A scan has no receipt, so it must not omit the key on a fallback node's word.
+            // An owner has listed the key. A scan has no receipt, so it must not omit the key on a fallback node's
+            // word.
             let Response { result, receipt } = response;
             let used_fallback = receipt.acks.iter().any(|ack| ack.stand_in_for.is_some_and(|owner| owner != ack.node));
             let result = match result {

@@ -12,19 +12,19 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::wire::message::PlacementReport;
 
-/// Capacity of each cache of recently reported or relocated dots. An entry is needed only while a write anchored to
-/// that dot is in flight.
+/// Capacity of each cache of the writes that were recently found in the wrong TTL generation. An entry is needed only
+/// while another write that copied that write's generation is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub struct ProvisionalWrites {
     /// The anchor of each provisional write in flight.
     beside: BTreeMap<(Partition, Dot), Entry>,
-    /// The dots that this node has relocated; a running total does not show that. For an increment, the value is the
-    /// dot counter of the last increment that remains in the old total.
+    /// The dots that this node has moved to another TTL generation; a running total does not show that. For an
+    /// increment, the value is the dot counter of the last increment that remains in the old total.
     strayed: FifoCache<Option<u64>>,
     /// Other coordinators' dots that this node has reported as possibly misplaced. The value is true if their
-    /// generation has no other live entry here.
+    /// TTL generation has no other live entry here.
     told: FifoCache<bool>,
 }
 
@@ -44,8 +44,8 @@ impl ProvisionalWrites {
         dots.iter().for_each(|dot| drop(self.beside.remove(&(partition, *dot))));
     }
 
-    /// Records that `delta` is being relocated. For an increment, returns the dot counter of the last increment that
-    /// remains in the old running total.
+    /// Records that `delta` is moving to another TTL generation. For an increment, returns the dot counter of the last
+    /// increment that remains in the old running total.
     pub fn stray(&mut self, partition: Partition, delta: &Delta) -> Option<u64> {
         let mut added = delta.basis.as_ref().and_then(|basis| basis.added);
         while let Some(counter) = added
@@ -75,7 +75,8 @@ impl ProvisionalWrites {
         self.told.known.contains_key(&(partition, dot))
     }
 
-    /// Returns true if, as far as this node knows, the write will expire with a deleted value unless it is relocated.
+    /// Returns true if, as far as this node knows, the write joined the TTL generation of a deleted value, and will
+    /// expire with that value unless it is moved to another generation.
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }

@@ -53,14 +53,14 @@ impl Quorum {
         }
     }
 
-    /// Requires the same level among `co_owners` too. The number of zones applies to the first set of owners only, because
-    /// the other layout may have fewer zones.
+    /// Requires the same level among `co_owners` too. The number of zones applies to the first set of owners only,
+    /// because the other layout may have fewer zones.
     pub(crate) fn jointly_with(self, co_owners: Owners) -> Self {
         Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
     }
 
-    /// Returns the number of acknowledgements needed, and those that count, for a receipt. Of two sets of owners it describes
-    /// the one with fewer acknowledgements to spare, so the receipt shows a degraded quorum in either set.
+    /// Returns the number of acknowledgements needed, and those that count, for a receipt. Of two sets of owners it
+    /// describes the one with fewer acknowledgements to spare, so the receipt shows a degraded quorum in either set.
     pub(crate) fn summary(&self, acks: &NodeMap<Ack>) -> (u8, Vec<Ack>) {
         let of = |quorum: &Self| (quorum.needed(), acks.values().filter(|ack| quorum.counts(ack)).cloned().collect());
         let strength = |(needed, acks): &(u8, Vec<Ack>)| {

@@ -15,18 +15,18 @@ use crate::data::row::{Deadline, Put, Row};
 use crate::node::replica::DotAllocator;
 use crate::wire::message::{BESIDE_MAX, PlacementReport};
 
-/// A decision to relocate a write, with the generation to move it to.
+/// A decision to relocate a write, with the TTL generation to move it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
     pub joins: TargetGeneration,
-    /// True if the write's current generation has expired.
+    /// True if the write's current TTL generation has expired.
     pub ended: bool,
-    /// True if the write's current generation has a TTL, or may have one that only the reporting owner knows.
+    /// True if the write's current TTL generation has a TTL, or may have one that only the reporting owner knows.
     pub ends: bool,
 }
 
-/// Decides from an owner's placement report whether `delta` must be relocated. Returns `None` if the write is in the
-/// right generation, or if the owner knows less than the coordinator.
+/// Decides from an owner's placement report whether `delta` must move to another TTL generation. Returns `None` if the
+/// write is in the right TTL generation, or if the owner knows less than the coordinator.
 ///
 /// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has seen or pre-removed
 /// a dot, and `leans` whether a dot belongs to a provisional write.
@@ -120,8 +120,8 @@ pub fn may_be_misplaced(op: &Op) -> bool {
     }
 }
 
-/// Returns true if this node has added later increments to the running total that contains `delta`. After a relocation,
-/// that total would no longer show whether it contains the increment.
+/// Returns true if this node has added later increments to the running total that contains `delta`. If `delta` moved to
+/// another TTL generation, that total would no longer show whether it contains the increment.
 pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     effects().any(|(dot, effect)| {

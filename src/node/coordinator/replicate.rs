@@ -489,8 +489,8 @@ impl Coordinator {
     }
 }
 
-/// Applies a write on a coordinator that is an owner in the other layout only. Returns false if a running full sync will
-/// deliver the write instead.
+/// Applies a write on a coordinator that is an owner in the other layout only. Returns false if a running full sync
+/// will deliver the write instead.
 fn store_as_co_owner(
     cx: &mut CoordinatorContext,
     running: &InFlightRequest,
@@ -523,7 +523,7 @@ fn store_as_co_owner(
 /// The outcome of an attempt to move a write to another TTL generation of its key.
 #[derive(PartialEq, Eq)]
 enum Relocation {
-    /// No part of the write is live any more, so nothing was relocated.
+    /// No part of the write is live any more, so nothing was moved to another TTL generation.
     Nothing,
     Done,
     /// The write stays where it is, because the client may have retried it elsewhere or issued a later write.
@@ -531,7 +531,7 @@ enum Relocation {
 }
 
 /// Returns true if the mutation must be timestamped later than the stored row. The expiry row that starts a new
-/// generation is exempt: any later TTL on that generation was set by a request that saw the generation start.
+/// TTL generation is exempt: any later TTL on that generation was set by a request that saw the generation start.
 pub(super) fn is_timestamped(op: &Op, mutation: &Mutation) -> bool {
     let sets_deadline = matches!(op, Op::SetDeadline { .. } | Op::GetExpire { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {

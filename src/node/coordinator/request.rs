@@ -29,7 +29,8 @@ pub struct InFlightRequest {
     pub epoch: u64,
     pub started_us: u64,
     pub deadline_us: u64,
-    /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such time.
+    /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such
+    /// time.
     pub abandoned_us: u64,
     pub wake_us: u64,
     /// The time at which the coordinator sent the messages whose replies it awaits.
@@ -148,8 +149,8 @@ impl InFlightRequest {
         self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
     }
 
-    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both a
-    /// pre-read and a write.
+    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both
+    /// a pre-read and a write.
     pub fn fallback_after_us(&self, cx: &CoordinatorContext) -> u64 {
         (self.remaining_us(cx) / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
     }

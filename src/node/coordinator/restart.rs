@@ -28,8 +28,8 @@ pub(super) enum Restart {
     TreatAsRetry,
     /// The local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
-    /// An owner that had replied with a matching digest did not send its rows and causal context. It may know of a removal
-    /// that no other reply shows, so its first reply must not count.
+    /// An owner that had replied with a matching digest did not send its rows and causal context. It may know of a
+    /// removal that no other reply shows, so its first reply must not count.
     RereadFailed,
     /// The request has waited too long for the key lock.
     SkipKeyLock,

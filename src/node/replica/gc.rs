@@ -12,9 +12,9 @@
 //! mark is replaced by a later one. For the expiry row of generation 0, the mark is the time at which the generation
 //! was first found empty.
 //!
-//! This module does not decide *when* collection is safe; it is given a [`GcBounds`], the GC watermark and stable frontier
-//! that the owners agreed on (`node::gc_watermark`). Each owner then collects independently. No message is needed,
-//! because the merge rule treats a row as removed if a replica has seen its dots and does not store it.
+//! This module does not decide *when* collection is safe; it is given a [`GcBounds`], the GC watermark and stable
+//! frontier that the owners agreed on (`node::gc_watermark`). Each owner then collects independently. No message is
+//! needed, because the merge rule treats a row as removed if a replica has seen its dots and does not store it.
 //!
 //! Generation 0, which holds values created without an expiry, is the only one that is reused. It is closed in three
 //! steps:
@@ -50,7 +50,7 @@ const STEP_MAX: usize = 256;
 const CLOSED_MAX: usize = 64;
 /// The delay in milliseconds before retrying a row that the GC watermark has passed but that is still needed.
 const RETRY_AFTER_MS: u64 = 60_000;
-/// The maximum size of [`Position::removed_from`]. Once it is full, no generation 0 is reopened in this GC round.
+/// The maximum size of [`Position::removed_from`]. Once it is full, no TTL generation 0 is reopened in this GC round.
 const REMOVED_FROM_MAX: usize = 4096;
 
 /// The key of a GC index note and its optional mark.
@@ -62,8 +62,8 @@ pub struct Position {
     /// The last GC index note examined.
     after: Option<Vec<u8>>,
     closing: Option<Closing>,
-    /// Keys from which this round removed entries by dot. Other owners have not seen those removals yet, so generation
-    /// 0 of these keys must not be reopened, even if another note marked it empty earlier.
+    /// Keys from which this round removed entries by dot. Other owners have not seen those removals yet, so TTL
+    /// generation 0 of these keys must not be reopened, even if another note marked it empty earlier.
     removed_from: BTreeSet<Key>,
     /// True once all due notes have been examined.
     notes_done: bool,
@@ -79,7 +79,7 @@ struct Closing {
     after: Option<Vec<u8>>,
     /// True if some row cannot be dropped yet, because not all owners have seen it.
     has_unstable_rows: bool,
-    /// True if the scan found an entry that would be live had the generation not expired.
+    /// True if the scan found an entry that would be live had the TTL generation not expired.
     has_entries: bool,
 }
 
@@ -117,7 +117,7 @@ pub struct Collected {
     pub counter_rows: u64,
     /// Expiry rows.
     pub deadlines: u64,
-    /// Keys whose expired generation 0 was made available for new writes.
+    /// Keys whose expired TTL generation 0 was made available for new writes.
     pub reopened: u64,
     pub op_ids: u64,
 }
@@ -499,8 +499,8 @@ impl Replica {
         }
     }
 
-    /// Processes the next rows of the generation being closed, and its expiry after the last row. Returns the number of
-    /// rows examined.
+    /// Processes the next rows of the TTL generation being closed, and its expiry after the last row. Returns the
+    /// number of rows examined.
     fn continue_closing(
         &mut self,
         turn: &mut Turn,
@@ -708,11 +708,11 @@ pub fn content_of(path: &Path, row: &Row, life: Generation) -> Vec<crate::data::
 /// The part of a row that belongs to one TTL generation.
 struct GenerationPart {
     dots: Vec<crate::data::id::Dot>,
-    /// True if the row stores the generation's expiry, and so must be dropped last.
+    /// True if the row stores the TTL generation's expiry, and so must be dropped last.
     stores_expiry: bool,
-    /// True for a counter row, which belongs to the generation as a whole.
+    /// True for a counter row, which belongs to the TTL generation as a whole.
     counts: bool,
-    /// True if some entry would be live had the generation not expired.
+    /// True if some entry would be live had the TTL generation not expired.
     has_entries: bool,
 }
 

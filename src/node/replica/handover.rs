@@ -13,8 +13,8 @@ use crate::wire::control::HandoverState;
 const OPERATION_BYTES: usize = 40;
 
 impl Replica {
-    /// Returns a partition's state for another holder. If `operations_from` is set, the state includes about `bytes_max`
-    /// bytes of the stored operation IDs from that one on.
+    /// Returns a partition's state for another holder. If `operations_from` is set, the state includes about
+    /// `bytes_max` bytes of the stored operation IDs from that one on.
     pub(crate) fn handover_state(
         &mut self,
         turn: &Turn,
@@ -74,8 +74,8 @@ impl Replica {
 
     /// Deletes the copy of a partition that this node no longer holds.
     ///
-    /// The highest allocated dot is kept, so the node can go on under its incarnation. A new incarnation for each deleted
-    /// partition would enlarge every causal context.
+    /// The highest allocated dot is kept, so the node can go on under its incarnation. A new incarnation for each
+    /// deleted partition would enlarge every causal context.
     pub(crate) fn discard_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let had_lost_data = self.amnesia;
         self.forget_partition(turn, partition)?;

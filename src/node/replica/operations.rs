@@ -1,7 +1,7 @@
 //! Operation IDs: recording which dot an operation was applied as, so that its retries are recognized.
 //!
-//! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for the
-//! whole deduplication window.
+//! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for
+//! the whole deduplication window.
 
 use super::keys::{log_key, op_key};
 use super::recent_ops::Known;

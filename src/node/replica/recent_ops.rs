@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId};
 
-/// The number of IDs per generation. The hash table grows at 7/8 of a power of two, so this fills it exactly.
+/// The number of IDs per TTL generation. The hash table grows at 7/8 of a power of two, so this fills it exactly.
 const GENERATION_MAX: usize = (1 << 12) / 8 * 7;
-/// The number of generations shared among a node's lanes, about 20 MB in total.
+/// The number of TTL generations shared among a node's lanes, about 20 MB in total.
 const GENERATIONS_MAX: usize = 128;
-/// The minimum number of generations per lane, about 5 MB. That is 100,000 IDs, or four seconds of writes on one
+/// The minimum number of TTL generations per lane, about 5 MB. That is 100,000 IDs, or four seconds of writes on one
 /// saturated core; frontends retry for two seconds by default.
 const GENERATIONS_MIN: usize = 32;
 
@@ -47,7 +47,7 @@ pub struct RecentOps {
     generations_max: usize,
     /// Newest first.
     generations: VecDeque<Generation>,
-    /// The newest creation time in any generation but the first. A later ID can only be in the first.
+    /// The newest creation time in any TTL generation but the first. A later ID can only be in the first.
     older_ms: u64,
     hasher: Seeded,
 }
@@ -62,7 +62,7 @@ impl RecentOps {
         self.generations_max = (GENERATIONS_MAX / usize::from(lanes.max(1))).max(GENERATIONS_MIN);
     }
 
-    /// Returns how many generations, starting with the newest, may contain the ID.
+    /// Returns how many TTL generations, starting with the newest, may contain the ID.
     fn reach(&self, op_id: OpId) -> usize {
         if op_id.wall_ms() > self.older_ms { 1 } else { self.generations.len() }
     }
@@ -97,7 +97,7 @@ impl RecentOps {
         newest.newest_ms = newest.newest_ms.max(op_id.wall_ms());
     }
 
-    /// Evicts the generations whose last insertion was before `before_us`.
+    /// Evicts the TTL generations whose last insertion was before `before_us`.
     pub fn forget(&mut self, before_us: u64) {
         while self.generations.back().is_some_and(|oldest| oldest.last_us < before_us) {
             self.generations.pop_back();

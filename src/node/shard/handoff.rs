@@ -102,9 +102,9 @@ impl Shard {
             || !self.view.is_holder(partition, owner) && self.options.planted != InjectedBug::OrphanHintsKept
     }
 
-    /// Starts offloading hints to other owners, up to the in-flight limit. Hints whose owner is gone are always eligible.
-    /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
-    /// full disk).
+    /// Starts offloading hints to other owners, up to the in-flight limit. Hints whose owner is gone are always
+    /// eligible. When hint storage is nearly full all hints are, because even a live owner may refuse writes (for
+    /// example with a full disk).
     pub(super) fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let offloads = &self.offloads;
         self.deliveries.offloading.retain(|(owner, partition), _| {
@@ -195,8 +195,8 @@ impl Shard {
         Ok(bytes)
     }
 
-    /// Applies a hint on this node, which has become a holder since it stored the hint. Returns false if a running full sync
-    /// will deliver the write, so that the hint must wait.
+    /// Applies a hint on this node, which has become a holder since it stored the hint. Returns false if a running full
+    /// sync will deliver the write, so that the hint must wait.
     fn apply_own_hint(
         &mut self,
         now: Now,

@@ -49,7 +49,8 @@ pub(crate) struct Progress {
 pub(super) struct Handover {
     /// The partitions on which this node is catching up, with each holder that it still depends on.
     incoming: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
-    /// The partitions of which this node has an old copy, with each holder that has not confirmed the copy's writes yet.
+    /// The partitions of which this node has an old copy, with each holder that has not confirmed the copy's writes
+    /// yet.
     outgoing: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
     /// The size of `incoming` at the start of the epoch.
     incoming_total: usize,
@@ -79,8 +80,8 @@ impl Shard {
 
     /// Returns true if a message that `from` sent in `epoch` may be passed to this shard.
     ///
-    /// A node that has lost its record would work with an old layout, so its requests are ignored until it has the current
-    /// record. Its replies state only what it stores, and are safe.
+    /// A node that has lost its record would work with an old layout, so its requests are ignored until it has the
+    /// current record. Its replies state only what it stores, and are safe.
     pub(crate) fn admits(&self, from: NodeId, epoch: u64, body: Option<&Body>) -> bool {
         let is_reply = matches!(
             body,
@@ -189,8 +190,8 @@ impl Shard {
         )
     }
 
-    /// Returns true if this node is a new owner that has not started to copy the partition. It must not apply writes yet:
-    /// each would stay in its causal context as a separate dot until the copy arrives.
+    /// Returns true if this node is a new owner that has not started to copy the partition. It must not apply writes
+    /// yet: each would stay in its causal context as a separate dot until the copy arrives.
     pub(super) fn awaits_copy(&self, partition: Partition) -> bool {
         self.view.phase() == Some(Phase::Copy)
             && self.handover.incoming.contains_key(&partition)
@@ -235,7 +236,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns true if no request of an earlier epoch is in flight and, in the last phase, no data is left to hand over.
+    /// Returns true if no request of an earlier epoch is in flight and, in the last phase, no data is left to hand
+    /// over.
     fn has_finished_phase(&self) -> bool {
         let (epoch, bug) = (self.view.epoch(), self.options.planted);
         let has_older =

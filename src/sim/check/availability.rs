@@ -1,10 +1,11 @@
 //! A sloppy request succeeds whenever its node can reach enough nodes.
 //!
-//! A write that does not depend on the stored value needs W reachable nodes. A read needs R reachable nodes, one of them
-//! an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the partition.
+//! A write that does not depend on the stored value needs W reachable nodes. A read needs R reachable nodes, one of
+//! them an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the
+//! partition.
 //!
-//! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout and
-//! during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
+//! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout
+//! and during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
 
 use super::super::history::Call;
 use super::super::plan::{Kind, NetworkConditions};

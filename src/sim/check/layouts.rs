@@ -7,7 +7,8 @@
 //!    its operation ID.
 //! 5. While two layouts count, a write with `owners_only` reaches its consistency level in both.
 //! 6. A node that lost its record gets no acknowledgement from other nodes, and an evicted node is not heard.
-//! 7. A copy is deleted only when every holder has fsynced its writes, and a member leaves without hints.
+//! 7. A copy is deleted only when every holder has fsynced its writes, a hint only after it was passed on, and a member
+//!    leaves without hints.
 //! 8. A node with an old copy promises no GC watermark. Of two successive first owners, only the earlier one may add an
 //!    increment with a client's operation ID to its running total.
 //! 9. After healing, the change ends, every node has the last record, and no old copy remains.
@@ -18,14 +19,14 @@ use super::super::world::World;
 use super::{floors, rows, rows_on};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::mutation::Mutation;
 use crate::node::control::ControlState;
 use crate::node::replica::{inspect, stores_operation};
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::sim::oracle::Knowledge;
-use crate::storage::Space;
+use crate::storage::{Batch, Op, Space};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use crate::wire::message::{Answer, Body, PeerMessage, Role};
 
@@ -146,8 +147,8 @@ pub(crate) fn votes(
     }
 }
 
-/// Checks rules 5 and 6 for a successful reply of node `at` to an attempt that it admitted at `admitted_us`. `settled` is the
-/// lowest epoch that all other nodes then admitted.
+/// Checks rules 5 and 6 for a successful reply of node `at` to an attempt that it admitted at `admitted_us`. `settled`
+/// is the lowest epoch that all other nodes then admitted.
 pub(crate) fn reply(
     world: &World,
     at: usize,
@@ -221,6 +222,23 @@ pub(crate) fn released(
                 "node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {:?}",
                 durable.seen
             ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks rule 7 for the hints that a batch of node `at` has deleted.
+pub(crate) fn hints_deleted(world: &World, at: usize, batch: &Batch) -> Result<(), String> {
+    let Some(moves) = &world.moves else { return Ok(()) };
+    for op in batch {
+        // A hint's key begins with its partition and ends with its last dot.
+        let Op::Delete { space: Space::Hints, key } = op else { continue };
+        let number = |from: usize| u64::from_be_bytes(key[key.len() - from..][..8].try_into().expect("eight bytes"));
+        let partition = Partition(u16::from_be_bytes([key[0], key[1]]));
+        let dot = Dot { incarnation: Incarnation(number(16)), counter: number(8) };
+        let seen = world.nodes[at].shard(partition).and_then(|shard| shard.seen(partition));
+        if !moves.hints_sent.contains(&(at, partition, dot)) && !seen.is_some_and(|seen| seen.contains(dot)) {
+            return Err(format!("node {at} deletes its hint {dot:?} of {partition:?}, which it has never passed on"));
         }
     }
     Ok(())

@@ -119,8 +119,8 @@ impl<'a> Look<'a> {
 
 /// Returns true if the read must reflect the write, because an owner that answered the read had acknowledged the write.
 ///
-/// The rule survives the loss of one node's data after the write: until that node has caught up, a receipt must not list it
-/// as an owner unless every owner answered.
+/// The rule survives the loss of one node's data after the write: until that node has caught up, a receipt must not
+/// list it as an owner unless every owner answered.
 pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
         && call.ended_us < read.begun_us

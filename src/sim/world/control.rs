@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::World;
 use super::events::Event;
-use crate::data::id::{NodeId, Partition, hash64};
+use crate::data::id::{Dot, NodeId, Partition, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Input;
@@ -32,9 +32,11 @@ pub(crate) struct Moves {
     pub old_release: BTreeSet<usize>,
     /// The nodes whose configuration lists the first layout. The others fetch the record when they start empty.
     pub configured: BTreeSet<usize>,
-    /// For each node that is slow to learn the record, the times until which it receives no control messages and no handover
-    /// messages.
+    /// For each node that is slow to learn the record, the times until which it receives no control messages and no
+    /// handover messages.
     pub deaf_until_us: BTreeMap<usize, (u64, u64)>,
+    /// The hints that each node has sent to an owner, by their last dot.
+    pub hints_sent: BTreeSet<(usize, Partition, Dot)>,
     pub random: Random,
 }
 
@@ -203,8 +205,8 @@ impl World {
         }
     }
 
-    /// Returns true if the shard of node `at` accepts a message that `from` sent in `epoch`. Otherwise the node's control
-    /// plane contacts the sender, which brings one of them up to date.
+    /// Returns true if the shard of node `at` accepts a message that `from` sent in `epoch`. Otherwise the node's
+    /// control plane contacts the sender, which brings one of them up to date.
     pub(super) fn admits(&mut self, at: usize, from: NodeId, epoch: u64, message: &PeerMessage) -> bool {
         let Some(shard) = self.nodes[at].shard(message.partition) else { return false };
         if !shard.admits(from, epoch, Some(&message.body)) {
@@ -218,8 +220,8 @@ impl World {
         true
     }
 
-    /// Suspends the ordering guarantees for the requests in flight if node `at` is evicted or has lost its record. Such a
-    /// node can still answer alone, by its old layout. The checkers treat this like the loss of two disks.
+    /// Suspends the ordering guarantees for the requests in flight if node `at` is evicted or has lost its record. Such
+    /// a node can still answer alone, by its old layout. The checkers treat this like the loss of two disks.
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
         if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
@@ -267,6 +269,7 @@ impl Moves {
             reached: BTreeMap::new(),
             old_release: configured.iter().copied().filter(|_| random.chance(200_000)).collect(),
             configured,
+            hints_sent: BTreeSet::new(),
             deaf_until_us: BTreeMap::new(),
             random,
         }

@@ -78,8 +78,8 @@ impl World {
         }
     }
 
-    /// Empties a member's disk, and delays the record's return. If its configuration lists the first layout, the node works
-    /// by that layout for a while and then has old copies.
+    /// Empties a member's disk, and delays the record's return. If its configuration lists the first layout, the node
+    /// works by that layout for a while and then has old copies.
     fn lose_record(&mut self, at: usize) {
         if !self.nodes.iter().all(|node| node.is_running()) || !self.may_lose_disk() {
             return;
@@ -92,7 +92,8 @@ impl World {
         self.wipe(at);
     }
 
-    /// Empties the data directory of a node that the cluster has dropped, and starts it as a node that waits to be added.
+    /// Empties the data directory of a node that the cluster has dropped, and starts it as a node that waits to be
+    /// added.
     pub(super) fn replace_retired(&mut self, at: usize) {
         self.count("sim_stores_retired", 1);
         if let Some(moves) = &mut self.moves {
@@ -123,8 +124,8 @@ impl World {
         self.moves.is_none() || self.members().into_iter().filter(is_current).count() > 1
     }
 
-    /// Returns true if no vote is in progress. An old copy of a disk could otherwise vote a second time, which no node can
-    /// prevent; `docs/design/membership.md` lists this limit.
+    /// Returns true if no vote is in progress. An old copy of a disk could otherwise vote a second time, which no node
+    /// can prevent; `docs/design/membership.md` lists this limit.
     pub(super) fn may_restore_disk(&self) -> bool {
         let is_idle = |node: &super::Node| {
             let has_voted = node.control.as_ref().is_some_and(|control| control.state().vote.promised.is_some());

@@ -7,7 +7,7 @@ use crate::node::io::Outbox;
 use crate::sim::check::answers::Facts;
 use crate::sim::check::{floors, layouts, rows};
 use crate::storage::{Batch, Op, Space};
-use crate::wire::message::{Body, PeerMessage};
+use crate::wire::message::{Body, PeerMessage, Role};
 
 /// Minimum simulated time between two comparisons of one partition's replicas.
 const COMPARE_US: u64 = 20_000;
@@ -30,6 +30,9 @@ impl World {
         }
         if let Err(message) = floors::reopened(self, at, incarnation, batch) {
             self.violate("floors", message);
+        }
+        if let Err(message) = layouts::hints_deleted(self, at, batch) {
+            self.violate("layouts", message);
         }
         self.check_gc_round(at, lane);
         for partition in std::mem::take(&mut self.ghost.sure) {
@@ -110,6 +113,9 @@ impl World {
             && let Err(message) = self.ghost.told(*partition, delta)
         {
             self.violate("dots", message);
+        }
+        if let (Body::Replicate { delta, role: Role::OwnerOfHint, .. }, Some(moves)) = (body, &mut self.moves) {
+            moves.hints_sent.extend(delta.mutations.last().map(|mutation| (from, *partition, mutation.dot)));
         }
         if let Err(message) = layouts::sent(self, from, message) {
             self.violate("layouts", message);

@@ -22,12 +22,12 @@ pub enum TargetGeneration {
     New,
 }
 
-/// The number of empty generations of a key that may wait for their expiry before one is reused. Reuse is not free: it
-/// leaves a row that every read of the key examines.
+/// The number of empty TTL generations of a key that may wait for their expiry before one is reused. Reuse is not free:
+/// it leaves a row that every read of the key examines.
 const EMPTY_GENERATIONS_MAX: usize = 3;
 
-/// Chooses the generation for a string value without a TTL: generation 0 while that has no expiry row, otherwise a new
-/// or an empty generation.
+/// Chooses the TTL generation for a string value without a TTL: generation 0 while that has no expiry row, otherwise a
+/// new or an empty generation.
 ///
 /// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
 /// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the value is
@@ -58,8 +58,8 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generat
     }
 }
 
-/// Chooses the generation for an addition: that of the key's live entries, so that the addition expires with them. Any
-/// other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
+/// Chooses the TTL generation for an addition: that of the key's live entries, so that the addition expires with them.
+/// Any other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
 /// `EXPIRE` finds it. If `named` is given, every attempt of that operation derives the same new generation.
 pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
@@ -122,7 +122,7 @@ fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> G
     life
 }
 
-/// Starts a generation that another attempt may have started already, and on which a TTL may have been set since.
+/// Starts a TTL generation that another attempt may have started already, and on which a TTL may have been set since.
 ///
 /// The expiry row is needed, because a bounded probe finds the generation by it. The row is dated at the end of the
 /// previous generation, so it loses against any TTL of this one.
@@ -167,7 +167,7 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
     holds
 }
 
-/// Returns the unexpired generations that may have live entries. For a collection that is all of them, because the
+/// Returns the unexpired TTL generations that may have live entries. For a collection that is all of them, because the
 /// probe reads only the first entries.
 fn lives(object: &Object, wall_ms: u64) -> Vec<Generation> {
     let mut lives: Vec<Generation> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
