@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -38,6 +38,10 @@ const BACKOFF_CAP: Duration = Duration::from_secs(1);
 const CLOCK_WRONG_MS: u64 = 1_000;
 /// The minimum interval between layout refreshes that failures trigger.
 const REFRESH_GAP: Duration = Duration::from_millis(300);
+/// The same interval if a node reports that it is out of service. It may have left the layout, and be stopped soon.
+const REFRESH_GAP_AFTER_LEAVING: Duration = Duration::from_millis(20);
+/// The shortest interval at which an idle client checks the age of its layout.
+const IDLE_CHECK_MIN: Duration = Duration::from_secs(1);
 /// A call that finds too few replicas at every node fails after this fraction (1/4) of its timeout.
 const UNAVAILABLE_SHARES: u32 = 4;
 /// If a seed has not returned the layout after this long, the next seed is contacted in parallel.
@@ -126,7 +130,8 @@ impl Calls {
             return Err(ClientError::UnknownZone { zone: zone.clone(), zones: zones.join(", ") });
         }
         let now = entropy::instant();
-        Ok(Arc::new(Self {
+        let idle_check = options.layout_age_max.max(IDLE_CHECK_MIN);
+        let calls = Arc::new(Self {
             pool,
             budget: Mutex::new(RetryBudget::new(options.retry_burst, 0)),
             map: RwLock::new(Arc::new(map)),
@@ -136,7 +141,9 @@ impl Calls {
             created_ms: AtomicU64::new(0),
             learning: tokio::sync::Mutex::new(()),
             options,
-        }))
+        });
+        tokio::spawn(refresh_while_idle(Arc::downgrade(&calls), idle_check));
+        Ok(calls)
     }
 
     pub fn options(&self) -> &ClientOptions {
@@ -449,7 +456,16 @@ impl Calls {
             ClusterMap::new(layout, up)?
         };
         let updated = Arc::new(updated);
-        *self.map.write().expect("no code panics while holding this lock") = updated.clone();
+        let mut cached = self.map.write().expect("no code panics while holding this lock");
+        // A concurrent refresh may have cached a newer layout since the check above.
+        if updated.layout.version < cached.layout.version {
+            return Ok(cached.clone());
+        }
+        let is_newer = std::mem::replace(&mut *cached, updated.clone()).layout.version < updated.layout.version;
+        drop(cached);
+        if is_newer {
+            self.pool.retain(|node| updated.member(node).is_some());
+        }
         *self.refreshed() = entropy::instant();
         Ok(updated)
     }
@@ -676,7 +692,8 @@ impl<'a> Attempts<'a> {
             return Err(self.give_up(failure, op_id));
         }
         if failure.node_failed {
-            self.calls.refresh_when_older(REFRESH_GAP);
+            let may_have_left = matches!(failure.refused, Some((RequestError::OutOfService { .. }, _)));
+            self.calls.refresh_when_older(if may_have_left { REFRESH_GAP_AFTER_LEAVING } else { REFRESH_GAP });
         }
         if let Some((error, _)) = &failure.refused
             && error.retryable()
@@ -753,6 +770,16 @@ impl<'a> Attempts<'a> {
             Some((error, receipt)) => refused(error, outcome, op_id, receipt, self.attempts),
             None => ClientError::NoAnswer { last: failure.last, waited_ms, outcome, op_id, attempts: self.attempts },
         }
+    }
+}
+
+/// Keeps the layout fresh while no call does, until the client is closed. An idle client would otherwise be stranded
+/// once all members that it knows have been replaced.
+async fn refresh_while_idle(calls: Weak<Calls>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(calls) = calls.upgrade().filter(|calls| !calls.pool.is_closed()) else { return };
+        calls.refresh_when_older(calls.options.layout_age_max.saturating_sub(interval / 2));
     }
 }
 

@@ -33,7 +33,8 @@ pub struct ClientOptions {
     /// The number of retries allowed in a burst. The sustained budget is one retry per ten calls plus ten per second. A
     /// call's first failover from an unreachable node to a healthy one is free. Default 256.
     pub retry_burst: u32,
-    /// The age at which a call refreshes the cached layout and liveness in the background. Default 5 s.
+    /// The age at which the client refreshes the cached layout and liveness in the background, even while idle. Default
+    /// 5 s.
     pub layout_age_max: Duration,
 }
 

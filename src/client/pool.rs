@@ -158,6 +158,11 @@ impl Pool {
         dialled
     }
 
+    /// Forgets the nodes for which `is_member` is false. Their links close once the calls in flight on them have ended.
+    pub fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.lock().retain(|node, _| is_member(*node));
+    }
+
     pub fn health(&self, node: NodeId, now: Instant) -> NodeHealth {
         let slots = self.lock();
         let Some(slot) = slots.get(&node) else { return NodeHealth::default() };

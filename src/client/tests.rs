@@ -18,6 +18,7 @@ use crate::wire::fault::FaultOrder;
 use crate::wire::frame::FrameError;
 use crate::wire::status::TIME;
 
+mod layout_changes;
 mod timeouts;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -55,6 +56,8 @@ pub(crate) struct World {
     /// The operation ID and `fresh` flag of every attempt, in order of arrival.
     sent: Vec<(OpId, bool)>,
     receivers: Vec<(String, Arc<dyn FrameReceiver>)>,
+    /// The layout that the nodes report, if it is not the first one.
+    layout: Option<Layout>,
     up: Vec<bool>,
     dials: usize,
     /// The links that the client has not closed, by dial number.
@@ -126,7 +129,8 @@ impl Cluster {
             *world.asked.entry(name.to_owned()).or_insert(0) += 1;
             match message {
                 ClientMessage::Layout { ticket } => {
-                    Some(ServerMessage::Layout { ticket, layout: Self::layout(), up: world.up.clone() })
+                    let layout = world.layout.clone().unwrap_or_else(Self::layout);
+                    Some(ServerMessage::Layout { ticket, layout, up: world.up.clone() })
                 }
                 ClientMessage::Request { ticket, request } => {
                     let response = respond(world, name, request);
