@@ -67,6 +67,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// from the majority's.
     fn misfit(&self) -> Option<&'static str>;
 
+    /// Returns false if this node rejects requests because it has not joined the layout yet, or has left it.
+    fn takes_requests(&self) -> bool {
+        true
+    }
+
     /// Returns this node's ID.
     fn me(&self) -> NodeId;
 
@@ -159,6 +164,10 @@ impl Backend for Handle {
 
     fn misfit(&self) -> Option<&'static str> {
         Handle::misfit(self)
+    }
+
+    fn takes_requests(&self) -> bool {
+        Handle::takes_requests(self)
     }
 
     fn me(&self) -> NodeId {

@@ -30,6 +30,9 @@ use crate::wire::status::KeyStatus;
 /// retried on another node.
 const STARTING: &str = "the node is starting and has not synchronised its clock yet; the request was not executed";
 
+/// The reason given for refusing requests on a node that has not joined the layout yet, or has left it.
+const NOT_IN_LAYOUT: &str = "it has not joined the layout yet, or has left it";
+
 /// Requests with a smaller payload are limited only by count, which saves the byte accounting on the common path.
 const SMALL_BYTES: usize = 1 << 10;
 /// A native client's requests are refused while more than this many reply bytes wait on its link. This is two
@@ -69,6 +72,8 @@ struct Inner {
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
     waiting_bytes_max: usize,
+    /// True only while the views of all lanes let this node start requests.
+    takes_requests: AtomicBool,
     starting: AtomicBool,
     stopping: AtomicBool,
     /// Native requests that were refused because they arrived after their deadline.
@@ -85,13 +90,15 @@ impl Handle {
         requests_max: usize,
         waiting_bytes_max: usize,
     ) -> Self {
+        let view = Arc::new(control.snapshot().view.with_up(me, true));
         let inner = Inner {
             me,
             incarnation,
             started_us: clock::mono_us(),
             last_status: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
             lanes,
-            view: RwLock::new(Arc::new(control.snapshot().view.with_up(me, true))),
+            takes_requests: AtomicBool::new(view.takes_requests(me)),
+            view: RwLock::new(view),
             shared,
             control,
             requests_max,
@@ -275,7 +282,7 @@ impl Handle {
         if let Some(error) = self.failure() {
             return Some(error);
         }
-        if let Some(why) = self.misfit() {
+        if let Some(why) = self.misfit().or((!self.takes_requests()).then_some(NOT_IN_LAYOUT)) {
             return Some(RequestError::OutOfService { node: self.name().into(), why: why.into() });
         }
         too_many(lane, &self.inner.lanes, self.inner.requests_max)
@@ -311,9 +318,17 @@ impl Handle {
     /// Publishes a new view without waiting for any lane, so that a lane blocked on its disk cannot delay the others.
     pub(super) fn set_view(&self, view: Arc<View>) {
         *self.inner.view.write().expect("no code panics while holding the view") = view.clone();
+        let takes_requests = view.takes_requests(self.inner.me);
+        self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
         for lane in &self.inner.lanes {
             lane.tell(LaneInput::View(view.clone()));
         }
+        self.inner.takes_requests.store(takes_requests, Ordering::SeqCst);
+    }
+
+    /// Returns false if this node refuses requests because it has not joined the layout yet, or has left it.
+    pub(crate) fn takes_requests(&self) -> bool {
+        self.inner.takes_requests.load(Ordering::SeqCst)
     }
 
     /// Starts accepting requests. Called once the lanes are running.

@@ -79,6 +79,16 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a node that has been created since the cluster started.
+    pub fn start_node(&mut self, number: u16) {
+        self.runtime.block_on(self.local.start(number, TIMEOUT)).expect("it starts");
+    }
+
+    /// Returns a path in the working directory of the tools. The cluster's files are in `data`.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
     /// Waits until every node reaches every other.
     pub fn until_all_answer(&self) {
         for number in 1..=NODES {
@@ -223,8 +233,8 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let _inside = self.runtime.enter();
         self.local.poll();
-        for number in 1..=NODES {
-            let _ = self.local.signal(number, Signal::Kill);
+        for node in self.local.nodes() {
+            let _ = self.local.signal(node.number, Signal::Kill);
         }
         // The directory is removed next, so the nodes must have stopped writing to it.
         let began = Instant::now();

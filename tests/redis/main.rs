@@ -10,6 +10,7 @@
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
 //!  failover     cluster clients and a node that is cut off
+//!  resize       cluster clients and a layout change
 //!  manual       the `redis` examples in README.md and docs/
 //!  access       TLS, passwords, the connection limit
 //!  abuse        malformed input, oversized commands, idle connections
@@ -28,6 +29,7 @@ mod harness;
 mod keys;
 mod manual;
 mod pipelines;
+mod resize;
 mod server;
 mod strings;
 mod tidewater;

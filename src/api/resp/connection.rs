@@ -43,6 +43,7 @@ use crate::api::resp::parser::Parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::queue::Queue;
 use crate::api::resp::read_ahead::{Filled, ReadAhead};
+use crate::api::resp::redirect;
 use crate::api::resp::session::{Client, ReplyMode, Server, Session};
 use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Receipt;
@@ -80,6 +81,8 @@ struct ReplyStyle {
     silent: bool,
     /// Bytes the command adds to the queue size: its arguments, or its reply if the reply was available immediately.
     queue_bytes: usize,
+    /// The slot of the command's first key, once the command is planned.
+    slot: Option<u16>,
 }
 
 struct QueuedReply {
@@ -429,7 +432,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             match self.parser.next(&mut self.buffer, self.session.authenticated) {
                 Ok(Some(command)) => {
                     let queue_bytes = command.weight();
-                    let style = ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes };
+                    let style =
+                        ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes, slot: None };
                     let has_waited = self.backpressure.end_command();
                     let resolved = match command.is_discarded() {
                         true => Err(memory::exhausted().into()),
@@ -462,7 +466,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                 }
                 Err(error) => {
-                    let style = ReplyStyle { version: self.session.version, silent: false, queue_bytes: 0 };
+                    let style = ReplyStyle { version: self.session.version, silent: false, queue_bytes: 0, slot: None };
                     self.answer(Frame::error(error.to_string()), style);
                     self.session.closing = true;
                 }
@@ -540,13 +544,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.answer(error::frame(&memory::exhausted()), style)
             }
             Ok(Prepared { plan, terms }) => {
+                style.slot = redirect::slot_of(&plan);
+                if let Some(moved) = redirect::moved(backend, style.slot) {
+                    return self.answer(moved, style);
+                }
                 if let Some(error) = self.pacing.shed_error() {
                     return self.answer(error::frame(&error), style);
                 }
                 if matches!(&plan, Plan::One(_, op, _) if op.is_read()) {
                     self.pacing.record_read();
                 }
-                self.cluster_client.record_command(&plan);
+                self.cluster_client.record_command(style.slot);
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;
@@ -613,7 +621,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn encode_replies<B: Backend>(&mut self, backend: &B) {
         let mut has_written = false;
         while self.out.len() < self.out_bytes_high() {
-            let Some(answer) = self.queue.pop() else {
+            let Some(mut answer) = self.queue.pop() else {
                 let Some(error) = self.next_overflow_error() else { break };
                 self.encode(error, self.session.version, backend);
                 continue;
@@ -626,6 +634,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 self.session.receipt = Some((receipt, count));
             }
+            answer.frame = redirect::replace_refusal(backend, answer.style.slot, answer.frame);
             let is_unavailable = matches!(&answer.frame, Frame::Error(text) if failover::is_unavailable(text));
             has_written |= answer.mutation && !is_unavailable;
             if is_unavailable && !has_written && self.should_fail_over(backend) {

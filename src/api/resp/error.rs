@@ -11,7 +11,8 @@
 //! | `CLOCKAHEAD` | the coordinator's clock is wrong |
 //! | `DISCONNECTED` | the link to the coordinator broke before the response arrived |
 //! | `STOPPING` | the node is shutting down; use another node |
-//! | `OUTOFSERVICE` | the node is misconfigured, for example with a different layout; use another node |
+//! | `OUTOFSERVICE` | the node is misconfigured, or is not in the layout; use another node |
+//! | `MOVED` | as in Redis Cluster, but only from a node that is not in the layout |
 //! | `OPIDEXPIRED` | the operation ID is older than the deduplication window |
 //! | `BADCONTEXT`, `SIBLINGS` | `TW.PUT` got the context of another key, or the key has too many siblings |
 //!

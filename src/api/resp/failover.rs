@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
 use crate::api::resp::error::MAY_HAVE_HAPPENED;
-use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Client, NodeInfo};
 use crate::data::consistency::Consistency;
 use crate::node::availability::coverage;
@@ -80,7 +79,7 @@ impl CutOffCache {
 }
 
 /// Returns the code of an error reply, unless the command may have been applied.
-fn code_if_not_applied(error: &str) -> Option<&str> {
+pub(super) fn code_if_not_applied(error: &str) -> Option<&str> {
     error.split(' ').next().filter(|_| !error.ends_with(MAY_HAVE_HAPPENED))
 }
 
@@ -119,17 +118,9 @@ impl ClusterClient {
     }
 
     /// Samples the slot of a command's first key.
-    pub fn record_command(&mut self, plan: &Plan) {
-        let key = match plan {
-            Plan::One(key, ..) => Some(key),
-            Plan::Many(many) => many.parts.first().map(|(key, _)| key),
-            _ => None,
-        };
-        if let Some(key) = key.filter(|_| self.slots.len() < SLOTS_SAMPLED) {
-            let slot = slot::slot(&key.bytes);
-            if !self.slots.contains(&slot) {
-                self.slots.push(slot);
-            }
+    pub fn record_command(&mut self, slot: Option<u16>) {
+        if let Some(slot) = slot.filter(|slot| self.slots.len() < SLOTS_SAMPLED && !self.slots.contains(slot)) {
+            self.slots.push(slot);
         }
     }
 

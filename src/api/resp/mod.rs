@@ -27,9 +27,11 @@ pub mod mailbox;
 mod memory;
 pub mod paged_read;
 pub mod parser;
+mod placement;
 pub mod plan;
 pub mod queue;
 pub mod read_ahead;
+mod redirect;
 pub mod session;
 #[cfg(test)]
 mod tests;

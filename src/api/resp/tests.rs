@@ -66,6 +66,7 @@ struct State {
     /// Liveness of the members; this node is the first. Each member is the first owner of one partition.
     up: Vec<bool>,
     is_misconfigured: bool,
+    has_left_layout: bool,
     /// Number of the three acknowledgements in each receipt that come from fallback nodes.
     fallback_acks: usize,
     wall_ms: u64,
@@ -91,6 +92,7 @@ impl Node {
             last_away: None,
             up: vec![true],
             is_misconfigured: false,
+            has_left_layout: false,
             fallback_acks: 0,
             wall_ms: 0,
         };
@@ -211,6 +213,10 @@ impl Backend for Node {
             return waiting.push((request, reply));
         }
         reply.answer(self.apply(request));
+    }
+
+    fn takes_requests(&self) -> bool {
+        !self.state().has_left_layout
     }
 
     fn left(&self) {

@@ -10,6 +10,7 @@ use super::{Command, LOADING, STALE, plain, subcommand_arity, unknown_subcommand
 use crate::api::resp::error::Refusal;
 use crate::api::resp::failover;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Call, NodeInfo};
 use crate::data::id::{NodeId, Partition};
@@ -66,7 +67,7 @@ fn ranges(facts: &dyn NodeInfo, up: &[bool]) -> Vec<Range> {
 
 /// Returns the host and port of a member's RESP listener. For a wildcard address the host is empty, which makes clients
 /// reuse the host they connected to.
-fn address(member: &Member) -> (String, u16) {
+pub(in crate::api::resp) fn address(member: &Member) -> (String, u16) {
     let (host, port) = member.resp.rsplit_once(':').unwrap_or((member.resp.as_str(), "0"));
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let host = if matches!(host, "0.0.0.0" | "::" | "*") { "" } else { host };
@@ -74,23 +75,27 @@ fn address(member: &Member) -> (String, u16) {
 }
 
 fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let advertised = || failover::advertised_liveness(call.facts, &call.session.consistency);
+    let describe = |build: &dyn Fn(&dyn NodeInfo, &[bool]) -> Frame| {
+        let placement = Placement::of(call.facts);
+        build(&placement, &failover::advertised_liveness(&placement, &call.session.consistency))
+    };
     let frame = match word(&call.arguments[1]).as_str() {
         "SLOTS" => {
             subcommand_arity(call, 2..=2)?;
-            slots(call.facts, &advertised())
+            describe(&slots)
         }
         "SHARDS" => {
             subcommand_arity(call, 2..=2)?;
-            shards(call.facts, &advertised())
+            describe(&shards)
         }
         "NODES" => {
             subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(nodes(call.facts, &advertised()))
+            describe(&|facts, advertised| Frame::Verbatim(nodes(facts, advertised)))
         }
         "INFO" => {
             subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(info(call.facts, failover::is_cut_off(call.facts, &call.session.consistency)))
+            let placement = Placement::of(call.facts);
+            Frame::Verbatim(info(&placement, failover::is_cut_off(&placement, &call.session.consistency)))
         }
         "MYID" | "MYSHARDID" => {
             subcommand_arity(call, 2..=2)?;
@@ -120,7 +125,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         | "FLUSHSLOTS" | "FORGET" | "MEET" | "REPLICATE" | "RESET" | "SAVECONFIG" | "SETSLOT"
         | "SET-CONFIG-EPOCH") => {
             return Err(format!(
-                "ERR CLUSTER {name} is not supported: slot ownership is fixed by the layout in the nodes' configuration"
+                "ERR CLUSTER {name} is not supported: slot ownership is fixed by the layout; change it with `tidewater layout`"
             )
             .into());
         }

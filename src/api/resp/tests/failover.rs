@@ -1,8 +1,8 @@
 //! Tests of how a cut-off node steers cluster clients away.
 
 use super::*;
-use crate::api::resp::ServerSettings;
 use crate::api::resp::failover::{advertised_liveness, retry_prefix};
+use crate::api::resp::{ServerSettings, redirect};
 use crate::data::consistency::Level;
 use crate::ring::slot;
 
@@ -146,4 +146,31 @@ async fn retry_prefixes_mark_only_errors_that_applied_nothing() {
         assert_eq!(retry_prefix(&error::of(&failure), || true), prefix, "{failure}");
         assert_eq!(retry_prefix(&error::of(&failure.in_part()), || true), None);
     }
+}
+
+#[tokio::test]
+async fn only_a_node_outside_the_layout_redirects_to_a_live_owner() {
+    let node = Node::new([]);
+    node.state().up = flags("+++");
+    let mut client = TestClient::with(&node);
+    let set = set_with_rank(0);
+    let slot = slot::slot(set.split(' ').nth(1).unwrap().as_bytes());
+    let moved_to = |member: usize| format!("-MOVED {slot} {}\r\n", Backend::layout(&node).0.members[member].resp);
+    client.expect(set.clone(), "+OK\r\n").await;
+    node.state().has_left_layout = true;
+    client.expect(set.clone(), moved_to(1)).await;
+    node.state().up = flags("+-+");
+    client.expect(set.clone() + "PING\r\n", moved_to(2) + "+PONG\r\n").await;
+    assert_eq!(node.state().requests.len(), 1, "a redirected command is not run");
+}
+
+#[test]
+fn a_refusal_becomes_a_redirect_only_after_leaving_and_if_nothing_was_applied() {
+    let node = node_seeing("+++");
+    let refusal = RequestError::OutOfService { node: "n1".into(), why: "it has left".into() };
+    let reply = |error: &RequestError| line(&redirect::replace_refusal(&node, Some(0), error::frame(error)));
+    assert!(reply(&refusal).starts_with("-OUTOFSERVICE "));
+    node.state().has_left_layout = true;
+    assert!(reply(&refusal).starts_with("-MOVED 0 "));
+    assert!(reply(&refusal.in_part()).contains("may have happened"));
 }

@@ -1,0 +1,68 @@
+//! A consistent copy of a node's layout and owners.
+//!
+//! [`NodeInfo::owners`] returns indices into the current layout, which may change between two calls.
+
+use std::sync::Arc;
+
+use crate::api::resp::session::NodeInfo;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Key, KeyLocation};
+use crate::ring::layout::Layout;
+
+/// A node whose layout, liveness and owners were all read under one layout.
+pub(super) struct Placement<'a> {
+    node: &'a dyn NodeInfo,
+    layout: Arc<Layout>,
+    up: Vec<bool>,
+    owners: Vec<Vec<usize>>,
+}
+
+impl<'a> Placement<'a> {
+    pub(super) fn of(node: &'a dyn NodeInfo) -> Self {
+        let (layout, up, owners) =
+            Self::read(node, |layout| (0..layout.partitions).map(|at| node.owners(Partition(at))).collect());
+        Self { node, layout, up, owners }
+    }
+
+    /// Returns the node's layout and liveness with the result of `read`, which is repeated if the layout changes
+    /// meanwhile.
+    pub(super) fn read<T>(node: &dyn NodeInfo, read: impl Fn(&Layout) -> T) -> (Arc<Layout>, Vec<bool>, T) {
+        loop {
+            let (layout, up) = node.layout();
+            let result = read(&layout);
+            if node.layout().0.version == layout.version {
+                return (layout, up, result);
+            }
+        }
+    }
+}
+
+impl NodeInfo for Placement<'_> {
+    fn wall_ms(&self) -> u64 {
+        self.node.wall_ms()
+    }
+
+    fn random_u64(&self) -> u64 {
+        self.node.random_u64()
+    }
+
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
+        self.node.whereabouts(key)
+    }
+
+    fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
+        (self.layout.clone(), self.up.clone())
+    }
+
+    fn owners(&self, partition: Partition) -> Vec<usize> {
+        self.owners.get(usize::from(partition.0)).cloned().unwrap_or_default()
+    }
+
+    fn me(&self) -> NodeId {
+        self.node.me()
+    }
+
+    fn is_misconfigured(&self) -> bool {
+        self.node.is_misconfigured()
+    }
+}

@@ -1,0 +1,43 @@
+//! Sends Redis cluster clients to an owner with `MOVED` if this node is not in the layout.
+//!
+//! A member forwards any request, so it never redirects. A node that waits to join, or has left, runs no request.
+
+use crate::api::backend::Backend;
+use crate::api::resp::commands::cluster::address;
+use crate::api::resp::failover::code_if_not_applied;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::placement::Placement;
+use crate::api::resp::plan::Plan;
+use crate::ring::slot;
+
+/// Returns the slot of the first key of a plan, if it has a key.
+pub(super) fn slot_of(plan: &Plan) -> Option<u16> {
+    let key = match plan {
+        Plan::One(key, ..) => key,
+        Plan::Many(many) => &many.parts.first()?.0,
+        Plan::Now(_) | Plan::Walk(_) | Plan::Status(_) => return None,
+    };
+    Some(slot::slot(&key.bytes))
+}
+
+/// Returns the `MOVED` reply for a command on `slot` if this node takes no requests. It names the first owner that is
+/// up.
+pub(super) fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame> {
+    let slot = slot.filter(|_| !backend.takes_requests() && backend.failure().is_none())?;
+    let (layout, up, owners) =
+        Placement::read(backend, |layout| Backend::owners(backend, slot::partition_of_slot(slot, layout.partitions)));
+    let others = || owners.iter().copied().filter(|at| layout.members[*at].id != Backend::me(backend));
+    let owner = others().find(|at| up.get(*at) == Some(&true)).or_else(|| others().next())?;
+    let (host, port) = address(&layout.members[owner]);
+    Some(Frame::error(format!("MOVED {slot} {host}:{port}")))
+}
+
+/// Replaces the reply to a command that was refused, with nothing applied, because this node left after accepting it.
+pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, reply: Frame) -> Frame {
+    match &reply {
+        Frame::Error(text) if code_if_not_applied(text) == Some("OUTOFSERVICE") => {
+            moved(backend, slot).unwrap_or(reply)
+        }
+        _ => reply,
+    }
+}
