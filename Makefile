@@ -17,7 +17,7 @@ SOURCES := Cargo.toml Cargo.lock src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
-.PHONY: help setup setup-build setup-test build release demo lint test test-install clean
+.PHONY: help setup setup-build setup-test build release demo lint test test-install test-upgrade clean
 .PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 
 help: ## list the targets
@@ -69,12 +69,16 @@ demo: setup-build ## load data into a three-node cluster, kill a node and watch 
 lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --test upgrade -- -D warnings
 
 test: setup lint ## run lint and all tests
 	cargo test
 
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
+
+test-upgrade: setup-build ## upgrade a loaded cluster from the first release, which is built from git history
+	released=$$(tests/upgrade/build-release.sh $(TARGET_DIR)) && TIDEWATER_RELEASED=$$released cargo test $(ARGS) --test upgrade -- --nocapture
 
 bench: build ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)
