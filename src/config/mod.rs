@@ -219,7 +219,8 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
     Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
 }
 
-/// Reads the `[member]` section of a node that joins, as the layout that [`NodeConfig::layout`] describes for that case.
+/// Reads the `[member]` section of a node that joins, as the layout that [`NodeConfig::layout`] describes for that
+/// case.
 fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &str) -> Layout {
     let section = reader.section(root, "member");
     let zone = reader.or(&section, "zone", name(), "default".into());

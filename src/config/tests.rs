@@ -332,3 +332,39 @@ fn the_manual_lists_every_setting_with_its_default() {
         }
     }
 }
+
+/// Returns the manual's example of a node that joins.
+fn joining() -> &'static str {
+    let page = include_str!("../../docs/configuration.md");
+    page.split("```toml\n").nth(2).and_then(|rest| rest.split("```").next()).expect("a second example")
+}
+
+#[test]
+fn a_joining_node_advertises_its_listen_addresses_unless_it_has_others() {
+    let flags =
+        ["join=n1.example.net:9001", "member.zone=b", "member.resp=n4.example.net:7001", "consistency.write=three"];
+    let (loaded, extra) =
+        parse_all("node.toml", joining(), Path::new(""), &[], &flags.map(String::from)).expect("valid");
+    assert_eq!((extra.host.join, loaded.config.first_layout()), (vec!["n1.example.net:9001".to_owned()], None));
+    let Member { zone, quic, resp, .. } = loaded.config.member().expect("it describes itself");
+    assert_eq!([zone, quic, resp], ["b", "10.0.0.4:9001", "n4.example.net:7001"]);
+
+    let advertised_only =
+        joining().replace("quic.listen", "member.quic").replace("[\"10.0.0.1:9001\", \"10.0.0.2:9001\"]", "'a:1'");
+    assert_eq!(parsed(&advertised_only).expect("valid").config.quic.listen.to_string(), "0.0.0.0:9001");
+}
+
+#[test]
+fn incomplete_or_contradictory_join_settings_are_named() {
+    for (text, expected) in [
+        (
+            joining().replace("http.listen", "#"),
+            "http.listen: is missing: a node with `join` needs http.listen or member.http",
+        ),
+        (joining().replace("10.0.0.2:9001", "10.0.0.2"), "join: this list is not allowed: use host:port"),
+        (format!("{}[layout]\nreplicas = 3", joining()), "layout: cannot be used with `join`"),
+        (format!("{SMALL}[member]\nzone = 'a'"), "member: needs `join`"),
+    ] {
+        assert!(refused(&text).contains(expected), "{}", refused(&text));
+    }
+}

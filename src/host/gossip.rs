@@ -1,7 +1,8 @@
 //! The task that drives SWIM membership and clock synchronisation. It feeds datagrams and timer events to the state
 //! machine and publishes the resulting views. Each outgoing datagram is accompanied by this machine's clock reading.
 //!
-//! This task is the only one that publishes views, so it also applies each new cluster record to the view and the links.
+//! This task is the only one that publishes views, so it also applies each new cluster record to the view and the
+//! links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,8 +168,10 @@ fn follow(next: &View, membership: &mut Membership, timekeeper: &mut Timekeeper,
     timekeeper.clocks.set_peers(&ids);
     // Members do not gossip with other nodes. For those, a member counts as up while a link to it is open.
     let is_member = next.is_active(me);
-    membership.set_members(clock::mono_us(), if is_member { &ids } else { &[] });
     publish(membership, handle);
+    membership.set_members(clock::mono_us(), if is_member { &ids } else { &[] });
+    // The only new events report the removed members as down, which the new view covers.
+    while membership.poll_event().is_some() {}
     let is_up = |node| if is_member { membership.is_up(node) } else { peers.connected(node) };
     let up: Vec<bool> = next.members().map(|member| is_up(member.id)).collect();
     handle.set_view(Arc::new(next.with_liveness_of(&handle.view()).with_flags(&up)));

@@ -144,7 +144,8 @@ impl Host {
         Self::start_with(config, &HostSettings::default(), std::future::pending()).await
     }
 
-    /// Like [`Host::start`]. A node that joins a cluster waits for the cluster record, and fails if `stop` completes first.
+    /// Like [`Host::start`]. A node that joins a cluster waits for the cluster record, and fails if `stop` completes
+    /// first.
     pub(crate) async fn start_with(
         config: &NodeConfig,
         settings: &HostSettings,
@@ -314,7 +315,8 @@ impl Host {
 }
 
 /// Opens the data directory. A directory created under a different layout is adopted if it holds no data yet, so that
-/// an operator can correct a mistake in the layout. Once the cluster has changed its layout, the setting is not checked.
+/// an operator can correct a mistake in the layout. Once the cluster has changed its layout, the setting is not
+/// checked.
 fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     let open = |placement| DataFolder::open_with(&config.data, &config.name, &config.cluster, placement);
     let placement = config.first_layout().map(Layout::placement);

@@ -64,8 +64,8 @@ pub struct NodeConfig {
     pub resp: RespConfig,
     pub http: HttpConfig,
     pub tls: TlsConfig,
-    /// The cluster's first layout. It must be identical on every node that has one. A node that joins through the `join`
-    /// setting has a layout with no partitions and with itself as the only member.
+    /// The cluster's first layout. It must be identical on every node that has one. A node that joins through the
+    /// `join` setting has a layout with no partitions and with itself as the only member.
     pub layout: Layout,
     pub limits: Limits,
     /// The consistency levels of requests that do not specify their own.
@@ -76,8 +76,8 @@ pub struct NodeConfig {
     pub log: LogConfig,
 }
 
-/// Settings of the host that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot gain
-/// fields.
+/// Settings of the host that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot
+/// gain fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostSettings {
     /// `join`: the QUIC addresses from which a node without a stored record fetches one.

@@ -44,8 +44,8 @@ pub(super) const STREAMS_MAX: usize = Class::COUNT + 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
     Class(Class),
-    /// Pages of bulk transfers. A peer link of version 6 has a stream for them, with the lowest priority. On other links
-    /// they share the background stream. The receiver sees them as [`Class::Background`].
+    /// Pages of bulk transfers. A peer link of version 6 has a stream for them, with the lowest priority. On other
+    /// links they share the background stream. The receiver sees them as [`Class::Background`].
     Bulk,
 }
 

@@ -11,10 +11,10 @@ use tokio::time::timeout;
 
 use super::endpoint::{Arrival, Endpoint, NetError};
 use super::fault::{FaultControl, FaultSocket, Rule};
-use super::link::{CloseCode, EndedBy, Link, LinkEnd, SendError, Sink};
+use super::link::{CloseCode, EndedBy, Link, LinkEnd, Route, SendError, Sink};
 use super::options::NetOptions;
 use super::resolve::Resolver;
-use super::tls::{ClusterAuthority, Identity, PeerIdentity, Role, TlsError};
+use super::tls::{ClusterAuthority, Identity, PeerIdentity, Protocol, Role, TlsError};
 use crate::wire::frame::Class;
 
 pub(crate) const NOW_MS: u64 = 1_790_000_000_000;
@@ -421,6 +421,53 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
     pair(&a, &b, &addr, "b").await;
     pair(&old, &b, &addr, "b").await;
     pair(&stray, &old, &old_addr, "old").await;
+}
+
+#[tokio::test]
+async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_version_5_peers() {
+    let authority = authority("shop");
+    let new = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), NetOptions::default());
+    let ((a, _), (b, addr), (old, old_addr)) = (new("a"), new("b"), bind(&authority, "old", NetOptions::default()));
+    let client = Endpoint::client(identity(&authority, "app", Role::Client), NetOptions::default()).unwrap();
+    let (old_client, _) = bind_as(identity(&authority, "app", Role::Client), NetOptions::default());
+    let negotiated = async |from: &Endpoint, to: &Endpoint, addr: &str| {
+        let link = pair(from, to, addr, to.identity().bearer().name()).await;
+        assert_eq!(link.dialled.protocol(), link.accepted.protocol());
+        link.accepted.protocol()
+    };
+    assert_eq!(negotiated(&old, &b, &addr).await, Protocol::PeerV5);
+    assert_eq!(negotiated(&b, &old, &old_addr).await, Protocol::PeerV5);
+    assert_eq!(negotiated(&client, &old, &old_addr).await, Protocol::ClientV5);
+
+    b.identity().refuse_v5_peers();
+    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV6);
+    assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV6);
+    assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
+    let (sink, _events) = Recorder::new();
+    for refused in [soon(old.dial(&addr, "b", sink.clone())).await, soon(b.dial(&old_addr, "old", sink)).await] {
+        assert!(refused.expect_err("version 5 is over").to_string().contains("finalized"));
+    }
+}
+
+#[tokio::test]
+async fn bulk_frames_have_their_own_stream_only_on_peer_links_of_version_6() {
+    let authority = authority("shop");
+    let options = NetOptions { queue_frames_max: 16, ..NetOptions::default() };
+    let new = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), options.clone());
+    let ((a, _), (b, addr), (old, old_addr)) = (new("a"), new("b"), bind(&authority, "old", options.clone()));
+    for (to, addr, name, has_own_stream) in [(&b, addr, "b", true), (&old, old_addr, "old", false)] {
+        let mut link = pair(&a, to, &addr, name).await;
+        // The runtime has one thread, so the writer empties no queue between these two calls.
+        assert_eq!(link.dialled.send_all_on(Route::Bulk, &vec![Bytes::from("page"); 17]), (16, Err(SendError::Full)));
+        assert_eq!(link.dialled.send(Class::Background, &"report".into()).is_ok(), has_own_stream);
+        let mut left = 16 + usize::from(has_own_stream);
+        while left > 0 {
+            let Some(Event::Frames(Class::Background, frames)) = soon(link.acceptor_events.recv()).await else {
+                panic!("bulk frames arrive as background frames")
+            };
+            left -= frames.len();
+        }
+    }
 }
 
 #[tokio::test]

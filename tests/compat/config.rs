@@ -23,7 +23,8 @@ layout = { members = [
 #[test]
 fn the_example_lists_exactly_the_known_settings() {
     let mut listed = BTreeSet::new();
-    let document: toml::Table = EXAMPLE.parse().expect("deploy/node.toml is TOML");
+    // The `member` settings are commented out, because they cannot be used together with `[layout]`.
+    let document: toml::Table = EXAMPLE.replace("\n#member.", "\nmember.").parse().expect("deploy/node.toml is TOML");
     collect(&document, "", &mut listed);
     let known: BTreeSet<String> = settings().into_iter().collect();
     assert_eq!(known.difference(&listed).collect::<Vec<_>>(), Vec::<&String>::new(), "missing from deploy/node.toml");

@@ -123,6 +123,24 @@ async fn a_node_serves_everything_in_a_format_6_store() {
     assert!(matches!(stopped, (Ok(()), Ok(()), Ok(()))), "{stopped:?}");
 }
 
+/// `version-6/format-7` is the directory above after `upgrade finalize` and after the removal of n2 and n3. The node
+/// was then killed with SIGKILL. Its configuration here still has the first layout, in which it owns only some of the
+/// keys.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_serves_everything_in_a_format_7_store() {
+    let directory = tempfile::tempdir().unwrap();
+    copy(Path::new("tests/compat/version-6/format-7"), &directory.path().join("n1"));
+    let [config, ..] = configs(directory.path());
+    let n1 = Host::start(&config).await.expect("the finalized store opens");
+    let status = n1.handle().status().await;
+    assert_eq!((status.counters["cluster_version"], status.layout, status.peers.len()), (6, 2, 0));
+    for (name, owners) in [("flushed", [0, 1]), ("logged", [0, 2]), ("hinted", [1, 2])] {
+        assert_eq!(mismatches(&n1, &prefix(&config.layout, name, owners)).await, Vec::<String>::new());
+    }
+    n1.stop().await.unwrap();
+    assert!(fs::read_to_string(config.data.join("tidewater.toml")).unwrap().contains("format = 7"));
+}
+
 /// This build reads every record of the store, and would write the same bytes for it.
 #[test]
 fn every_record_in_a_format_6_store_round_trips() {

@@ -353,6 +353,21 @@ fn reopening_keeps_everything(backend: &dyn Backend) {
     }
 }
 
+fn range_sizes_include_buffered_and_flushed_entries(backend: &impl Backend) {
+    let store = backend.open();
+    // The values must not compress.
+    let value = |row: u64| (0..128).flat_map(|at| mix64(row << 8 | at).to_be_bytes()).collect::<Vec<u8>>();
+    for row in 0..100_u64 {
+        put(&*store, Space::Rows, &[(&[&[0, 1], &row.to_be_bytes()[..]].concat(), &value(row))]);
+    }
+    let ranges = [(vec![0, 0], vec![0, 1]), (vec![0, 1], vec![0, 2])];
+    for place in ["write buffers", "tables"] {
+        let sizes = store.range_bytes(Space::Rows, &ranges).unwrap();
+        assert!(sizes[0] < 10_000 && (80_000..130_000).contains(&sizes[1]), "in {place}: {sizes:?}");
+        store.flush().unwrap();
+    }
+}
+
 macro_rules! suite {
     ($($backend:ident = $new:expr => [$($case:ident)+])+) => {$(
         mod $backend {
@@ -370,7 +385,7 @@ suite! {
         a_new_store_is_empty a_batch_is_visible_in_all_spaces_at_once a_later_operation_in_a_batch_wins
         scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_exactly_its_range
         empty_and_big_keys_and_values an_oversized_batch_is_rejected_harmlessly a_scan_sees_a_snapshot lanes_share_a_store
-        commit_at_once_is_atomic
+        commit_at_once_is_atomic range_sizes_include_buffered_and_flushed_entries
     ]
 }
 
@@ -380,7 +395,7 @@ suite! {
         a_new_store_is_empty a_batch_is_visible_in_all_spaces_at_once a_later_operation_in_a_batch_wins
         scans_are_ordered_and_bounded scans_within_and_across_row_prefixes_agree delete_range_deletes_exactly_its_range
         empty_and_big_keys_and_values an_oversized_batch_is_rejected_harmlessly a_scan_sees_a_snapshot lanes_share_a_store
-        commit_at_once_is_atomic
+        commit_at_once_is_atomic range_sizes_include_buffered_and_flushed_entries
         reopening_keeps_everything
     ]
 }

@@ -6,8 +6,8 @@
 //!  admin requests -----------> admin task <----------------------------------'
 //! ```
 //!
-//! The two tasks are separate, so that a slow fsync delays no status request and a slow request delays no vote. All other
-//! parts of the node reach them through the [`ControlPort`].
+//! The two tasks are separate, so that a slow fsync delays no status request and a slow request delays no vote. All
+//! other parts of the node reach them through the [`ControlPort`].
 
 mod admin;
 mod port;
@@ -41,8 +41,8 @@ pub(super) struct ControlTasks {
 }
 
 impl ControlTasks {
-    /// Starts both tasks. `state` must be the state from which the port of `handle` was created. `is_first_start` is true
-    /// if this process has created the data directory.
+    /// Starts both tasks. `state` must be the state from which the port of `handle` was created. `is_first_start` is
+    /// true if this process has created the data directory.
     pub(super) fn start(
         config: &NodeConfig,
         state: ControlState,
@@ -73,3 +73,8 @@ impl ControlTasks {
         }
     }
 }
+
+#[cfg(test)]
+mod encodings;
+#[cfg(test)]
+mod tests;

@@ -41,8 +41,8 @@ pub(in crate::host) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Builds the snapshot of a new record. This builds placement tables, which is slow. `configured` is the layout in the
-    /// configuration file, if there is one.
+    /// Builds the snapshot of a new record. This builds placement tables, which is slow. `configured` is the layout in
+    /// the configuration file, if there is one.
     pub(super) fn new(state: &ControlState, configured: Option<&Layout>, page_bytes_before: u64) -> Self {
         let record = with_current_addresses(state.record.clone(), configured);
         let (view, record) = (Arc::new(View::of_record(&record)), Arc::new(record));

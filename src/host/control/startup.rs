@@ -25,8 +25,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a round in which no node has returned the record.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns the control state with which the node starts. If it must be fetched from `seeds`, this waits until one of them
-/// answers or `stop` completes.
+/// Returns the control state with which the node starts. If it must be fetched from `seeds`, this waits until one of
+/// them answers or `stop` completes.
 pub(in crate::host) async fn initial_state(
     config: &NodeConfig,
     seeds: &[String],

@@ -1,0 +1,151 @@
+//! Pins the bytes of the version 6 messages and of the stored control state. The types are private to the crate, so
+//! this test cannot live in `tests/compat`, beside the file that it checks.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+
+use crate::data::clock::Hlc;
+use crate::data::context::Context;
+use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
+use crate::node::control::ControlState;
+use crate::ring::record::tests::layout;
+use crate::ring::record::{Change, Command, CommandError, Phase, Record};
+use crate::storage::{MemoryStore, Space, Storage};
+use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest, ControlStatus};
+use crate::wire::codec;
+use crate::wire::control::{Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, Vote};
+use crate::wire::message::{Body, PeerMessage};
+use crate::wire::peer_frame::PeerFrame;
+
+const GOLDEN: &str = include_str!("../../../tests/compat/version-6/encodings.txt");
+const BALLOT: Ballot = Ballot { round: 11, proposer: NodeId(12) };
+
+/// Returns a record in which no two numbers are equal, so that swapped fields change the bytes.
+fn record() -> Record {
+    Record {
+        origin: 1,
+        epoch: 9,
+        settled: 8,
+        version: 6,
+        layout: layout(1, &["a"]),
+        change: Some(Change { phase: Phase::CatchUp, other: layout(2, &["b"]).successor() }),
+        evicted: [NodeId(3)].into(),
+        joined: [(NodeId(4), 5)].into(),
+    }
+}
+
+fn vote() -> Vote {
+    Vote { promised: Some(Ballot { round: 13, ..BALLOT }), accepted: Some((BALLOT, record())) }
+}
+
+fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
+    let control = |body| PeerFrame::Control(ControlMessage { epoch: 9, body });
+    let handover = |body| PeerFrame::Handover {
+        epoch: 9,
+        message: Box::new(HandoverMessage { partition: Partition(2), ticket: 3, body }),
+    };
+    let state = HandoverState {
+        seen: Context::default(),
+        promised: Hlc(21),
+        agreed: Hlc(22),
+        dropped: Hlc(23),
+        operations: vec![(OpId([1; 16]), Dot { incarnation: Incarnation(24), counter: 25 }, true)],
+        next_operation: Some(OpId([2; 16])),
+    };
+    let messages = vec![PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } }];
+    vec![
+        ("data-of-epoch-0", PeerFrame::Data { epoch: 0, messages: messages.clone() }),
+        ("data", PeerFrame::Data { epoch: 9, messages }),
+        ("handover-ask", handover(HandoverBody::Ask { durable: true, operations_from: Some(OpId([1; 16])) })),
+        ("handover-state", handover(HandoverBody::State(Box::new(state)))),
+        ("report", control(ControlBody::Report { done: true })),
+        ("record", control(ControlBody::Record(Box::new(record())))),
+        ("survey", control(ControlBody::Survey { nonce: 7 })),
+        ("surveyed", control(ControlBody::Surveyed { nonce: 7, version: 6, vote: Box::new(vote()) })),
+        ("prepare", control(ControlBody::Prepare { ballot: BALLOT })),
+        ("accept", control(ControlBody::Accept { ballot: BALLOT, record: Box::new(record()) })),
+        ("voted", control(ControlBody::Voted(Box::new(vote())))),
+    ]
+}
+
+fn admin_frames() -> Vec<(&'static str, AdminFrame)> {
+    let request = |request| AdminFrame::Request { ticket: 7, request };
+    let reply = |reply| AdminFrame::Reply { ticket: 7, reply };
+    let refused = |error| reply(AdminReply::Refused(error));
+    let (first, name) = (|| layout(1, &["a"]), || "a".to_owned());
+    let status = ControlStatus {
+        member: first().members.remove(0),
+        release: "0.1.0".into(),
+        version_max: 6,
+        record: record(),
+        is_done: true,
+        is_retired: false,
+        has_outdated_layout: true,
+        partitions: 31,
+        partitions_left: 32,
+        permille: 33,
+        copies_left: 34,
+        bytes_received: 35,
+        bytes_per_second: 36,
+        time_left_ms: Some(37),
+        disk_free_bytes: Some(38),
+    };
+    vec![
+        ("ask-status", request(AdminRequest::Status)),
+        ("ask-sizes", request(AdminRequest::Sizes)),
+        ("stage", request(AdminRequest::Stage { hash: 8, layout: first() })),
+        ("ask-staged", request(AdminRequest::Staged { hash: 8 })),
+        ("finalize", request(AdminRequest::Run(Command::Finalize))),
+        ("apply", request(AdminRequest::Run(Command::Apply(first())))),
+        ("abort", request(AdminRequest::Run(Command::Abort { version: 2 }))),
+        ("evict", request(AdminRequest::Run(Command::Evict { node: NodeId(3), accept_data_loss: true }))),
+        ("status", reply(AdminReply::Status(Box::new(status)))),
+        ("sizes", reply(AdminReply::Sizes(vec![(Partition(2), 300)]))),
+        ("staged", reply(AdminReply::Staged(Some(first())))),
+        ("done", reply(AdminReply::Done)),
+        ("not-admin", reply(AdminReply::NotAdmin)),
+        ("not-finalized", refused(CommandError::NotFinalized)),
+        ("in-progress", refused(CommandError::InProgress)),
+        ("stale", refused(CommandError::Stale { current: 2 })),
+        ("invalid", refused(CommandError::Invalid(name()))),
+        ("nothing-to-abort", refused(CommandError::NothingToAbort)),
+        ("too-late-to-abort", refused(CommandError::TooLateToAbort)),
+        ("not-a-member", refused(CommandError::NotAMember)),
+        ("still-up", refused(CommandError::StillUp(name()))),
+        ("last-member", refused(CommandError::LastMember(name()))),
+        ("data-loss", refused(CommandError::DataLoss { name: name(), partitions: 2 })),
+        ("members-down", refused(CommandError::MembersDown(vec![name()]))),
+        ("not-upgraded", refused(CommandError::NotUpgraded(vec![name()]))),
+        ("not-a-voter", refused(CommandError::NotAVoter)),
+        ("busy", refused(CommandError::Busy)),
+        ("no-majority", refused(CommandError::NoMajority)),
+        ("undecided", refused(CommandError::Undecided)),
+    ]
+}
+
+fn stored_state() -> Bytes {
+    let (store, state) =
+        (MemoryStore::new(), ControlState { record: record(), vote: vote(), may_vote: true, is_retired: false });
+    store.commit(&state.batch(&store), true).unwrap();
+    assert_eq!(ControlState::load(&store), Ok(Some(state)));
+    store.get(Space::Meta, b"L").unwrap().expect("the key is part of the format")
+}
+
+#[test]
+fn version_6_keeps_its_encodings() {
+    let mut encoded = vec![("stored-state", stored_state()), ("phases", codec::encode(&Phase::ALL))];
+    for (name, frame) in peer_frames() {
+        assert_eq!(PeerFrame::decode(&frame.encode(), usize::MAX).as_ref(), Ok(&frame));
+        encoded.push((name, frame.encode()));
+    }
+    for (name, frame) in admin_frames() {
+        assert_eq!(codec::decode_v6(&codec::encode_v6(&frame), usize::MAX).as_ref(), Ok(&frame));
+        encoded.push((name, codec::encode_v6(&frame)));
+    }
+    let mut actual = String::new();
+    for (name, bytes) in encoded {
+        let _ = writeln!(actual, "{name} {bytes:x}");
+    }
+    assert!(actual == GOLDEN, "an encoding of version 6 has changed; this build writes:\n{actual}");
+}
