@@ -20,12 +20,13 @@ const PULLS_MAX: usize = 32;
 /// Maximum number of log pulls in flight to nearby peers. It is low because reading and applying a log page delays
 /// requests on both nodes. Full syncs have their own rate limit.
 const LOG_PULLS_MAX: usize = 2;
-/// One extra concurrent log pull is allowed for each multiple of this in the peer's round-trip time, since a page in
-/// transit uses no CPU.
+/// One extra concurrent pull of a peer's replication log is allowed for each multiple of this duration in the peer's
+/// round-trip time, since a page in transit uses no CPU.
 const RTT_PER_EXTRA_PULL_US: u64 = 20_000;
 /// A pull that gets no reply within this time is abandoned and may be retried with another peer.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
-/// After this many rounds every partition is reported again, even if it has not changed.
+/// After this many anti-entropy rounds, every partition's causal context is reported to the peers again, even if it has
+/// not changed.
 const REFRESH_ROUNDS: u64 = 60;
 
 /// One shard's anti-entropy state: the causal contexts that peers reported, and the queued and in-flight pulls.
@@ -40,7 +41,8 @@ pub struct AntiEntropy {
     /// Peer contexts that contained dots missing locally. If the dots are still missing at the end of the round, they
     /// are pulled.
     lacking: BTreeMap<(Partition, NodeId), Context>,
-    /// The local context at the previous round, kept for peers that appeared to lack part of it.
+    /// Per partition and peer, the local causal context at the previous anti-entropy round, kept while the peer appears
+    /// to lack part of it. A peer that still lacks those dots a round later is asked for a new report.
     lag_checks: BTreeMap<(Partition, NodeId), Context>,
     pulls: BTreeMap<Partition, Pull>,
     /// Pulls waiting for a free slot, as (partition, peer to pull from).
@@ -54,8 +56,8 @@ pub struct AntiEntropy {
     best_response_us: BTreeMap<NodeId, u64>,
     /// Peers that went down or let a pull time out. Other peers are tried first.
     unresponsive: BTreeSet<NodeId>,
-    /// Peers that just came up, whose reports trigger pulls immediately, with the number of rounds for which that still
-    /// holds.
+    /// Peers that just came up. Dots that they report and this replica lacks are pulled at once, not at the end of the
+    /// anti-entropy round. The value is the number of rounds for which that still holds.
     returned: BTreeMap<NodeId, u8>,
     /// For each peer, the partitions that it has reported since it last came up.
     fresh_reports: BTreeMap<NodeId, BTreeSet<Partition>>,
@@ -76,16 +78,17 @@ struct Pull {
     due: Option<(u64, Option<Bytes>)>,
 }
 
-/// The state of a running full sync: the sender's causal context at the first page, which the receiver adopts after the
-/// last page, and the current position.
+/// The receiver's state of a running full sync (a copy of a whole partition from a peer): the sender's causal context
+/// at the first page, which the receiver adopts after the last page, and the current position.
 #[derive(Clone, Default)]
 pub struct FullSync {
-    /// The sender's causal context when it served the first page.
+    /// The sender's causal context when it served the first page of the full sync.
     pub seen: Context,
     /// The sender's pre-removed dots: writes whose removal reached the sender before the writes themselves did.
     pub dead: Vec<Dot>,
-    /// True if the partition holds rows with dots outside `seen`, from this sync or an earlier unfinished one. Those
-    /// dots must be added to the local context after the sync.
+    /// True if the full sync leaves rows over: rows whose dots are outside the causal context that came with its first
+    /// page, written by this sync or an earlier unfinished one. Those dots must be added to the local context
+    /// afterwards.
     pub left: bool,
     /// The row key after which the requested page starts. `None` for the first page.
     pub after: Option<Bytes>,
@@ -103,7 +106,8 @@ impl AntiEntropy {
         self.best_response_us.remove(&peer);
     }
 
-    /// Marks all of a peer's reports as stale, so that [`Self::told_by`] ignores them until the peer reports again.
+    /// Marks all causal contexts that a peer has reported as stale, so that [`Self::told_by`] ignores them until the
+    /// peer reports again.
     pub fn hear_anew(&mut self, peer: NodeId) {
         self.fresh_reports.insert(peer, BTreeSet::new());
     }
@@ -155,8 +159,8 @@ impl AntiEntropy {
         self.unresponsive.insert(peer);
     }
 
-    /// Starts a round: abandons pulls that timed out and, every `REFRESH_ROUNDS` rounds, schedules all partitions to be
-    /// reported again.
+    /// Starts an anti-entropy round: abandons pulls that timed out and, every `REFRESH_ROUNDS` rounds, schedules the
+    /// causal contexts of all partitions to be reported again.
     pub fn begin_round(&mut self, now_us: u64) {
         self.rounds += 1;
         if self.rounds.is_multiple_of(REFRESH_ROUNDS) {
@@ -185,9 +189,9 @@ impl AntiEntropy {
         reported.insert(partition, version) != Some(version)
     }
 
-    /// Returns true if the peer should be asked for a fresh report: it has never reported, or its last report lacks
-    /// dots that this replica already had a round ago. Either a report was lost or the peer is lagging. Call once per
-    /// round.
+    /// Returns true if the peer should be asked to report its causal context: it has never reported, or its last report
+    /// lacks dots that this replica already had a round ago. Either a report was lost or the peer is lagging. Call once
+    /// per anti-entropy round, with the local context as `mine`.
     pub fn doubts(&mut self, peer: NodeId, partition: Partition, mine: &Context) -> bool {
         // A peer that has never reported may hold writes that are missing here.
         let theirs = self.seen.get(&peer).and_then(|seen| seen.get(&partition));
@@ -238,8 +242,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Ends the round for the partitions selected by `is_in`: queues a pull wherever previously reported dots are still
-    /// missing from the local context, which `mine` returns.
+    /// Ends the anti-entropy round for the partitions selected by `is_in`: queues a pull wherever dots that a peer
+    /// reported earlier are still missing from the local causal context, which `mine` returns.
     pub fn end_round(&mut self, is_in: impl Fn(Partition) -> bool, mine: impl Fn(Partition) -> Option<Context>) {
         let due: Vec<_> = self.lacking.keys().filter(|(partition, _)| is_in(*partition)).copied().collect();
         for at @ (partition, peer) in due {
@@ -255,7 +259,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Ends a whole round by counting down the period in which a returned peer's reports trigger immediate pulls.
+    /// Ends an anti-entropy round for all partitions. For each peer that just came up, counts down the rounds during
+    /// which dots missing locally are pulled from it without delay.
     pub fn end_all(&mut self) {
         self.returned.retain(|_, rounds| {
             *rounds -= 1;
@@ -331,15 +336,15 @@ impl AntiEntropy {
         }
     }
 
-    /// Records the sender's causal context from the first page of a full sync.
+    /// Records the state of a full sync whose first page has arrived, including the sender's causal context.
     pub fn begin_full_sync(&mut self, partition: Partition, sync: FullSync) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
             pull.full = Some(sync);
         }
     }
 
-    /// Records that a full-sync page contained dots newer than the first page's context. They must be added to the
-    /// local context after the sync, because no peer may be able to supply them later.
+    /// Records that a full-sync page contained dots outside the causal context that came with the sync's first page.
+    /// They must be added to the local context after the sync, because no peer may be able to supply them later.
     pub fn bring_more(&mut self, partition: Partition) {
         if let Some(sync) = self.pulls.get_mut(&partition).and_then(|pull| pull.full.as_mut()) {
             sync.left = true;
@@ -381,13 +386,13 @@ impl AntiEntropy {
         self.pulls.values().filter_map(|pull| pull.due.as_ref()).map(|(due_us, _)| *due_us).min()
     }
 
-    /// Returns true if any full sync is running.
+    /// Returns true if any partition is being copied in full from a peer (a full sync).
     pub fn takes_whole(&self) -> bool {
         self.pulls.values().any(|pull| pull.is_full_sync)
     }
 
-    /// Returns the progress of the running full syncs, combined with the caller's totals of completed syncs and
-    /// received rows.
+    /// Returns the progress of the running full syncs. `done` (full syncs completed) and `rows` (rows received) are the
+    /// caller's totals, and are copied into the result.
     pub fn syncs(&self, done: u64, rows: u64) -> SyncStatus {
         let syncs = self.pulls.values().filter(|pull| pull.is_full_sync);
         // Row keys are ordered by a 64-bit hash after the partition number, so the current position gives the fraction
@@ -413,8 +418,8 @@ impl AntiEntropy {
         self.pulls.get(&partition)?.full.as_ref()
     }
 
-    /// Returns true if one of these dots is not in `seen` yet and a running full sync will add it, as applied or as
-    /// pre-removed.
+    /// Returns true if one of `dots` is not yet in the local causal context `seen`, and a running full sync will
+    /// deliver it: the sync's sender has applied either that write or its removal.
     ///
     /// A write with such a dot must be refused. If it were applied after the page for its row had passed, the row would
     /// stay live although the sender had already removed it.
@@ -446,13 +451,14 @@ impl AntiEntropy {
         stable
     }
 
-    /// Returns the causal context that a peer last reported for a partition, unless that report was withdrawn.
+    /// Returns the causal context that a peer last reported for a partition. Returns `None` if there is no report, or
+    /// if it was withdrawn because the peer may have lost data since.
     pub fn seen_by(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
         self.seen.get(&peer)?.get(&partition)
     }
 
-    /// Returns the causal context that a peer last reported, even if the report was withdrawn. Use it only to display
-    /// replication lag.
+    /// Returns the causal context that a peer last reported, even if the peer may have lost data since. Use it only to
+    /// display replication lag.
     pub fn last_said(&self, peer: NodeId, partition: Partition) -> Option<&Context> {
         self.seen_by(peer, partition).or_else(|| self.withdrawn.get(&(partition, peer)))
     }

@@ -11,7 +11,7 @@ use crate::ring::layout::Layout;
 /// The share of the key space that one node can serve at one consistency level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Coverage {
-    /// Partitions for which both reads and writes can meet the level.
+    /// The number of partitions for which both reads and writes through this node can meet the consistency level.
     pub served: u16,
     pub partitions: u16,
     /// Members that the node sees as up, itself included.

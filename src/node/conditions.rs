@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::data::id::NodeId;
 use crate::ring::view::View;
 
-/// Number of consecutive checks without a condition after which the condition counts as ended.
+/// A degraded condition of a node counts as ended after this many consecutive checks without it. A shard checks once
+/// per anti-entropy round.
 const ENDS_AFTER_CHECKS: u32 = 10;
 
 /// A lasting degraded state of a node that is logged when it starts and ends.

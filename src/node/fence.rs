@@ -36,38 +36,44 @@ const TAG: u8 = b'f';
 const STORE_TAG: u8 = b'm';
 const AWAY_TAG: u8 = b'a';
 
-/// The downtime and fencing state of a member that is down or fenced.
+/// The downtime of a member that is down, and whether it is fenced: excluded from the cluster until its disk is wiped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Absence {
     /// Microseconds since the member was last seen up, or since this process started if that is later.
     pub for_us: u64,
-    /// Microseconds until the member is due to be fenced. `None` if it is already fenced or is not expected to be.
+    /// Microseconds until the member is due to be fenced (excluded for being down too long). `None` if it is already
+    /// fenced or is not expected to be.
     pub left_us: Option<u64>,
     pub fenced: bool,
 }
 
-/// One shard's record of fenced members, and of the facts needed to decide whether another may be fenced.
+/// One shard's record of fenced members (those excluded for being down too long, until their disk is wiped), and of the
+/// facts needed to decide whether another may be fenced.
 #[derive(Default)]
 pub struct Fences {
     fenced: BTreeMap<NodeId, BTreeSet<StoreId>>,
     /// Each member's last known store ID. It is persisted, because after a restart a down member cannot announce it.
     stores: BTreeMap<NodeId, StoreId>,
     absent_since_us: BTreeMap<NodeId, u64>,
-    /// Members that this process has seen up. This node may share writes with such a member that no other node has, so
-    /// it requires the full maximum downtime by its own clock, even if the proposer lost contact much earlier.
+    /// Members that this process has seen up. This node may share writes with such a member that no other node has. It
+    /// therefore agrees to fence (exclude) the member only after the full maximum downtime by its own clock, even if
+    /// the node that proposes the fence lost contact much earlier.
     seen_up: BTreeSet<NodeId>,
-    /// For each member, the other members that were fenced or wiped since this node last caught up with it. The member
-    /// may now hold the only copy of writes that it acknowledged together with them. Each entry names the lane that
-    /// recorded it, because a lane catches up only on its own partitions.
+    /// For each member, the other members that were fenced (excluded for being down too long) or wiped since this node
+    /// last caught up with it. The member may now hold the only copy of writes that it acknowledged together with them.
+    /// The `u16` is the index of the shard that recorded the entry, because a shard catches up only on its own
+    /// partitions.
     lost_since_sync: BTreeMap<NodeId, BTreeSet<(NodeId, u16)>>,
     lane: u16,
     lanes: u16,
-    /// Maximum downtime in microseconds before a member is fenced. 0 disables fencing.
+    /// Maximum downtime in microseconds before a member is fenced (excluded until its disk is wiped). 0 disables
+    /// fencing.
     horizon_us: u64,
 }
 
 impl Fences {
-    /// Loads the persisted fencing state for shard number `lane` of `lanes`.
+    /// Loads the persisted fencing state for shard number `lane` of `lanes`. `horizon_us` is the downtime after which a
+    /// member is fenced (excluded until its disk is wiped); 0 disables fencing.
     pub fn load(turn: &Turn, horizon_us: u64, lane: u16, lanes: u16) -> Result<Self, StoreError> {
         let mut fences = Self { horizon_us, lane, lanes: lanes.max(1), ..Self::default() };
         turn.scan(Space::Meta, &[TAG], &upper_bound(&[TAG]), &mut |key, _| {
@@ -99,11 +105,12 @@ impl Fences {
         !self.lost_since_sync.is_empty()
     }
 
-    /// Persists changed store IDs, and clears the records of members that this node has caught up with. `is_level`
-    /// returns true if this node has applied everything that a member reported since it last came up.
+    /// Persists the peers' changed store IDs, and clears the mark "may hold the only copy of a write" from each peer
+    /// that this node has caught up with. `is_level` returns true if this node has applied everything that a member
+    /// reported since it last came up.
     ///
-    /// Returns true if a member was newly found to be wiped. The caller must then get fresh reports from all peers,
-    /// because older ones may omit writes that a peer shared only with the wiped member.
+    /// Returns true if a member was newly found to be wiped. The caller must then get fresh causal contexts from all
+    /// peers, because older ones may omit writes that a peer shared only with the wiped member.
     pub fn learn(&mut self, turn: &mut Turn, view: &View, me: NodeId, is_level: impl Fn(NodeId) -> bool) -> bool {
         let was_wiped = |node: NodeId| {
             let announced = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
@@ -156,7 +163,8 @@ impl Fences {
         announced.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
     }
 
-    /// Drops the records of former members. Their writes were handed over, or given up by an eviction.
+    /// Stops waiting to catch up with nodes that are no longer members, and deletes the stored records of that wait.
+    /// Their writes were handed over, or given up by an eviction.
     pub(crate) fn forget_former_members(&mut self, turn: &mut Turn, view: &View) {
         let former: Vec<NodeId> =
             self.lost_since_sync.keys().copied().filter(|node| view.member(*node).is_none()).collect();
@@ -192,7 +200,8 @@ impl Fences {
         self.is_store_fenced(node, view.store_of(node))
     }
 
-    /// Returns true if the member is evicted or its last known store is fenced.
+    /// Returns true if the member is excluded from the cluster: evicted (declared dead by an operator), or its last
+    /// known store is fenced for being down too long.
     pub fn is_fenced(&self, view: &View, node: NodeId) -> bool {
         view.is_evicted(node) || self.is_store_fenced(node, self.store_of(view, node))
     }
@@ -206,7 +215,8 @@ impl Fences {
         self.fenced.get(&node).is_some_and(|stores| stores.contains(&store))
     }
 
-    /// Returns the down members that a GC round may exclude: those already fenced and those now due to be fenced.
+    /// Returns the down members that a garbage-collection round may proceed without: those already fenced (excluded for
+    /// being down too long) and those now due to be fenced.
     pub fn without(&self, turn: &Turn, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
         let sees_majority = view.up_members().count() * 2 > view.layout.members.len();
         let mut without = Vec::new();
@@ -229,10 +239,11 @@ impl Fences {
         Ok(without)
     }
 
-    /// Returns true if this member can be fenced without losing acknowledged writes.
+    /// Returns true if this member can be fenced (excluded until its disk is wiped) without losing acknowledged writes.
     ///
     /// Members that are already fenced or wiped, and down members earlier in the layout, count first against the limit
-    /// on fenced members. A fence applies to the whole node, so the records of all lanes are considered.
+    /// on fenced members. A fence applies to the whole node, so the records of all of this node's shards are
+    /// considered.
     fn is_safe_to_fence(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
         if self.is_fenced(view, node) {
             return Ok(true);
@@ -267,11 +278,11 @@ impl Fences {
         (view.owner_count().saturating_sub(1) / 2).min(limit)
     }
 
-    /// Returns true if the member is already fenced or has been down long enough, from this node's view, to be fenced:
-    /// `settle_us` if this process has never seen it up, otherwise the maximum downtime.
+    /// Returns true if the member in `fence` is already fenced (excluded), or has been down long enough from this
+    /// node's view to be fenced: `settle_us` if this process has never seen it up, otherwise the maximum downtime.
     ///
-    /// A fence on an earlier store does not count. The proposer may have missed that the member rejoined empty and
-    /// accepted new writes.
+    /// A fence on an earlier store of the member does not count. The node that proposes the fence may have missed that
+    /// the member rejoined empty and accepted new writes.
     fn is_down_long_enough(&self, view: &View, fence: Fence, now_us: u64, settle_us: u64) -> bool {
         let is_up = view.is_up(fence.node);
         let downtime_us = self.downtime_us(fence.node, now_us);
@@ -291,8 +302,9 @@ impl Fences {
         (known != StoreId::default() && !self.has_fenced(fence.node, known) && known != fence.store).then_some(known)
     }
 
-    /// Returns true if this node would agree to the proposed fence. A GC round asks every member this before any member
-    /// applies the fence, so that each can veto it.
+    /// Returns true if this node would agree to exclude the down member in `fence`. `settle_us` is the minimum
+    /// downtime, as in [`Self::agree`]. A garbage-collection round asks every member this before any member applies the
+    /// fence, so that each can veto it.
     pub fn may_be_fenced(
         &self,
         turn: &Turn,
@@ -304,8 +316,8 @@ impl Fences {
         Ok(self.is_down_long_enough(view, fence, now_us, settle_us) && self.is_safe_to_fence(turn, view, fence.node)?)
     }
 
-    /// Applies a fence that a GC round proposed, if this node agrees. The member must have been down from this node's
-    /// view for at least `settle_us`, so that none of its messages is still in flight.
+    /// Fences (excludes) a down member as a garbage-collection round proposed, if this node agrees. The member must
+    /// have been down from this node's view for at least `settle_us`, so that none of its messages is still in flight.
     ///
     /// Returns `None` if this node disagrees, `Some(false)` if the fence already existed, and `Some(true)` if it is new
     /// and the caller must fsync it.
@@ -584,7 +596,8 @@ mod tests {
         assert!(!fences.waits(), "a healthy cluster keeps no records");
     }
 
-    /// One lane catching up must not clear the record for the other lanes.
+    /// One shard catching up with a member must not allow that member to be fenced while the node's other shards still
+    /// lag.
     #[test]
     fn every_lane_must_catch_up_before_a_member_is_fenced() {
         let store = MemoryStore::default();

@@ -39,8 +39,8 @@ use crate::wire::message::{Answer, Fence, Question, Ticket};
 const RETRY_US: u64 = 3_000_000;
 /// A member that replied "not yet" (it stores hints or lags) is asked again after this time.
 const NOT_READY_RETRY_US: u64 = 900_000;
-/// A GC round restarts if the owners have not all applied its stable frontier within this time, because a write in the
-/// frontier may have been lost with a disk.
+/// A GC round restarts if the owners have not all applied its stable frontier (the union of their causal contexts)
+/// within this time, because one of those writes may have been lost with a disk.
 const CONFIRMATION_TIMEOUT_US: u64 = 30_000_000;
 
 /// The result of a GC round: the bounds within which one partition's garbage may be dropped.
@@ -57,7 +57,8 @@ pub struct GcBounds {
 /// The steps of a GC round, in order. The module documentation explains each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// Every member confirms that the members to be excluded are down from its view too, before any member fences them.
+    /// Every member confirms that the members to be excluded from the GC round are down from its view too, before any
+    /// member fences them (refuses them until their disk is wiped).
     ConfirmDown,
     Watermark,
     Settling,
@@ -72,21 +73,22 @@ struct Round {
     number: Ticket,
     step: Step,
     since_us: u64,
-    /// Members excluded from this round because they are fenced or about to be.
+    /// Members left out of this GC round because they are fenced (excluded for being down too long) or about to be.
     without: Vec<Fence>,
-    /// Members that have not yet given a satisfactory answer in the current step.
+    /// Members that have not yet given a satisfactory answer in the current step of the GC round.
     waiting: BTreeSet<NodeId>,
-    /// The members in `waiting` that replied "not yet" instead of staying silent.
+    /// The awaited members that replied "not yet", for example because they store hints or lag, instead of staying
+    /// silent.
     not_ready: BTreeSet<NodeId>,
     /// Per member, the earliest monotonic time at which the question is repeated.
     retry_at_us: BTreeMap<NodeId, u64>,
-    /// Monotonic time at which the settling step ends.
+    /// Monotonic time at which the GC round stops waiting for in-flight writes to arrive.
     settled_us: u64,
-    /// Monotonic time at which the stable frontier was computed.
+    /// Monotonic time at which the GC round computed the union of the owners' causal contexts (the stable frontier).
     frontier_at_us: u64,
     bounds: GcBounds,
-    /// The join of the contexts that owners sent in the confirmation step. This replica must cover it before
-    /// collecting.
+    /// The union of the causal contexts with which the owners answered the GC round's last question. This replica must
+    /// have applied all of it before it collects garbage.
     confirmed: Context,
 }
 
@@ -112,17 +114,19 @@ pub struct GcBlocker {
     /// Microseconds since the GC round started.
     pub for_us: u64,
     pub by: Vec<NodeId>,
-    /// True if the members in `by` replied that they store hints or lag. False if they have not replied.
+    /// True if the members that block garbage collection replied that they store hints or lag. False if they have not
+    /// replied.
     pub told: bool,
 }
 
 /// Tracks the GC rounds that one shard has started, at most one per partition.
 pub struct GcRounds {
-    /// The local node, which initiates these rounds.
+    /// The local node, which initiates the GC rounds.
     me: NodeId,
     rounds: BTreeMap<Partition, Round>,
     rest_until_us: BTreeMap<Partition, u64>,
-    /// How long a round waits after fixing the watermark, so that older in-flight writes arrive.
+    /// How long a GC round waits, after every member has promised to create no more writes below some timestamp, so
+    /// that older writes still in flight arrive.
     settle_us: u64,
     /// Minimum pause between two GC rounds of one partition.
     rest_us: u64,
@@ -153,8 +157,8 @@ impl GcRounds {
             && self.rest_until_us.get(&partition).is_none_or(|until_us| *until_us <= now_us)
     }
 
-    /// Starts a GC round with ID `number` that asks all `members` except the fenced ones in `without`. `began` is this
-    /// node's current hybrid logical clock.
+    /// Starts a GC round with ID `number` that asks all `members` except those in `without`, which are excluded for
+    /// being down too long. `began` is this node's current hybrid logical clock.
     pub fn begin(
         &mut self,
         partition: Partition,
@@ -219,8 +223,8 @@ impl GcRounds {
         }
     }
 
-    /// Advances the GC rounds and returns the questions to send now, including those addressed to this node. `wall` is
-    /// this node's wall clock.
+    /// Advances the GC rounds and returns the questions to send now, as (partition, recipient, round ID, question),
+    /// including those addressed to this node. `wall` is this node's wall clock.
     ///
     /// Pass `only` after an answer to advance just that partition. After an outage all partitions run rounds at once,
     /// and visiting each of them for every answer would be quadratic.
@@ -296,8 +300,8 @@ impl GcRounds {
         questions
     }
 
-    /// Updates the set of fenced members that GC rounds exclude. A round restarts if it is waiting for a newly excluded
-    /// member, or if a member that it excluded has returned.
+    /// Sets the members that GC rounds leave out for being down too long to `without`. A round restarts, with the rest
+    /// of `members`, if it is waiting for a newly excluded member or if a member that it excluded has returned.
     pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
         for round in self.rounds.values_mut() {
             let back = round.without.iter().any(|fence| !without.contains(fence));

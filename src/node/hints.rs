@@ -115,7 +115,7 @@ impl Hints {
         scan(turn, &prefix, bytes_max)
     }
 
-    /// Deletes the hint with this storage key, if it exists.
+    /// Deletes the hint whose storage key is `at`, if it exists.
     pub fn drop_one(&mut self, turn: &mut Turn, at: &[u8]) -> Result<(), StoreError> {
         let (Some(owner), Some(value)) = (owner_of(at), turn.get(Space::Hints, at)?) else { return Ok(()) };
         let partition = Partition(u16::from_be_bytes([at[0], at[1]]));

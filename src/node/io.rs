@@ -27,8 +27,9 @@ pub enum Input {
     Request {
         ticket: RequestTicket,
         request: Request,
-        /// True if the caller never resends this operation ID to another node. The request then counts as the only
-        /// attempt however long it was queued, unless the request itself is marked as a retry.
+        /// True if the caller never resends this operation ID to another node. The coordinator may then assume that no
+        /// other copy of the request exists, however long it was queued, unless the request itself is marked as a
+        /// retry.
         sole: bool,
     },
     /// The clients of these requests have disconnected. They may retry on another node with a new operation ID and then
@@ -56,8 +57,8 @@ pub struct Outbox {
     pub sends: Vec<(NodeId, Traffic, PeerMessage)>,
     pub replies: Vec<(RequestTicket, Response)>,
     pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
-    /// Results of the type lookups that a scan started, as (scan ticket, index in the page, result). The shard consumes
-    /// these itself at the end of the batch.
+    /// Results of the reads with which a key scan looks up the type of keys that the owners disagree on, as (scan
+    /// ticket, the key's index in the page, result). The shard consumes these itself at the end of the batch.
     pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,
 }
 
@@ -111,8 +112,8 @@ pub struct ShardOptions {
     pub collect_rest_us: u64,
     /// Interval between background scrubs, which compare all rows between owners, in microseconds. 0 disables them.
     pub scrub_interval_us: u64,
-    /// Maximum downtime in microseconds. A member that is down for longer is fenced and must rejoin with an empty disk.
-    /// 0 disables fencing.
+    /// Maximum downtime in microseconds. A member that is down for longer is fenced: its messages are refused until it
+    /// rejoins with an empty disk. 0 disables fencing.
     pub horizon_us: u64,
     /// The ID of this node's data directory. It changes when the directory is wiped.
     pub store: StoreId,

@@ -19,7 +19,7 @@ const DISPUTED_MAX: usize = 256;
 #[derive(Debug)]
 pub struct PageCollector {
     needed: usize,
-    /// Number of extra owners to ask because the awaited ones are slow.
+    /// Number of owners to ask for a scan page beyond a majority, because those already asked are slow.
     spare: usize,
     /// Owners not asked yet, with the most preferred last.
     unasked: Vec<NodeId>,
@@ -57,8 +57,8 @@ impl PageCollector {
         Some(node)
     }
 
-    /// Treats the awaited owners as slow, which allows one extra owner to be asked for each. Returns true if no owner
-    /// is left to ask and at least one page has arrived.
+    /// Treats the owners whose scan page is outstanding as slow, which allows one extra owner to be asked for each.
+    /// Returns true if no owner is left to ask and at least one page has arrived.
     pub fn hurry(&mut self) -> bool {
         self.spare = self.awaited.len();
         self.unasked.is_empty() && !self.pages.is_empty()
@@ -91,8 +91,8 @@ impl PageCollector {
         (self.pages.len() < self.needed).then_some((self.needed as u8, self.pages.len() as u8))
     }
 
-    /// Returns the pages to merge, without those of bootstrapping replicas if the rest form a majority. If there is no
-    /// page, returns the last error received, if any.
+    /// Returns the owners' scan pages to merge. Pages from owners that started empty and have not caught up are left
+    /// out if the rest form a majority. If there is no page, the `Err` holds the last error received, if any.
     pub fn end(mut self) -> Result<Vec<ScanPage>, Option<RequestError>> {
         if self.votes() >= self.needed {
             self.pages.retain(|reply| !reply.novice);

@@ -18,16 +18,16 @@ use crate::data::id::{NodeId, Partition};
 use crate::wire::message::Ticket;
 use crate::wire::status::ScrubStatus;
 
-/// A comparison that is not answered by all owners within this time is retried.
+/// A scrub's comparison of one row range is retried if not all owners answer within this time.
 const ANSWER_US: u64 = 2_000_000;
 /// Delay before retrying a range that could not be compared, for example because the owners' causal contexts differed.
 const RETRY_US: u64 = 200_000;
 /// Delay before comparing a range again after its digests differed.
 const RECHECK_US: u64 = 2_000_000;
-/// Number of retries after which a partition is skipped, because its owners are unreachable or never have equal
-/// contexts.
+/// Number of retries of one row range after which a scrub skips the partition, because its owners are unreachable or
+/// never have equal causal contexts.
 const TRIES_MAX: u32 = 20;
-/// Number of consecutive digest mismatches needed to report a finding.
+/// Number of consecutive times that the owners' digests of a row range must differ before a scrub reports the mismatch.
 const MISMATCHES_MAX: u32 = 3;
 
 /// The start of the next row range that a scrub compares.
@@ -151,8 +151,9 @@ impl Scrub {
         self.try_again(now_us, RETRY_US);
     }
 
-    /// Records the local digest of the current row range and starts waiting for the digests of `others`. `next` is the
-    /// start of the following range.
+    /// Records the local `digest` of the current row range, which has `rows` rows, and starts waiting for the digests
+    /// of `others`. Their replies must carry `number`. `next` is the start of the following range, or `None` at the end
+    /// of the partition. Always returns `None`, because a mismatch needs another owner's reply.
     pub fn ask(
         &mut self,
         number: Ticket,
@@ -169,8 +170,8 @@ impl Scrub {
         if alone { self.compare(now_us) } else { None }
     }
 
-    /// Records an owner's digest of the current row range (`None` if the owner cannot compare now). Returns a finding
-    /// if this reply confirms a mismatch.
+    /// Records an owner's digest of the current row range (`None` if the owner cannot compare now). `number` identifies
+    /// the comparison; replies to other ones are ignored. Returns a finding if this reply confirms a mismatch.
     pub fn take(&mut self, from: NodeId, number: Ticket, digest: Option<u128>, now_us: u64) -> Option<Finding> {
         let comparison = self.comparison.as_mut().filter(|comparison| comparison.number == number)?;
         if !comparison.waiting.remove(&from) {

@@ -4,21 +4,23 @@ use super::{Control, ControlOutbox};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 
-/// A command fails if it is not decided within this time.
+/// An operator's command, such as a layout change, fails if the members have not agreed on it within this time.
 pub(crate) const COMMAND_TIMEOUT_US: u64 = 8_000_000;
 /// A member that has not reported its version within this time blocks the finalization of an upgrade.
 const SURVEY_TIMEOUT_US: u64 = 3_000_000;
 
-/// A command whose outcome is not known yet.
+/// An operator's command, such as a layout change, whose outcome is not known yet.
 pub(super) struct PendingCommand {
     pub command: Command,
     submitted_us: u64,
-    /// True once a voter may have accepted the command's record. Another proposer can then complete it.
+    /// True once a Paxos voter may have accepted the cluster record that carries out this command. Another proposer can
+    /// then complete the command.
     pub may_be_chosen: bool,
 }
 
 impl Control {
-    /// Starts a command, or refuses it at once. If it starts, its outcome appears in this or a later outbox.
+    /// Starts an operator's command, or refuses it at once. If it starts, its outcome appears in `out` or in the outbox
+    /// of a later call.
     pub(crate) fn submit(
         &mut self,
         now_us: u64,
@@ -43,8 +45,8 @@ impl Control {
         Ok(())
     }
 
-    /// Ends the pending command if its outcome is known. Otherwise returns the record to propose for it, if it is
-    /// ready.
+    /// Ends the pending operator command if its outcome is known. Otherwise returns the cluster record to propose for
+    /// it. Returns `None` if no command is pending, or the command has ended or must wait.
     pub(super) fn review_command(&mut self, now_us: u64, out: &mut ControlOutbox) -> Option<Record> {
         let pending = self.command.as_ref()?;
         let outcome = if self.state.record.reflects(&pending.command) {

@@ -27,27 +27,29 @@ pub(crate) use state::ControlState;
 
 /// The caller must call [`Control::tick`] at about this interval.
 pub(crate) const TICK_US: u64 = 50_000;
-/// The interval between repetitions of a report or a survey.
+/// The interval at which a node repeats its progress report on a layout change, and its unanswered requests for the
+/// other members' votes and versions.
 const REPEAT_US: u64 = 500_000;
 
-/// The results of one call. The caller must handle them in the order of the fields.
+/// The results of one call to [`Control`]. The caller must handle them in the order of the fields.
 #[derive(Default)]
 pub(crate) struct ControlOutbox {
-    /// True if [`Control::state`] has changed and must be fsynced. Its record must then be passed to the shards.
+    /// True if [`Control::state`] has changed and must be fsynced. The cluster record in it (the agreed layout and
+    /// version) must then be passed to the shards.
     pub must_store: bool,
     pub sends: Vec<(NodeId, ControlMessage)>,
-    /// The outcome of the command that was submitted last.
+    /// The outcome of the operator command that was submitted last, or `None` if this call did not end a command.
     pub outcome: Option<Result<(), CommandError>>,
 }
 
-/// A question to all active members, for their votes and versions.
+/// A question to all members that are not evicted, for their Paxos votes and the newest cluster version they support.
 struct Survey {
     nonce: u64,
     /// The newest cluster version that each member that has answered supports.
     versions: BTreeMap<NodeId, u16>,
 }
 
-/// One node's part of the control plane.
+/// One node's part of the control plane, which agrees with the other nodes on the layout and advances layout changes.
 pub(crate) struct Control {
     me: NodeId,
     state: ControlState,
@@ -55,16 +57,17 @@ pub(crate) struct Control {
     random: u64,
     /// The members that are up, as of the latest tick.
     up: BTreeSet<NodeId>,
-    /// The active members, this node included, that have finished the current epoch.
+    /// The members, this node included, that have finished their work for the current epoch (revision of the agreed
+    /// layout state), such as copying partitions.
     done: BTreeSet<NodeId>,
     report_at_us: u64,
-    /// Selects the peer that gets the next periodic report.
+    /// The number of progress reports sent so far. It selects, round-robin, the peer that gets the next one.
     reports_sent: usize,
     survey: Option<Survey>,
     proposal: Option<Proposal>,
-    /// The earliest time for the next ballot.
+    /// The earliest monotonic time at which this node may start its next Paxos ballot.
     propose_at_us: u64,
-    /// The highest round of any ballot that this node has seen in this epoch.
+    /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
     bug: InjectedBug,
@@ -100,13 +103,13 @@ impl Control {
         &self.state.record
     }
 
-    /// Returns true if this node has finished the current phase.
+    /// Returns true if this node has finished its work for the current phase of a layout change.
     pub(crate) fn is_done(&self) -> bool {
         self.done.contains(&self.me)
     }
 
-    /// Runs the timers. `up` lists the members that are up. `finished` is the epoch whose work all shards have finished
-    /// and committed, if there is one.
+    /// Runs the timers. `up` lists the members that are up. `finished` is the epoch (revision of the cluster record)
+    /// whose layout-change work all of this node's shards have finished and committed, if there is one.
     pub(crate) fn tick(&mut self, now_us: u64, up: BTreeSet<NodeId>, finished: Option<u64>, out: &mut ControlOutbox) {
         if self.state.is_retired {
             return;
@@ -128,7 +131,8 @@ impl Control {
         self.drive(now_us, out);
     }
 
-    /// Sends this node's epoch to a peer that has just connected, or whose messages show that it has another epoch.
+    /// Sends this node's epoch (the revision of its cluster record) and progress to a peer that has just connected, or
+    /// whose messages show that it has another epoch. The node with the older record then receives the newer one.
     pub(crate) fn greet(&self, peer: NodeId, out: &mut ControlOutbox) {
         if !self.state.is_retired {
             self.send(peer, ControlBody::Report { done: self.is_done() }, out);
@@ -167,7 +171,7 @@ impl Control {
         self.drive(now_us, out);
     }
 
-    /// Adopts a decided record.
+    /// Adopts a cluster record that Paxos has decided, and resets the voting state for the next one.
     fn install(&mut self, now_us: u64, record: Record, out: &mut ControlOutbox) {
         let (before, me) = (&self.state.record, self.me);
         // A store without a record was emptied, and belongs to whichever member has its name now.
@@ -183,7 +187,8 @@ impl Control {
         (self.report_at_us, self.propose_at_us) = (now_us, now_us);
     }
 
-    /// Reports to the member that advances the phases, and to one further peer in turn.
+    /// Sends this node's layout-change progress to the member that advances the phases, and to one further peer, chosen
+    /// round-robin.
     fn report(&mut self, out: &mut ControlOutbox) {
         let record = &self.state.record;
         let peers: Vec<NodeId> = record.active().map(|member| member.id).filter(|node| *node != self.me).collect();
@@ -195,12 +200,14 @@ impl Control {
         }
     }
 
-    /// Returns the member that collects the reports: the first voter that is up.
+    /// Returns the member that collects progress reports and advances a layout change: the first Paxos voter that is
+    /// up.
     fn driver(&self) -> Option<NodeId> {
         self.state.record.voters().find(|node| self.up.contains(node))
     }
 
-    /// Starts asking all active members for their votes and versions, unless a survey is running.
+    /// Starts a survey, unless one is running: asks all members that are not evicted for their Paxos votes and the
+    /// newest cluster version they support.
     fn start_survey(&mut self, out: &mut ControlOutbox) {
         if self.survey.is_none() {
             let nonce = self.draw();
@@ -217,8 +224,9 @@ impl Control {
         }
     }
 
-    /// Records an answer to the survey. A store may have voted before it was emptied, so it votes again only after it
-    /// has copied the votes of all active members.
+    /// Records a member's answer to this node's request for Paxos votes and supported versions. A node with an empty
+    /// store may have voted before it was wiped, so it votes only after it has copied the votes of all members that are
+    /// not evicted.
     fn take_survey_answer(&mut self, from: NodeId, nonce: u64, version: u16, vote: Vote, out: &mut ControlOutbox) {
         let Some(survey) = self.survey.as_mut().filter(|survey| survey.nonce == nonce) else { return };
         survey.versions.insert(from, version);

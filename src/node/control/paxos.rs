@@ -34,16 +34,17 @@ fn accepted_ballot(vote: &Vote) -> Option<Ballot> {
     vote.accepted.as_ref().map(|(ballot, _)| *ballot)
 }
 
-/// One ballot of a proposer.
+/// A proposer's state for one Paxos ballot on the next cluster record.
 pub(super) struct Proposal {
     pub ballot: Ballot,
-    /// The record to propose. The first round replaces it if a voter has already accepted another.
+    /// The cluster record to propose. Paxos's prepare round replaces it if a voter has already accepted another.
     pub record: Record,
-    /// False during the first round and true during the second.
+    /// False during Paxos's first round (prepare) and true during the second (accept).
     pub is_accepting: bool,
-    /// The highest ballot that a voter had accepted when it promised.
+    /// The highest ballot that any voter had already accepted when it promised this one. That ballot's record is
+    /// proposed instead of the proposer's own.
     inherited: Option<Ballot>,
-    /// The voters that have agreed in the current round.
+    /// The voters that have agreed in the current Paxos round: promised in the first, or accepted in the second.
     agreed: BTreeSet<NodeId>,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct Proposal {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Next {
     Wait,
-    /// A majority has promised: start the second round.
+    /// A majority has promised: start Paxos's accept round.
     Accept,
     /// A majority has accepted: the record is chosen.
     Decide,
@@ -62,7 +63,8 @@ impl Proposal {
         Self { ballot, record, is_accepting: false, inherited: None, agreed: BTreeSet::new() }
     }
 
-    /// Counts a voter's state. `voters` is the number of voters.
+    /// Counts the Paxos state `vote` of voter `from` toward this ballot, and returns the proposer's next action.
+    /// `voters` is the total number of voters.
     pub(super) fn count(&mut self, from: NodeId, vote: Vote, voters: usize) -> Next {
         let agrees = if self.is_accepting { accepted_ballot(&vote) } else { vote.promised } == Some(self.ballot);
         if !agrees {

@@ -7,11 +7,13 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::Record;
 use crate::wire::control::{Ballot, ControlBody, Vote};
 
-/// A ballot gets between one and two times this long before the next one starts. The random part separates rivals.
+/// A Paxos ballot gets between one and two times this long before the next one starts. The random part keeps competing
+/// proposers from colliding again.
 const BALLOT_US: u64 = 400_000;
 
 impl Control {
-    /// Ends the pending command if its outcome is known, and starts a ballot if a record should be proposed.
+    /// Ends the pending operator command if its outcome is known, and starts a Paxos ballot if a new cluster record
+    /// should be proposed.
     pub(super) fn drive(&mut self, now_us: u64, out: &mut ControlOutbox) {
         let commanded = self.review_command(now_us, out);
         if now_us < self.propose_at_us || !self.can_vote() {
@@ -35,7 +37,8 @@ impl Control {
         self.state.may_vote && !self.state.is_retired && self.state.record.voters().any(|node| node == self.me)
     }
 
-    /// Returns the next record if every active member has finished the current epoch.
+    /// Returns the cluster record for the next phase of a layout change, if this node is the one that advances the
+    /// phases and every member that is not evicted has finished the current one.
     fn next_phase(&self) -> Option<Record> {
         let record = &self.state.record;
         let needed = record.active().count() - usize::from(self.bug == InjectedBug::BarrierSkipsMember);
@@ -48,7 +51,8 @@ impl Control {
         }
     }
 
-    /// Applies a request of `proposer` to this node's vote, and answers with the resulting vote.
+    /// Applies `cast`, a Paxos prepare or accept request from `proposer`, to this node's vote, and answers with the
+    /// resulting vote. Does nothing if this node may not vote.
     pub(super) fn vote(
         &mut self,
         now_us: u64,

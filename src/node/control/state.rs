@@ -19,9 +19,10 @@ const KEY: &[u8] = b"L";
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ControlState {
     pub record: Record,
-    /// This node's vote on the record of the next epoch.
+    /// This node's Paxos vote on the next cluster record (the agreed layout and version).
     pub vote: Vote,
-    /// False until this store has made sure that it contradicts no vote of an earlier store of the same node.
+    /// True if this node may vote in Paxos. A new store starts with false, until it has copied the other members' votes
+    /// and so cannot contradict a vote that the node cast before it was wiped.
     pub may_vote: bool,
     /// True if the cluster has dropped this member while its store still held data. That data could bring deleted
     /// values back, so the store never takes part again.
@@ -29,7 +30,8 @@ pub(crate) struct ControlState {
 }
 
 impl ControlState {
-    /// Returns the state of a store that knows only `record`: the configured layout, or a record fetched from a member.
+    /// Returns the state of a store that has never voted and knows only the cluster record `record`, which comes from
+    /// the configured layout or was fetched from a member.
     pub(crate) fn new(record: Record) -> Self {
         Self { record, vote: Vote::default(), may_vote: false, is_retired: false }
     }

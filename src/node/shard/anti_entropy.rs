@@ -21,8 +21,8 @@ use super::{Shard, background};
 
 /// Pause between two pages when the rows of an unfinished full sync are added to the causal context.
 const ADOPT_PAUSE_US: u64 = 5_000;
-/// Pause per pulled log entry while the node is also serving requests. An entry costs the sender and the receiver about
-/// a third of this time, so catch-up leaves most of the CPU to requests.
+/// Pause per pulled replication log entry while the node is also serving requests. An entry costs the sender and the
+/// receiver about a third of this time, so catch-up leaves most of the CPU to requests.
 const LOG_ROW_PAUSE_US: u64 = 100;
 
 /// Multiplier from a log page's queueing delay to the extra pause before the next pull.
@@ -30,8 +30,8 @@ const LOG_ROW_PAUSE_US: u64 = 100;
 /// A delayed page indicates overload, and further pages would delay requests too. Without this back-off, a saturated
 /// cluster falls further behind and fails requests until catch-up ends.
 const BACKOFF_FACTOR: u64 = 4;
-/// Upper limit on the overload back-off per pulled log entry. It guarantees a catch-up rate of about 700 entries per
-/// second per shard under any load.
+/// Upper limit, per pulled log entry, on the extra pause that anti-entropy takes when log pages arrive late because of
+/// overload. It guarantees a catch-up rate of about 700 entries per second per shard under any load.
 const BACKOFF_PER_ROW_US_MAX: u64 = 1_250;
 
 /// After this long without a request the shard counts as idle and pulls log entries at full speed.
@@ -148,8 +148,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Handles the digest of a peer's causal context. A matching digest counts as a report of the local context; a
-    /// differing one starts an exchange of full contexts. If `answer` is set, the peer needs a reply in either case.
+    /// Handles the digest of a peer's causal context. If it matches, the peer is recorded as having the same context as
+    /// this replica; otherwise the two exchange full contexts. If `answer` is set, the peer needs a reply in either
+    /// case.
     pub(super) fn handle_digest(
         &mut self,
         from: NodeId,
@@ -189,7 +190,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns true if this replica has applied every dot that the partition's other unfenced owners have reported.
+    /// Returns true if this replica has applied every dot that the partition's other owners have reported, apart from
+    /// owners that are fenced (excluded for being down too long).
     ///
     /// With `up`, only live owners are considered. That is a weaker result, because a down owner may hold the only copy
     /// of a write.
@@ -201,8 +203,8 @@ impl Shard {
         !state.unsure && others.all(knows)
     }
 
-    /// Does the once-per-round maintenance: checks the clock, updates conditions, starts garbage collection and retries
-    /// hints.
+    /// Does the maintenance that runs once per anti-entropy round: checks the clock, updates the degraded conditions,
+    /// starts garbage collection and retries hints.
     fn run_maintenance(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.replica.clock.begins_anew(now, self.options.clock_ahead_max_ms) {
             // The clock was set back, and both of these hold timestamps from before the step.
@@ -333,8 +335,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Applies a page of a peer's log and schedules the next pull: immediately if the shard is idle, otherwise after a
-    /// pause. If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
+    /// Applies a page of a peer's replication log. `more` is true if the peer has further pages. The next pull follows
+    /// immediately if the shard is idle, otherwise after a pause. If `trimmed`, the peer's log cannot supply the
+    /// missing dots and a full sync starts instead.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn handle_log_page(
         &mut self,
@@ -372,6 +375,10 @@ impl Shard {
 
     /// Merges one page of a full sync, then requests the next page or, after the last one, adopts the causal context
     /// that the sender had at the first page.
+    ///
+    /// `seen` is the sender's causal context, and `dead` lists the writes whose removal reached the sender before they
+    /// did. The page starts after row key `after` (`None` for the first page), and the following one after `next`
+    /// (`None` if this is the last).
     #[allow(clippy::too_many_arguments)]
     pub(super) fn handle_sync_page(
         &mut self,

@@ -29,7 +29,7 @@ struct Repair {
 }
 
 impl Shard {
-    /// Processes one message from a peer. Messages from fenced peers are refused.
+    /// Processes one message from a peer. Messages from fenced peers (excluded for being down too long) are refused.
     pub(super) fn handle_message(
         &mut self,
         now: Now,
@@ -256,7 +256,8 @@ impl Shard {
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 
-    /// Routes a write acknowledgement to its sender: a hint delivery, a hint offload or a coordinated request.
+    /// Passes a write acknowledgement to whatever sent the write: the delivery of a hint to its intended owner or to
+    /// the partition's other owners, or a request that this node coordinates.
     fn handle_replicate_ack(
         &mut self,
         now: Now,
@@ -287,7 +288,8 @@ impl Shard {
     }
 
     /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
-    /// `theirs`. A fallback node returns its hints for the key.
+    /// `theirs`. A fallback node returns its hints for the key. If `op_id` is set, the reply also reports whether this
+    /// node already knows that operation.
     fn serve_read(
         &mut self,
         partition: Partition,

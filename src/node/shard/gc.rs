@@ -130,8 +130,8 @@ impl Shard {
         })
     }
 
-    /// Fences each of these members if this node agrees that it has been down too long. Returns true if all of them are
-    /// now fenced here.
+    /// Fences each member in `without` (refuses it until its disk is wiped), if this node agrees that it has been down
+    /// too long. Returns true if all of them are now fenced here.
     pub(super) fn fence(
         &mut self,
         now: Now,
@@ -165,8 +165,9 @@ impl Shard {
         Ok(true)
     }
 
-    /// Sends a peer the list of fenced stores, which the peer forgets if it loses its disk. The list is sent once per
-    /// partition of this shard, because the peer may divide its partitions among shards differently.
+    /// Sends a peer the list of fenced stores (data directories excluded because their node was down too long), which
+    /// the peer forgets if it loses its disk. The list is sent once per partition of this shard, because the peer may
+    /// divide its partitions among shards differently.
     pub(super) fn send_fences(&mut self, peer: NodeId, out: &mut Outbox) {
         let fences = self.fences.all();
         if fences.is_empty() {
@@ -178,8 +179,8 @@ impl Shard {
         }
     }
 
-    /// Handles the news that peer `by` has fenced this node: raises an alarm, fails all in-flight requests and refuses
-    /// new ones.
+    /// Handles the news that peer `by` has fenced this node (excluded it for being down too long): raises an alarm,
+    /// fails all in-flight requests and refuses new ones.
     pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Outbox) {
         self.fenced_out = true;
         let name = self.view.name_of(self.options.me).to_string();
@@ -197,7 +198,8 @@ impl Shard {
         self.fenced_out.then_some(FENCED_OUT)
     }
 
-    /// Returns true if this node has fenced the given data directory of the given member.
+    /// Returns true if this node has fenced the member's data directory `store`: excluded it from the cluster because
+    /// the member was down too long.
     pub fn has_fenced(&self, node: NodeId, store: StoreId) -> bool {
         self.fences.has_fenced(node, store)
     }

@@ -4,26 +4,30 @@
 //! steps would run almost back to back, and a request would wait for one at every hop. A key scan such as `DBSIZE` makes
 //! hundreds of hops. So after each step the collector rests, for a time proportional to the step's duration.
 
-/// The rest after a step, as a multiple of its duration: the collector gets at most half of the lane's time.
+/// The pause after a garbage-collection step, as a multiple of the step's duration: the collector gets at most half of
+/// the shard's time.
 const REST_FACTOR: u64 = 1;
-/// The same while a key scan is running: the collector gets at most a fifth.
+/// The pause after a garbage-collection step while a key scan is running, as a multiple of the step's duration: the
+/// collector gets at most a fifth of the shard's time.
 const SCAN_REST_FACTOR: u64 = 4;
-/// A key scan counts as running for this long after the lane has served one of its pages.
+/// Garbage collection treats a key scan as running, and slows down, for this long after the shard has served one of the
+/// scan's pages.
 const SCAN_ACTIVE_US: u64 = 500_000;
-/// The longest rest, so that a step that was stalled by the disk does not delay collection for long.
+/// The longest pause after a garbage-collection step, so that a step that was stalled by the disk does not delay
+/// collection for long.
 const REST_US_MAX: u64 = 100_000;
 
 /// Decides when the next garbage-collection step may run. All times are monotonic, in microseconds.
 #[derive(Default)]
 pub(super) struct GcPacer {
-    /// True if a step has run whose duration has not been reported yet.
+    /// True if a garbage-collection step has run whose duration has not been passed to `record_timer_work` yet.
     has_stepped: bool,
     scan_active_until_us: u64,
     rest_until_us: u64,
 }
 
 impl GcPacer {
-    /// Returns the earliest time for the next step.
+    /// Returns the earliest monotonic time for the next garbage-collection step.
     pub(super) fn rest_until_us(&self) -> u64 {
         self.rest_until_us
     }
@@ -36,7 +40,8 @@ impl GcPacer {
         self.scan_active_until_us = now_us + SCAN_ACTIVE_US;
     }
 
-    /// Starts a rest if the timer work that ran from `start_us` to `end_us` included a step.
+    /// Records that the shard's timer handler ran from `start_us` to `end_us`. If that included a garbage-collection
+    /// step, pauses collection for a time proportional to the duration.
     pub(super) fn record_timer_work(&mut self, start_us: u64, end_us: u64) {
         if std::mem::take(&mut self.has_stepped) {
             let factor = if start_us < self.scan_active_until_us { SCAN_REST_FACTOR } else { REST_FACTOR };

@@ -20,8 +20,8 @@ const HINT_RETRY_US: u64 = 3_000_000;
 /// Maximum number of hint pages (one per partition) in flight to one owner, so that the owner can keep serving
 /// requests.
 const HINT_PAGES_MAX: usize = 2;
-/// Approximate limit on the bytes of hints being offloaded to other owners at once. It bounds the work of one batch, so
-/// that requests are not delayed.
+/// Approximate limit on the bytes of hints in flight to a partition's other owners in place of the intended owner. It
+/// bounds the work of one batch, so that requests are not delayed.
 const OFFLOAD_BYTES_MAX: usize = 512 << 10;
 
 /// A hint that was sent to its intended owner and is not acknowledged yet.
@@ -45,11 +45,13 @@ pub(super) struct Offload {
 #[derive(Default)]
 pub(super) struct Deliveries {
     in_flight: BTreeMap<Ticket, Delivery>,
-    /// Number of unacknowledged hints in each in-flight page.
+    /// Number of unacknowledged hints in each in-flight page of hints, by intended owner and partition.
     pages: BTreeMap<(NodeId, Partition), usize>,
-    /// Size in bytes of each page that is being offloaded to the other owners.
+    /// Size in bytes of each page of hints that is being offloaded (sent to the partition's other owners instead of the
+    /// intended one), by intended owner and partition.
     offloading: BTreeMap<(NodeId, Partition), usize>,
-    /// The page offloaded most recently. Round-robin selection resumes after it.
+    /// The intended owner and partition whose hints were most recently sent to the other owners instead. Round-robin
+    /// selection resumes after this pair.
     last_offloaded: Option<(NodeId, Partition)>,
 }
 
@@ -76,8 +78,8 @@ impl Deliveries {
         Some(delivery)
     }
 
-    /// Stops tracking the deliveries that match the predicate, after a link failure or a timeout. Their hints stay on
-    /// disk and are sent again later.
+    /// Stops tracking the in-flight hints for which `gone` returns true, after a link failure or a timeout. The hints
+    /// stay on disk and are sent again later.
     pub fn abandon(&mut self, gone: impl Fn(&Delivery) -> bool) {
         let gone: Vec<Ticket> = self.in_flight.iter().filter(|(_, one)| gone(one)).map(|(ticket, _)| *ticket).collect();
         for ticket in gone {
@@ -91,20 +93,23 @@ impl Deliveries {
 }
 
 impl Shard {
-    /// Returns true if hints use more than three quarters of their size limit, the point at which offloading starts.
+    /// Returns true if hints use more than three quarters of their size limit. The shard then frees space by sending
+    /// hints to the partition's other owners instead of waiting for the intended one.
     pub(super) fn hints_nearly_full(&self) -> bool {
         self.hints.bytes > self.options.hint_bytes_max / 4 * 3
     }
 
-    /// Returns true if `owner` will never accept its hints for the partition: it is fenced, or no longer a holder.
+    /// Returns true if `owner` will never accept its hints for the partition: it is fenced (excluded for being down too
+    /// long), or a layout change has taken the partition from it.
     fn is_gone(&self, owner: NodeId, partition: Partition) -> bool {
         self.fences.is_fenced(&self.view, owner)
             || !self.view.is_holder(partition, owner) && self.options.planted != InjectedBug::OrphanHintsKept
     }
 
-    /// Starts offloading hints to other owners, up to the in-flight limit. Hints whose owner is gone are always
-    /// eligible. When hint storage is nearly full all hints are, because even a live owner may refuse writes (for
-    /// example with a full disk).
+    /// Starts sending hints to each partition's other owners instead of the intended one, up to the in-flight limit.
+    /// Hints whose intended owner is excluded from the cluster or no longer owns the partition are always eligible.
+    /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
+    /// full disk).
     pub(super) fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let offloads = &self.offloads;
         self.deliveries.offloading.retain(|(owner, partition), _| {
@@ -195,8 +200,8 @@ impl Shard {
         Ok(bytes)
     }
 
-    /// Applies a hint on this node, which has become a holder since it stored the hint. Returns false if a running full
-    /// sync will deliver the write, so that the hint must wait.
+    /// Applies a hint to the local replica, because a layout change has given this node the partition since it stored
+    /// the hint. Returns false if a running full sync will deliver the write, so that the hint must wait.
     fn apply_own_hint(
         &mut self,
         now: Now,
@@ -213,8 +218,9 @@ impl Shard {
         Ok(true)
     }
 
-    /// Records one owner's reply to an offloaded hint. Deletes the hint once every recipient has accepted it, and
-    /// abandons the offload if one refuses.
+    /// Records one owner's reply to a hint that was sent to it in place of the intended owner. `at` is the hint's
+    /// storage key, and `taken` is true if `from` accepted it. Deletes the hint once every recipient has accepted it.
+    /// If one refuses, the hint stays stored for a later attempt.
     pub(super) fn handle_offload_ack(
         &mut self,
         from: NodeId,

@@ -22,63 +22,73 @@ use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
 use crate::wire::message::{Body, Ticket};
 
-/// The interval between two steps while this shard has work for the current epoch.
+/// The interval at which a shard advances its part of a layout change, while it has work left.
 const STEP_US: u64 = 20_000;
-/// A question that gets no answer within this time is asked again.
+/// During a layout change, a request for a peer's state of a partition is sent again if it gets no answer within this
+/// time.
 const QUESTION_TIMEOUT_US: u64 = 1_000_000;
-/// The pause before a holder is asked again, if its last answer was not sufficient.
+/// The pause before a new owner asks a peer for its state of a partition again, if it has not caught up with the peer's
+/// last answer.
 const ASK_AGAIN_US: u64 = 200_000;
-/// The maximum number of questions in flight. An answer may contain a page of operation IDs.
+/// The maximum number of requests for peers' partition state that a shard has in flight during a layout change. An
+/// answer may contain a page of operation IDs.
 const QUESTIONS_MAX: usize = 16;
 
-/// One shard's progress in the current epoch.
+/// One shard's progress in the current phase of a layout change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Progress {
     pub epoch: u64,
-    /// True if the shard has finished the epoch's phase.
+    /// True if the shard has finished its work for the current phase of the layout change.
     pub is_done: bool,
-    /// The number of partitions on which the shard must catch up in this phase, and the number that remain.
+    /// The number of partitions on which the shard must catch up in this phase of the layout change. `partitions_left`
+    /// of them remain.
     pub partitions: u32,
     pub partitions_left: u32,
-    /// The number of old copies that the shard has not deleted yet.
+    /// The number of partitions that this node no longer owns and whose data the shard has not deleted yet.
     pub copies_left: u32,
 }
 
-/// One shard's unfinished work for the current epoch.
+/// One shard's unfinished work for the current phase of a layout change.
 #[derive(Default)]
 pub(super) struct Handover {
-    /// The partitions on which this node is catching up, with each holder that it still depends on.
+    /// The partitions on which this node is catching up for a layout change, each with the old and new owners whose
+    /// writes it must fetch.
     incoming: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
-    /// The partitions of which this node has an old copy, with each holder that has not confirmed the copy's writes
-    /// yet.
+    /// The partitions that this node still stores but no longer owns, each with the owners that have not yet confirmed
+    /// that they have all of this copy's writes.
     outgoing: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
-    /// The size of `incoming` at the start of the epoch.
+    /// The number of partitions on which this node had to catch up when the current phase of the layout change began.
     incoming_total: usize,
-    /// The questions in flight, each with its partition, its recipient and the time at which it expires.
+    /// The in-flight requests for a peer's state of a partition, each with its partition, its recipient and the time at
+    /// which it expires.
     questions: BTreeMap<Ticket, (Partition, NodeId, u64)>,
     is_done: bool,
-    /// The time of the next step; `None` if there is no work.
+    /// The monotonic time at which the shard next advances its layout-change work; `None` if there is no work.
     pub step_at_us: Option<u64>,
     sends: Vec<(NodeId, HandoverMessage)>,
 }
 
-/// The state of the exchange with one other holder of a partition.
+/// The state of the exchange with one other old or new owner of a partition that is being moved.
 #[derive(Default)]
 struct Peer {
     ask_at_us: u64,
-    /// The next page of operation IDs to fetch from the holder, if any.
+    /// The operation ID at which the next page of stored operation IDs to fetch from this peer starts. `None` if there
+    /// is none to fetch.
     operations_from: Option<OpId>,
-    /// The dots to fetch: those in the holder's first answer of this epoch that it still had in its latest.
+    /// The dots to fetch from this peer: those in its first answer of this layout-change phase that it still had in its
+    /// latest. `None` until it answers.
     target: Option<Context>,
 }
 
 impl Shard {
-    /// Returns the epoch of this shard's view. The host attaches it to the messages of each batch.
+    /// Returns this shard's epoch: the revision of the cluster record (the agreed layout and its change phase) that it
+    /// works with. The host attaches it to the messages of each batch.
     pub(crate) fn epoch(&self) -> u64 {
         self.view.epoch()
     }
 
-    /// Returns true if a message that `from` sent in `epoch` may be passed to this shard.
+    /// Returns true if a message may be passed to this shard. `epoch` is the revision of the cluster record (the agreed
+    /// layout) under which `from` sent it. A message without a `body` counts as a request.
     ///
     /// A node that has lost its record would work with an old layout, so its requests are ignored until it has the
     /// current record. Its replies state only what it stores, and are safe.
@@ -93,7 +103,7 @@ impl Shard {
             && (is_reply || epoch >= self.view.settled() || bug == InjectedBug::StaleEpochsHeard)
     }
 
-    /// Returns this shard's progress. It may be reported once the current batch is committed.
+    /// Returns this shard's progress in the layout change. It may be reported once the current batch is committed.
     pub(crate) fn progress(&self) -> Progress {
         Progress {
             epoch: self.view.epoch(),
@@ -104,12 +114,14 @@ impl Shard {
         }
     }
 
-    /// Returns the handover messages of the current batch. Like the outbox, they are sent after the commit.
+    /// Returns the current batch's messages about moving partitions to new owners. Like the outbox, they are sent after
+    /// the commit.
     pub(crate) fn take_handover_sends(&mut self) -> Vec<(NodeId, HandoverMessage)> {
         std::mem::take(&mut self.handover.sends)
     }
 
-    /// Adapts the shard to the epoch of its new view. `before` is the previous view.
+    /// Adapts the shard to a new revision of the cluster record, such as the next phase of a layout change. The new
+    /// view is already installed; `before` is the previous one.
     pub(super) fn change_epoch(
         &mut self,
         now: Now,
@@ -144,7 +156,7 @@ impl Shard {
         coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
     }
 
-    /// Determines this shard's work for the epoch of its view.
+    /// Determines the partitions on which this shard must catch up in the current phase of a layout change.
     pub(super) fn plan_handover(&mut self, now: Now, turn: &Turn) -> Result<(), StoreError> {
         let sends = std::mem::take(&mut self.handover.sends);
         self.handover = Handover { sends, ..Handover::default() };
@@ -162,7 +174,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns the holders with which this node must catch up in the current phase, or `None` if it need not.
+    /// Returns the partition's old and new owners from which this node must fetch writes in the current phase of a
+    /// layout change, or `None` if it need not catch up.
     fn catch_up_sources(&self, partition: Partition) -> Option<BTreeMap<NodeId, Peer>> {
         let (view, me, bug) = (&self.view, self.options.me, self.options.planted);
         let new_owners = view.co_owners(partition);
@@ -199,13 +212,15 @@ impl Shard {
             && self.replica.loaded(partition).is_none_or(|state| state.seen.is_empty())
     }
 
-    /// Returns true if this node stores data of a partition that it does not hold.
+    /// Returns true if this node still stores data of a partition that it does not own, not even as an old or new owner
+    /// in a layout change.
     pub(super) fn has_old_copy(&self, partition: Partition) -> bool {
         !self.view.is_holder(partition, self.options.me)
             && self.replica.loaded(partition).is_some_and(|state| state.unsure || !state.seen.is_empty())
     }
 
-    /// Finds the copies of partitions that this node does not hold, and schedules their release.
+    /// Finds the partitions that this node still stores but no longer owns, and schedules their deletion for when the
+    /// owners have all of their writes.
     pub(super) fn find_old_copies(&mut self, now: Now) {
         let (view, me) = (self.view.clone(), self.options.me);
         if view.epoch() == 0 || !view.is_active(me) {
@@ -221,7 +236,8 @@ impl Shard {
         }
     }
 
-    /// Ends the catch-ups and releases that are complete, asks the questions that are due, and updates the progress.
+    /// Advances this shard's part of a layout change, if a step is due: ends completed catch-ups, deletes old copies
+    /// whose writes the owners have confirmed, asks peers for their partition state and updates the progress.
     pub(super) fn step_handover(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.handover.step_at_us.is_none_or(|at_us| now.mono_us < at_us) {
             return Ok(());
@@ -236,8 +252,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns true if no request of an earlier epoch is in flight and, in the last phase, no data is left to hand
-    /// over.
+    /// Returns true if no request that started before the current phase of the layout change is in flight and, in the
+    /// last phase, no data is left to hand over.
     fn has_finished_phase(&self) -> bool {
         let (epoch, bug) = (self.view.epoch(), self.options.planted);
         let has_older =
@@ -276,7 +292,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Asks the holders whose answers are missing or insufficient, up to the limit on questions in flight.
+    /// Asks the other old and new owners of each partition being moved for their state of it, if their answers are
+    /// missing or insufficient. At most `QUESTIONS_MAX` requests are in flight.
     fn ask_holders(&mut self, now: Now, out: &mut Outbox) {
         let Handover { incoming, outgoing, questions, sends, .. } = &mut self.handover;
         questions.retain(|_, (.., expires_us)| *expires_us > now.mono_us);
@@ -308,7 +325,8 @@ impl Shard {
         }
     }
 
-    /// Handles a handover message. An error means that the store failed, as in [`Shard::handle`].
+    /// Handles a peer's question or answer about a partition that is changing owners. An error means that the store
+    /// failed, as in [`Shard::handle`].
     pub(crate) fn handle_handover(
         &mut self,
         now: Now,

@@ -80,7 +80,8 @@ pub struct Shard {
     anti_entropy: AntiEntropy,
     gc_rounds: GcRounds,
     fences: Fences,
-    /// True once a peer has reported that this node is fenced. The shard then refuses all requests.
+    /// True once a peer has reported that this node is fenced (excluded for being down too long). The shard then
+    /// refuses all requests.
     fenced_out: bool,
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
@@ -102,17 +103,19 @@ pub struct Shard {
     scrub_at_us: u64,
     /// Earliest monotonic time at which the next full-sync page may be requested. Enforces the sync rate limit.
     page_at_us: u64,
-    /// Monotonic time of the last client request or replica read or write. Catch-up is throttled while this is recent.
+    /// Monotonic time of the last client request or replica read or write. Anti-entropy pulls are throttled while this
+    /// is recent.
     last_request_us: u64,
     scans: BTreeMap<Ticket, PendingScan>,
     handover: Handover,
     deliveries: Deliveries,
-    /// Hints being offloaded to other owners, by the hint's storage key.
+    /// Hints being sent to a partition's other owners in place of the intended one, by the hint's storage key.
     offloads: BTreeMap<Vec<u8>, Offload>,
-    /// Maps the ticket of each offload message to the hint's storage key.
+    /// For each message that sends a hint to another owner in place of the intended one, maps its ticket to the hint's
+    /// storage key.
     offload_tickets: BTreeMap<Ticket, Vec<u8>>,
-    /// Per partition, a context that all owners had applied, and the time at which that was known. The log is trimmed
-    /// up to this context once `log_keep_us` has passed.
+    /// Per partition, a causal context that all owners had applied, and the time at which that was known. The
+    /// replication log is trimmed up to this context once `ShardOptions::log_keep_us` has passed.
     trim_frontiers: BTreeMap<Partition, (Context, u64)>,
     /// Partitions whose log is ready to be trimmed.
     trims: BTreeSet<Partition>,
@@ -121,9 +124,11 @@ pub struct Shard {
     next_ticket: Ticket,
     /// Monotonic time at which the next part of the anti-entropy round runs.
     round_at_us: u64,
-    /// Index of the next part of the round, below [`ROUND_PARTS`].
+    /// Index of the next part of the anti-entropy round, below [`ROUND_PARTS`]. Each part covers some of the
+    /// partitions.
     part: u16,
-    /// Minimum number of parts to run at `round_at_us`. Set to a whole round at start-up and when a peer returns.
+    /// Minimum number of parts of the anti-entropy round to run when its timer next fires. Set to a whole round at
+    /// start-up and when a peer returns.
     parts_due: u16,
     stats: Stats,
 }
@@ -256,7 +261,8 @@ impl Shard {
         }
     }
 
-    /// Answers an input with an error because this node is fenced and its data no longer belongs to the cluster.
+    /// Answers an input with an error because this node is fenced: it was down too long, and its data no longer belongs
+    /// to the cluster.
     fn refuse(&mut self, input: Input, out: &mut Outbox) {
         let node = self.view.name_of(self.options.me).to_string();
         let cause = FENCED_OUT.to_string();

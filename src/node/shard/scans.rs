@@ -20,7 +20,7 @@ use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
 use super::{Shard, reply};
 use crate::node::coordinator::not_in_layout;
 
-/// A page ends after this many rows have been examined, even if it contains no live key yet.
+/// A page of a key scan ends after this many rows have been examined, even if it contains no live key yet.
 const SCAN_ROWS_MAX: usize = 20_000;
 /// Number of rows of one key after which the scan tries to determine the key's type and skip its remaining rows.
 const LARGE_ROWS: usize = 256;
@@ -29,7 +29,8 @@ const LARGE_ROWS: usize = 256;
 pub(super) struct PendingScan {
     ticket: RequestTicket,
     scan: ScanRequest,
-    /// The epoch in which the scan started.
+    /// The epoch (revision of the agreed layout state) in which the scan started. A layout change waits for scans of
+    /// earlier epochs.
     pub epoch: u64,
     asked_us: u64,
     deadline_us: u64,
@@ -41,7 +42,8 @@ pub(super) struct PendingScan {
 enum Stage {
     /// Waiting for the owners' pages.
     Collecting(PageCollector),
-    /// Reading the keys on which the owners' pages differ. `waiting` counts the reads in flight.
+    /// Reading the keys on which the owners' scan pages differ. Each read waits for `owners` replies, one per merged
+    /// page. `waiting` counts the reads in flight.
     Reading { merged: Merged, owners: u8, waiting: usize },
 }
 
@@ -100,8 +102,8 @@ impl Shard {
         self.advance_scan(now, asked, scanning, false, turn, out)
     }
 
-    /// Advances a scan: asks further owners as needed, and merges their pages once enough have replied or `must_end` is
-    /// set. Keys on which the pages differ are then read individually.
+    /// Advances the key scan whose messages carry the ticket `asked`: asks further owners as needed, and merges their
+    /// pages once enough have replied or `must_end` is set. Keys on which the pages differ are then read individually.
     fn advance_scan(
         &mut self,
         now: Now,
@@ -173,7 +175,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Records an owner's page, or its error, and advances the scan.
+    /// Records an owner's page, or its error, and advances the key scan whose messages carry the ticket `asked`.
     pub(super) fn handle_scan_page(
         &mut self,
         now: Now,
@@ -371,8 +373,8 @@ struct ScannedKey {
 enum Resume {
     /// At the next row.
     NextRow,
-    /// At the key's set members. The rows in between cannot change the key's type, but a live member would make it a
-    /// set.
+    /// Skip ahead to the key's set members. The rows in between cannot change the key's type, but a live member would
+    /// make it a set.
     Members,
     /// At the next key.
     NextKey,
@@ -414,7 +416,7 @@ impl ScannedKey {
     }
 }
 
-/// Returns the type of a key that has a live row of this component.
+/// Returns the data type of a key that has a live row of this kind.
 fn kind_of(component: Component) -> Kind {
     match component {
         Component::Member => Kind::Set,

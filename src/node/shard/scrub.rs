@@ -11,7 +11,8 @@ use crate::wire::message::Body;
 use super::{Shard, background};
 
 impl Shard {
-    /// Starts a scrub of all partitions that this shard owns, with `pause_us` between row ranges.
+    /// Starts a scrub (a comparison of stored rows with the other owners) of all partitions that this shard owns, with
+    /// `pause_us` between row ranges.
     pub(super) fn begin_scrub(&mut self, now: Now, pause_us: u64) {
         let me = self.options.me;
         let (lane, lanes) = (self.options.lane, self.options.lanes);

@@ -18,7 +18,8 @@ use crate::wire::status::{HeldStatus, KeyStatus, ScrubStatus, SyncStatus};
 
 use super::Shard;
 
-/// Maximum number of rows, and of pre-removed dots, that [`Shard::explain`] returns for one key.
+/// Maximum number of rows that [`Shard::explain`] returns for one key. It also limits the listed dots of writes whose
+/// removal arrived before they did.
 const EXPLAINED_ROWS_MAX: usize = 256;
 
 /// A snapshot of one shard's gauges and counters, for `tidewater status` and the metrics endpoint.
@@ -41,7 +42,8 @@ pub struct ShardStatus {
     pub under_way: u64,
     /// Number of log pulls and full syncs in flight.
     pub pulls: u64,
-    /// Number of rows awaiting garbage collection: tombstones, expired TTL generations and counter reset baselines.
+    /// Number of rows awaiting garbage collection: tombstones, expired data, and records of the part of a counter that
+    /// a delete or overwrite removed.
     pub garbage: u64,
     /// Number of partitions that have rows or operation IDs ready for garbage collection.
     pub due: u64,
@@ -53,7 +55,7 @@ pub struct ShardStatus {
     pub sync: SyncStatus,
     /// The reason why this node refuses all requests, if its peers have fenced it for being down too long.
     pub fenced_out: Option<&'static str>,
-    /// Members that are currently down or fenced.
+    /// Members that are currently down, or fenced (excluded for being down too long).
     pub absences: BTreeMap<NodeId, Absence>,
     pub stats: Stats,
 }

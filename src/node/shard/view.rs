@@ -57,8 +57,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Persists the facts that decide whether a member may be fenced: which members (this node included) were wiped,
-    /// and which peers this replica has caught up with since.
+    /// Persists the facts that decide whether a down member may be fenced (excluded) without losing writes: which
+    /// members (this node included) were wiped, and which peers this replica has caught up with since.
     pub(super) fn update_fence_records(&mut self, turn: &mut Turn) {
         let (view, me) = (self.view.clone(), self.options.me);
         self.fences.forget_former_members(turn, &view);
@@ -82,8 +82,8 @@ impl Shard {
         }
     }
 
-    /// Handles a peer that came up or whose link was restored: sends it the fence list and its hints, and starts a full
-    /// anti-entropy round whose reports are acted on immediately.
+    /// Handles a peer that came up or whose link was restored: sends it its hints and the list of stores excluded for
+    /// being down too long, and starts a whole anti-entropy round in which missing dots are pulled from it immediately.
     pub(super) fn handle_peer_up(
         &mut self,
         now: Now,
