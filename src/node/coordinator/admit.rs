@@ -12,15 +12,15 @@ use crate::node::io::ShardOptions;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
-/// The number of recently forwarded writes that a lane remembers, to drop duplicates.
+/// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
 const FORWARDS_REMEMBERED: usize = 8192;
 
-/// A request whose operation ID is older than this is treated as a retry, even if it claims to be a first attempt: it
+/// A request whose operation ID is older than this is treated as a retry, even if it is marked as never sent before: it
 /// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
 /// retry interval. Half of the request's timeout is used if that is less.
 const FRESH_MAX_MS: u64 = 200;
 
-/// The maximum count of a random pick with repetition, so that a one-member set cannot produce a huge reply.
+/// The maximum count of an `SRANDMEMBER` that may repeat members, so that a one-member set cannot produce a huge reply.
 const PICKS_MAX: u32 = 1_000_000;
 
 /// A bounded set of the writes that were recently forwarded to this node. A link should deliver each message once; this
@@ -145,7 +145,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends an expired request that has written nothing.
+    /// Fails a request whose sender has stopped waiting for it, and that has written nothing.
     pub(super) fn reject_expired(
         &mut self,
         cx: &mut CoordinatorContext,

@@ -23,7 +23,7 @@ use crate::node::replica::RECENT_US;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
-/// The maximum number of operation IDs that one read asks an owner about.
+/// The maximum number of operation IDs that one read asks an owner about, to find retried increments that count twice.
 const OPERATIONS_MAX: usize = 4_096;
 
 /// The state of a read that may count retried increments twice, while the owners are asked about them.
@@ -32,12 +32,15 @@ pub(super) struct CounterDedup {
     owner: bool,
     doubts: BTreeMap<OpId, Path>,
     awaited: BTreeMap<NodeId, Vec<OpId>>,
-    /// The operations about which at least one owner has not reported.
+    /// The increments that may be counted twice, and for which at least one owner has not reported whether its counter
+    /// total already contains them.
     unheard: BTreeSet<OpId>,
 }
 
 impl Coordinator {
-    /// Answers a read, after asking the owners about any increment that the merged rows may count twice.
+    /// Answers a read, after asking the owners about any retried increment that the merged rows (`object`) may count
+    /// twice. `held` and `hinted` are the owners' replies and the hints that were merged. `owner` is true if this node
+    /// owns the key.
     pub(super) fn dedup_and_answer(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -143,7 +146,8 @@ impl Coordinator {
         }
     }
 
-    /// Stops waiting for an owner that refused the query or whose link broke.
+    /// Stops waiting for the owner `node` to report which retried increments it has already counted, because it refused
+    /// the query or its link broke.
     pub(super) fn skip_dedup_owner(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -171,7 +175,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Answers the read with the duplicates found so far, and counts the unresolved ones in the receipt.
+    /// Answers a read, counting once each retried increment that was found to be stored twice. The receipt reports how
+    /// many increments could not be checked.
     pub(super) fn finish_dedup(
         &mut self,
         cx: &mut CoordinatorContext,

@@ -18,12 +18,13 @@ use crate::wire::message::{Count, Counted};
 pub struct Counts {
     reporters: SmallVec<[Incarnation; 4]>,
     counts: Vec<Count>,
-    /// True if an owner had more entries than fit into its report.
+    /// True if an owner could not fit all the entries that the new value replaces into its report.
     more: bool,
 }
 
 impl Counts {
-    /// Records an owner's report. Only the first report of each owner counts; a later one may include newer increments.
+    /// Records an owner's report of the increments and other entries that a new value replaces. Only the first report
+    /// of each owner counts; a later one may include increments made after the value.
     pub fn hear(&mut self, told: Counted) {
         if self.reporters.contains(&told.incarnation) {
             return;
@@ -35,7 +36,7 @@ impl Counts {
         self.more |= told.more;
     }
 
-    /// Returns true if there is nothing to remove.
+    /// Returns true if no owner has reported an increment or other entry that the new value must still remove.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty() && !self.more
     }
@@ -44,14 +45,16 @@ impl Counts {
         self.more
     }
 
-    /// Returns true if a reported increment may be newer than the value, and the owner that made it has not reported
-    /// yet. An increment made after receiving the value has a later timestamp. `again` is true if the value was
-    /// re-timestamped, which makes that comparison useless.
+    /// Returns true if an increment that was reported as replaced by a new value may be newer than that value, and the
+    /// owner that made the increment has not reported yet. An increment made after receiving the value has a later
+    /// timestamp. `again` is true if the value was sent again with a new timestamp, which makes that comparison
+    /// useless.
     pub fn has_unconfirmed_counts(&self, again: bool) -> bool {
         self.counts.iter().any(|count| (count.later || again) && !self.reporters.contains(&count.dot.incarnation))
     }
 
-    /// Returns the effects that remove all reported entries, and clears the list.
+    /// Returns the effects that remove all entries that the owners reported as replaced by a new value, and forgets
+    /// those entries.
     pub fn take(&mut self) -> Vec<Effect> {
         let mut floors: BTreeMap<Path, Effect> = BTreeMap::new();
         for Count { floor, .. } in std::mem::take(&mut self.counts) {
@@ -85,7 +88,8 @@ mod tests {
     use crate::data::id::Dot;
     use crate::data::row::Generation;
 
-    /// A running total of incarnation `by` up to dot `upto`; `later` is true if it is newer than the value.
+    /// Builds a report entry for the increments that incarnation `by` made up to dot counter `upto`. `later` is true if
+    /// they are newer than the value that replaces the counter.
     fn count(by: u64, upto: u64, later: bool) -> Count {
         let incarnation = Incarnation(by);
         let put = Put::Floor { upto, total: Decimal::from_integer(1) };

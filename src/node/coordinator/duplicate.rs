@@ -17,8 +17,11 @@ use crate::wire::message::{LogRow, Refusal};
 
 impl Coordinator {
     /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
-    /// replicated at the requested level. If the log no longer has the operation, `surplus` holds removals for entries
-    /// that some replicas still store although they are removed.
+    /// replicated at the requested consistency level. `owner` is true if this node owns the key.
+    ///
+    /// `known` holds the operation's log entries, and `hinted` a hint that contains the operation. If neither exists,
+    /// the key's merged rows (`object`) are replicated with `surplus`: removals for entries that some replicas still
+    /// store although they are removed.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn answer_duplicate(
         &mut self,

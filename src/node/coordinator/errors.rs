@@ -104,13 +104,13 @@ pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -
     }
 }
 
-/// The error for a key with too many entries; nothing was written.
+/// Returns the error for a key with more entries than one request may delete or replace; nothing was written.
 pub(super) fn too_many_entries(cx: &CoordinatorContext) -> RequestError {
     RequestError::CollectionTooLarge { entries: cx.options.entries_max as u64, bytes: 0 }
 }
 
-/// Combines a quorum failure with a replica's refusal: the error gives that replica's reason and lists the other
-/// missing replicas.
+/// Combines a quorum failure (`short`) with a replica's refusal: the error gives that replica's reason and lists the
+/// other missing replicas.
 pub(super) fn refused_among(short: RequestError, refused: RequestError) -> RequestError {
     match (short, refused) {
         (

@@ -18,12 +18,14 @@ const HAS_EXPIRY: Ticket = 1 << 63;
 const TIME_SHIFT: u32 = 32;
 const TIME_MASK: u64 = (1 << 31) - 1;
 
-/// Returns a ticket that carries `expires_ms` and the low bits of `sequence`.
+/// Returns the ticket (request ID) for a forwarded request. It carries the low bits of `sequence`, and `expires_ms`:
+/// the wall-clock time at which the forwarding node stops waiting.
 pub(super) fn ticket(sequence: Ticket, expires_ms: u64) -> Ticket {
     HAS_EXPIRY | (expires_ms & TIME_MASK) << TIME_SHIFT | sequence & u64::from(u32::MAX)
 }
 
-/// Returns the microseconds until the ticket expires (zero if it has expired), or `None` if it carries no expiry.
+/// Returns the microseconds until the sender of a forwarded request stops waiting (zero if it has stopped), or `None`
+/// if the request's ticket carries no such time.
 pub(super) fn remaining_us(ticket: Ticket, wall_ms: u64) -> Option<u64> {
     let ahead_ms = (ticket >> TIME_SHIFT).wrapping_sub(wall_ms) & TIME_MASK;
     let has_expired = ahead_ms > TIME_MASK / 2;

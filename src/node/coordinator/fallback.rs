@@ -26,7 +26,8 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
 }
 
 impl Coordinator {
-    /// Returns the delta that a fallback node keeps for this write, if a fallback node can help.
+    /// Returns the delta that a fallback node keeps as a hint for this write. Returns `None` if the write only resends
+    /// stored rows, and the quorum needs no hint or none can be built from them.
     fn hint_for(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -93,8 +94,9 @@ impl Coordinator {
         }
     }
 
-    /// Lists the nodes that may serve as fallback nodes, with their zones, in the order in which to try them: this node
-    /// if it is not an owner, then the responsive nodes in preference order, then the unresponsive ones.
+    /// Lists the nodes that may serve as fallback nodes and pass `is_free`, with their zones, in the order in which to
+    /// try them: this node if it is not an owner, then the responsive nodes in preference order, then the unresponsive
+    /// ones.
     pub(super) fn fallback_candidates(
         &self,
         cx: &CoordinatorContext,

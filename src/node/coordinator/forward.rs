@@ -55,7 +55,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Continues after an owner did not reply (`silent`) or refused: tries the next owner, or coordinates locally.
+    /// Continues a forwarded request after the owner did not reply (`silent` is true) or refused: tries the next owner,
+    /// or coordinates the request on this node.
     pub(super) fn forward_on(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -155,9 +156,10 @@ impl Coordinator {
 
 /// Returns true if the request adds to a key for which this owner stores a TTL, expired or not.
 ///
-/// Such a request may start the key's next TTL generation. The first reachable owner already coordinates every TTL change,
-/// so it must coordinate these additions too: the client that starts a generation is then the client that sees an empty
-/// key (`docs/design/ttl.md`). `LocalQuorum` is exempt, because that level promises not to wait for another zone.
+/// Such a request may re-create an expired key, with an expiry separate from the old one. The first reachable owner
+/// already coordinates every TTL change, so it must coordinate these additions too: the client that re-creates the key
+/// is then the client that sees it empty (`docs/design/ttl.md`). `LocalQuorum` is exempt, because that level promises
+/// not to wait for another zone.
 fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, op, consistency, .. } = &running.request;
     Ok(relocate::may_be_misplaced(op)

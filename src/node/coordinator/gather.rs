@@ -185,7 +185,8 @@ impl Coordinator {
         (is_local && is_from_afar()).then(|| self.quorum_read(cx, running, failed))
     }
 
-    /// Returns true if the write needs neither the stored value nor a search for an earlier attempt.
+    /// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
+    /// search for an earlier attempt of the same request.
     fn is_blind(&self, cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let Request { key, op, op_id, fresh, .. } = &running.request;
         if !fresh || !plan::is_blind(op) {
@@ -200,8 +201,8 @@ impl Coordinator {
             && cx.replica.is_plain_text(cx.turn, key)?)
     }
 
-    /// Sends reads to as many further nodes as the quorum needs, then waits, decides or fails. Nodes that were asked
-    /// earlier reply under the same `ticket`.
+    /// Sends reads to as many further nodes as the quorum needs, then waits for them, proceeds with the replies so far,
+    /// or fails the request. Nodes that were asked earlier reply under the same `ticket`.
     pub(super) fn ask(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -329,7 +330,8 @@ impl Coordinator {
         chosen
     }
 
-    /// Stops expecting replies from nodes that are unresponsive or too slow. Returns true if there were any.
+    /// Stops expecting read replies from nodes that are unresponsive or too slow. Returns true if there were any such
+    /// nodes.
     pub(super) fn mark_overdue(&self, cx: &CoordinatorContext, reads: &mut ReadPhase) -> bool {
         let (now_us, times) = (cx.now.mono_us, reads.overdue_at);
         let is_overdue =
@@ -461,8 +463,8 @@ impl Coordinator {
         self.ask_or_wait(cx, ticket, running, reads)
     }
 
-    /// Continues the read phase after a reply, a refusal or a broken link: decides, asks further nodes, or keeps
-    /// waiting.
+    /// Continues the read phase after a reply, a refusal or a broken link: proceeds with the replies so far, asks
+    /// further nodes, or keeps waiting.
     pub(super) fn ask_or_wait(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -491,8 +493,8 @@ impl Coordinator {
         self.ask(cx, ticket, running, reads)
     }
 
-    /// Waits for more replies. If weak replies have arrived, the coordinator soon checks whether a better one can still
-    /// come.
+    /// Waits for more read replies. If last-resort replies have arrived (from owners that are catching up, or from
+    /// fallback nodes without hints), the coordinator soon checks whether a better one can still come.
     pub(super) fn wait_on(
         &mut self,
         cx: &CoordinatorContext,
@@ -515,8 +517,9 @@ pub(super) fn has_too_many_entries(cx: &mut CoordinatorContext, key: &Key) -> Re
         && cx.replica.has_more_entries(cx.turn, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
 }
 
-/// Returns the operation ID that a pre-read asks about. Even a first attempt asks: a read may be answered after the
-/// forwarding node has had the request applied elsewhere, and a removal would then see entries that it must not remove.
+/// Returns the operation ID that a write's pre-read asks the replicas to look up; `None` for a read request. Even a
+/// write that was never sent before asks: its pre-read may be answered after the forwarding node has had the write
+/// applied elsewhere, and a removal would then see entries that it must not remove.
 pub(super) fn asked_about(request: &Request) -> Option<OpId> {
     request.op_id.filter(|_| !request.op.is_read())
 }

@@ -10,7 +10,8 @@ use super::{Coordinator, CoordinatorContext, plan};
 use crate::storage::StoreError;
 
 impl Coordinator {
-    /// Takes the lock of the request's key and returns the request, or queues the request if the key is locked.
+    /// Takes the lock of the request's key and returns the request. If the key is locked, queues the request and
+    /// returns `None`.
     pub(super) fn lock_key(
         &mut self,
         cx: &CoordinatorContext,

@@ -64,7 +64,8 @@ pub fn join(held: &[(NodeId, ReplicaRows)], hinted: &[Delta], scope: &Scope) -> 
     Object { rows: sum.rows }
 }
 
-/// Returns the rows that read repair must send to an owner. Read repair only adds; anti-entropy delivers removals.
+/// Returns the rows of `merged` that read repair must send to the owner whose reply was `held`. Read repair only adds;
+/// anti-entropy delivers removals.
 pub fn repair(held: &ReplicaRows, merged: &Object) -> Vec<RepairRow> {
     let adds = |path: &Path, row: &Row| match held.rows.get(path) {
         None => true,
@@ -104,9 +105,9 @@ pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
         .collect()
 }
 
-/// Extends each removal in `delta` to the older entries that the removed entries had superseded, as far as the rows or
-/// `surplus` list them. Otherwise an owner that missed the newer entry would acknowledge the removal and keep returning
-/// the older entry.
+/// Extends each removal in `delta` to the older entries that the removed entries had superseded, as far as `merged` or
+/// `surplus` (removals that some owner has missed) list them. Otherwise an owner that missed the newer entry would
+/// acknowledge the removal and keep returning the older entry.
 pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     let effects = delta.mutations.iter_mut().flat_map(|mutation| &mut mutation.effects);
     for Effect { path, removes, .. } in effects.filter(|effect| effect.put.is_none()) {
@@ -118,19 +119,20 @@ pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     }
 }
 
-/// The components of which a bounded probe reads only the first rows.
+/// Returns the row kinds of which a `Scope::Glance` read returns only the first few rows: all kinds but expiry rows.
 fn glanced() -> impl Iterator<Item = Component> {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline)
 }
 
-/// Returns true if a bounded probe that returned these rows may have been cut short.
+/// Returns true if a read of only a key's first rows (`Scope::Glance`) reached its row limit, so the key may have more
+/// than `rows`.
 pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
     let count = |component| rows.keys().filter(|path| path.component == component).count();
     glanced().any(|component| count(component) >= GLANCE)
 }
 
-/// Truncates the replies to a bounded probe to the range that all of them cover. Returns true if any reply was cut
-/// short.
+/// Truncates the owners' replies to a read of only a key's first rows (`Scope::Glance`) to the range that all replies
+/// cover. Returns true if any reply had reached the row limit.
 pub fn cut_to_common(held: &mut [(NodeId, ReplicaRows)]) -> bool {
     let mut is_short = false;
     for component in glanced() {

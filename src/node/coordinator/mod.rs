@@ -76,19 +76,21 @@ pub mod leaning {
     pub use super::provisional::ProvisionalWrites as Leaning;
 }
 
-/// The maximum number of times that one write is replicated again, with a later timestamp or in another TTL generation.
+/// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which
+/// expiry of its key applies to it.
 const ROUNDS_MAX: u8 = 5;
 /// For this long after a request arrives, its sender certainly still waits and has not retried elsewhere. A quarter of
-/// the request's timeout is used if that is less. Together with the age limit for first attempts, this stays within the
-/// shortest retry interval, unless the sender's clock is ahead.
+/// the request's timeout is used if that is less. This time plus `admit::FRESH_MAX_MS`, the age at which an arriving
+/// request is treated as a retry, stays within the shortest retry interval, unless the sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
 
-/// The clock skew allowed for an increment's operation ID. The increment is added to this node's running total only if
-/// the ID's timestamp is at most this far ahead of the local clock, and more than this long after the node started.
-/// Otherwise the node may have counted the ID before a restart and forgotten it.
+/// The clock skew allowed for an increment's operation ID. A possibly retried increment is added to this node's sum of
+/// its own increments only if the ID's timestamp is at most this far ahead of the local clock, and more than this long
+/// after the node started. Otherwise the node may have counted the ID before a restart and forgotten it.
 const OP_ID_AHEAD_MS: u64 = 1_000;
 
-/// The memory limit for the entries of a key that one request deletes or replaces; `entries_max` limits their number.
+/// The memory limit for the entries of a key that one request deletes or replaces. `ShardOptions::entries_max` limits
+/// their number.
 const ENTRIES_BYTES_MAX: usize = 16 << 20;
 
 /// The time that a node needs after a stall to read and decrypt the messages that arrived during the stall.
@@ -118,7 +120,7 @@ impl CoordinatorContext<'_, '_> {
 /// The sender of a request, which receives the reply.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
-    /// A client of this node. `sole` is true if the client never retries the request at another node.
+    /// A client connected to this node. `sole` is true if the client never retries the request at another node.
     Door {
         ticket: RequestTicket,
         sole: bool,
@@ -127,14 +129,14 @@ pub enum Origin {
         node: NodeId,
         ticket: Ticket,
     },
-    /// A key scan on this lane, which needs the type of the key at index `place` of its page.
+    /// A key scan on this shard, which needs the data type of the key at index `place` of its current page of keys.
     Scan {
         ticket: Ticket,
         place: usize,
     },
 }
 
-/// The state of all requests that are in flight on one lane.
+/// The state of all requests that one shard is coordinating.
 pub struct Coordinator {
     running: BTreeMap<Ticket, Box<InFlightRequest>>,
     wakes: BTreeSet<(u64, Ticket)>,
@@ -143,13 +145,14 @@ pub struct Coordinator {
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
-    /// Writes whose TTL generation has not been confirmed by the other owners yet.
+    /// The additions in flight that adopted the expiry of an existing entry of their key. The other owners have not yet
+    /// confirmed that this entry is still live.
     pub leaning: ProvisionalWrites,
 }
 
 impl Coordinator {
-    /// Creates a coordinator whose tickets start at `first`. Each process must choose a different start, so that a
-    /// reply to an earlier process matches no request of this one.
+    /// Creates a coordinator whose tickets (the IDs that match replies to requests) start at `first`. Each process must
+    /// choose a different start, so that a reply to an earlier process matches no request of this one.
     pub fn new(first: Ticket) -> Self {
         Self {
             running: BTreeMap::new(),
@@ -166,7 +169,7 @@ impl Coordinator {
         self.running.len()
     }
 
-    /// Returns true if a request that was admitted before `epoch` is still in flight.
+    /// Returns true if a request that was admitted before the cluster configuration reached `epoch` is still in flight.
     pub(crate) fn has_requests_before(&self, epoch: u64) -> bool {
         self.running.values().any(|running| running.epoch < epoch)
     }
@@ -280,7 +283,7 @@ fn owners(view: &View, partition: Partition) -> quorum::Owners {
     view.owners(partition).map(|node| (node, view.zone_of(node))).collect()
 }
 
-/// Returns the quorum of a write. During a layout change it covers the owners of both layouts.
+/// Returns the quorum of a write. During a change of the cluster layout it covers both the old and the new owners.
 fn write_quorum(cx: &CoordinatorContext, running: &InFlightRequest) -> quorum::Quorum {
     let (view, partition) = (cx.view, running.partition);
     let quorum = quorum::Quorum::write(&running.request.consistency, owners(view, partition), running.zone(cx));

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
 
-/// The lower and upper bound of the hedge delay.
+/// The lower bound of the hedge delay: the wait before a slow read is also sent to other owners. `HEDGE_MAX_US` is the
+/// upper bound.
 const HEDGE_MIN_US: u64 = 2_000;
 const HEDGE_MAX_US: u64 = 100_000;
 /// The assumed 99th-percentile latency of a peer that has not replied yet.
 const HIGH_FIRST_US: u64 = 20_000;
-/// A peer is unresponsive if it has sent nothing for this long since a request that it missed.
+/// A peer is unresponsive if it has sent nothing for this long since a request that it did not answer in time.
 pub(super) const SILENT_US: u64 = 50_000;
-/// A peer counts as responsive again this long after its last miss, so that one lost reply on a quiet link does not
-/// exclude the peer forever.
+/// A peer counts as responsive again this long after it last failed to reply in time, so that one lost reply on a quiet
+/// link does not exclude the peer forever.
 const SILENT_LAPSE_US: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -25,13 +26,14 @@ pub(super) struct PeerLatency {
 }
 
 struct Peer {
-    /// An estimate of the recent 99th-percentile latency: it rises in large steps when exceeded, and otherwise falls in
-    /// small ones.
+    /// An estimate of the peer's recent 99th-percentile latency: it rises in large steps when exceeded, and otherwise
+    /// falls in small ones.
     high_us: u64,
     heard_us: u64,
-    /// The send time of the oldest missed request, if no message has arrived from the peer since.
+    /// The send time of the oldest request that the peer did not answer in time; `None` once any message arrives from
+    /// the peer.
     missing_since_us: Option<u64>,
-    /// The time of the peer's most recent miss.
+    /// The time at which the peer last failed to reply in time.
     missed_us: u64,
 }
 

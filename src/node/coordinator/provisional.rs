@@ -12,40 +12,45 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::wire::message::PlacementReport;
 
-/// Capacity of each cache of the writes that were recently found in the wrong TTL generation. An entry is needed only
-/// while another write that copied that write's generation is in flight.
+/// Capacity of each cache of the writes that were recently found to have adopted the wrong expiry of their key. An
+/// entry is needed only while another write that adopted that write's expiry is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub struct ProvisionalWrites {
-    /// The anchor of each provisional write in flight.
+    /// For each dot of an addition in flight, the existing entry whose expiry the addition adopted. The other owners
+    /// have not yet confirmed that this entry is live.
     beside: BTreeMap<(Partition, Dot), Entry>,
-    /// The dots that this node has moved to another TTL generation; a running total does not show that. For an
-    /// increment, the value is the dot counter of the last increment that remains in the old total.
+    /// The dots of writes that this node has rewritten under another expiry of their key; a counter's stored total does
+    /// not show that. For an increment, the value is the dot counter of the last increment that remains in the old
+    /// total.
     strayed: FifoCache<Option<u64>>,
-    /// Other coordinators' dots that this node has reported as possibly misplaced. The value is true if their
-    /// TTL generation has no other live entry here.
+    /// The dots of other coordinators' writes that this node has reported as possibly having adopted the wrong expiry.
+    /// The value is true if the write adopted the expiry of a deleted entry, and no other live entry here shares it.
     told: FifoCache<bool>,
 }
 
 impl ProvisionalWrites {
-    /// If `beside` is a provisional write in flight, returns that write's own anchor.
+    /// If the entry `beside` was added by a write that is still in flight, returns the entry whose expiry that write
+    /// adopted.
     pub fn first(&self, partition: Partition, beside: &Entry) -> Option<&Entry> {
         self.beside.get(&(partition, beside.dot))
     }
 
-    /// Records `dots` as a provisional write anchored to `beside`.
+    /// Records that the write with these `dots` adopted the expiry of the entry `beside`, which the other owners have
+    /// not confirmed as live yet.
     pub fn begin(&mut self, partition: Partition, dots: &[Dot], beside: &Entry) {
         self.beside.extend(dots.iter().map(|dot| ((partition, *dot), beside.clone())));
     }
 
-    /// Records that the write has finished, so that it can be an anchor like any other entry.
+    /// Records that the write with these `dots` has finished, so that later writes can adopt its expiry like that of
+    /// any other entry.
     pub fn end(&mut self, partition: Partition, dots: &[Dot]) {
         dots.iter().for_each(|dot| drop(self.beside.remove(&(partition, *dot))));
     }
 
-    /// Records that `delta` is moving to another TTL generation. For an increment, returns the dot counter of the last
-    /// increment that remains in the old running total.
+    /// Records that `delta` is being rewritten under another expiry of its key. For an increment, returns the dot
+    /// counter of this node's last increment that remains in the counter total under the old expiry, if there is one.
     pub fn stray(&mut self, partition: Partition, delta: &Delta) -> Option<u64> {
         let mut added = delta.basis.as_ref().and_then(|basis| basis.added);
         while let Some(counter) = added
@@ -63,7 +68,8 @@ impl ProvisionalWrites {
         self.beside.contains_key(&(partition, dot)) || self.strayed.known.contains_key(&(partition, dot))
     }
 
-    /// Records that this owner has reported `delta` to its coordinator as possibly misplaced.
+    /// Records that this owner has sent `strays` to the coordinator of `delta`: a report that the write may have
+    /// adopted the wrong expiry of its key.
     pub fn tell(&mut self, partition: Partition, delta: &Delta, strays: &PlacementReport) {
         let is_told = |entry: &Entry| self.told.known.get(&(partition, entry.dot)) == Some(&true);
         let stands = |entry: &Entry| Some(entry.life) == delta.life() && !is_told(entry);
@@ -75,8 +81,8 @@ impl ProvisionalWrites {
         self.told.known.contains_key(&(partition, dot))
     }
 
-    /// Returns true if, as far as this node knows, the write joined the TTL generation of a deleted value, and will
-    /// expire with that value unless it is moved to another generation.
+    /// Returns true if, as far as this node knows, the write with this dot adopted the expiry of a deleted value, and
+    /// will expire at that time unless its coordinator rewrites it.
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }

@@ -23,7 +23,8 @@ pub struct Quorum {
     owners_only: bool,
     owners: Owners,
     my_zone: u16,
-    /// During a layout change, the quorum that a write needs among the owners of the other layout too.
+    /// During a change of the cluster layout a key has old and new owners. This is the quorum that a write also needs
+    /// among the second of those two sets.
     joint: Option<Box<Quorum>>,
 }
 
@@ -53,14 +54,16 @@ impl Quorum {
         }
     }
 
-    /// Requires the same level among `co_owners` too. The number of zones applies to the first set of owners only,
-    /// because the other layout may have fewer zones.
+    /// Requires the same consistency level among `co_owners` too: the key's second set of owners during a change of the
+    /// cluster layout. The number of zones applies to the first set only, because the other layout may have fewer
+    /// zones.
     pub(crate) fn jointly_with(self, co_owners: Owners) -> Self {
         Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
     }
 
-    /// Returns the number of acknowledgements needed, and those that count, for a receipt. Of two sets of owners it
-    /// describes the one with fewer acknowledgements to spare, so the receipt shows a degraded quorum in either set.
+    /// Returns the number of acknowledgements needed, and those of `acks` that count, for the client's receipt. If a
+    /// layout change requires a quorum of both the old and the new owners, the result describes the set with fewer
+    /// acknowledgements to spare, so the receipt shows a degraded quorum in either set.
     pub(crate) fn summary(&self, acks: &NodeMap<Ack>) -> (u8, Vec<Ack>) {
         let of = |quorum: &Self| (quorum.needed(), acks.values().filter(|ack| quorum.counts(ack)).cloned().collect());
         let strength = |(needed, acks): &(u8, Vec<Ack>)| {
@@ -71,12 +74,13 @@ impl Quorum {
         self.joint.as_deref().map(of).filter(|second| strength(second) < strength(&first)).unwrap_or(first)
     }
 
-    /// Returns true if the acknowledgement fills the place of one of this set's owners.
+    /// Returns true if the acknowledgement comes from one of this quorum's owners, or from a fallback node for one of
+    /// them.
     fn counts(&self, ack: &Ack) -> bool {
         self.owners.iter().any(|owner| owner.0 == ack.stand_in_for.unwrap_or(ack.node))
     }
 
-    /// Returns true if fallback nodes do not count.
+    /// Returns true if acknowledgements from fallback nodes do not count toward this quorum.
     pub(crate) fn is_owners_only(&self) -> bool {
         self.owners_only
     }
@@ -86,7 +90,7 @@ impl Quorum {
         self.owners.len()
     }
 
-    /// The number of distinct nodes that must reply, ignoring the `zones` requirement.
+    /// The number of distinct nodes that must reply, ignoring any requirement that they span several zones.
     pub fn needed(&self) -> u8 {
         self.needed_at(self.level)
     }

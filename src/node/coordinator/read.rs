@@ -23,8 +23,8 @@ use crate::node::replica::read;
 use crate::storage::StoreError;
 use crate::wire::message::Scope;
 
-/// Returns the part of the key that a random pick or a bounded probe must still read, if there is one. `is_short` is
-/// true if the probe was cut short.
+/// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
+/// `None` if `object` is sufficient. `is_short` is true if a read of the key's first rows reached its row limit.
 fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool, as_of: AsOf) -> Option<Reach> {
     object.rows.append(&mut running.paging.sampled_rows.rows);
     let more = running.paging.next_cursor.is_some() || is_short;
@@ -202,7 +202,8 @@ impl Coordinator {
         self.finish(cx, running, Err(error))
     }
 
-    /// Replies to a read from the merged rows, after checking the key's type.
+    /// Replies to a read from the merged rows (`object`), after checking the key's type. `owner` is true if this node
+    /// owns the key.
     pub(super) fn answer(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -224,8 +225,9 @@ impl Coordinator {
         self.finish(cx, running, Ok(reply))
     }
 
-    /// Schedules read repair for the owners whose replies lacked part of the merged rows. A coordinator that is not an
-    /// owner schedules none, because it cannot see their progress. Anti-entropy repairs the local replica.
+    /// Schedules read repair for the owners whose replies (`held`) lacked part of the merged rows (`object`). A
+    /// coordinator that is not an owner (`owner` is false) schedules none, because it cannot see their progress.
+    /// Anti-entropy repairs the local replica.
     pub(super) fn schedule_read_repair(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -256,7 +258,8 @@ impl Coordinator {
         }
     }
 
-    /// Fails a request with a type error, but first probes the other replicas: this node may have missed a deletion.
+    /// Fails a request with a wrong-type error, but first reads the key from the other replicas: this node may have
+    /// missed its deletion.
     pub(super) fn refuse_type(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -269,7 +272,9 @@ impl Coordinator {
         self.restart(cx, running, Restart::CheckType)
     }
 
-    /// Records the result of the probe for other data types, and restarts the request with it.
+    /// Restarts a request with `object`, the result of an extra read of the other replicas that looked for other data
+    /// types or for any live entry. If that read covered only the first rows and may have missed live ones, all rows
+    /// are read.
     fn finish_probe(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -341,8 +346,8 @@ impl Coordinator {
     }
 }
 
-/// Returns the object with expiries adjusted to `as_of`. This copies the object only if the clock is behind the GC
-/// watermark.
+/// Returns the object with expiries adjusted to `as_of`, so that values that garbage collection may already have
+/// dropped stay expired even if the clock is behind. The object is copied only in that case.
 pub(super) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
     let mut with_expiry = Cow::Borrowed(object);
     if as_of.is_behind() {

@@ -12,18 +12,21 @@ use crate::wire::message::{LogRow, Scope};
 
 pub struct ReadPhase {
     pub quorum: Quorum,
-    /// Set for the pre-read of a sloppy write that does not depend on the rows. Once no more replies are expected, replies
-    /// from enough nodes for the write level are sufficient, so the pre-read never fails a write that could succeed.
+    /// The quorum of the write level. Set for the pre-read of a sloppy-quorum write that does not depend on the stored
+    /// rows. Once no more replies are expected, replies that satisfy this quorum are sufficient, so the pre-read never
+    /// fails a write that could succeed.
     pub write_quorum: Option<Quorum>,
-    /// True if only in-sync owners count toward the quorum.
+    /// True for a strict quorum: fallback nodes never count, and an owner that is catching up counts only once every
+    /// owner has replied.
     pub strict: bool,
-    /// False only under an injected bug: fallback nodes without hints never count.
+    /// True if a reply from a fallback node without hints for the key may count toward the quorum. False only under a
+    /// bug that the simulator injects.
     pub counts_empty: bool,
     /// True if the coordinator is not an owner and holds hints for the key.
     pub has_own_hints: bool,
     /// Nodes that were asked and are no longer expected to reply. A late reply still counts.
     pub overdue: NodeSet,
-    /// The times at which an unresponsive node, and any node, becomes overdue.
+    /// The times at which the read stops expecting replies: first from unresponsive nodes, then from all nodes.
     pub overdue_at: OverdueTimes,
     pub scope: Scope,
     /// The rows of the local replica; `None` if the coordinator is not an owner.
@@ -33,64 +36,72 @@ pub struct ReadPhase {
     pub replies: NodeMap<ReplicaRows>,
     pub hinted: Vec<Delta>,
     pub acks: NodeMap<Ack>,
-    /// Owners that replied but have not caught up after losing data. See [`ReadPhase::settle`] for when they count.
+    /// Owners that replied but have not caught up after losing data. They count toward the quorum once every owner has
+    /// replied, or as a last resort ([`ReadPhase::settle`]).
     pub bootstrapping: NodeMap<Ack>,
     /// Each node that was asked and, for a fallback node, the owner that it replaces.
     pub asked: NodeMap<Option<NodeId>>,
     pub failed: NodeSet,
-    /// Fallback nodes that replied without hints for the key. See [`ReadPhase::settle`] for when they count.
+    /// Fallback nodes that replied without hints for the key. They count toward the quorum only as a last resort
+    /// ([`ReadPhase::settle`]).
     pub empty: NodeMap<Ack>,
-    /// The nodes that were already unresponsive when asked. The search for an earlier attempt does not wait for them.
+    /// The nodes that were already unresponsive when asked. A retried write that looks for its earlier attempt does not
+    /// wait for them.
     pub silent: NodeSet,
     /// The log rows of an earlier attempt of this operation, if a replica knows of one.
     pub op_known: Option<Vec<LogRow>>,
     /// True if an owner reported that the key may hold a type other than a string.
     pub mixed: bool,
     pub hedged: bool,
-    /// True if the write does not depend on this read, and the read's level could not guarantee to find an earlier
-    /// attempt anyway. The write then proceeds even if the read gets no quorum.
+    /// True if this is the pre-read of a write that does not depend on the rows, and its consistency level could not
+    /// guarantee to find an earlier attempt of the write anyway. The write then proceeds even if the read gets no
+    /// quorum.
     pub best_effort: bool,
-    /// True if every owner that is up is asked for an earlier attempt. The search waits for a slow owner only until the
-    /// hedge delay. If the levels do not intersect, the operation may therefore be applied twice.
+    /// True if the write may be a retry, so every owner that is up is asked whether it has an earlier attempt. The
+    /// search waits for a slow owner only until the hedge delay. If the read and write quorums do not intersect, the
+    /// operation may therefore be applied twice.
     pub find_prior_attempt: bool,
     pub reread: Reread,
 }
 
 /// The local replica's rows at the time when the other replicas were asked.
 pub struct LocalRead {
-    /// The rows; the causal context is added at the merge.
+    /// The key's rows on the local replica. Their causal context is added only when the replies are merged.
     pub held: ReplicaRows,
-    /// The rows of a plain string, still encoded. They replace `held` and are decoded only if a merge needs them.
+    /// The rows of a plain string, still encoded as in the cache. If set, `held` is empty, and these rows are decoded
+    /// only if a merge needs them.
     pub plain: Option<Packed>,
-    /// The digest of the rows, if the cache had one.
+    /// The digest of the key's local rows, if the object cache could supply one.
     pub digest: Option<u128>,
-    /// The partition's row version at the time of the read.
+    /// The partition's change counter at the time of the local read, to detect later changes to the key's rows.
     pub version: u64,
-    /// How often the partition had been reset at the time of the read.
+    /// How often the local copy of the partition had been discarded at the time of the read. If the count changes, the
+    /// read must restart.
     pub resets: u64,
 }
 
 /// The state of the second, full read of the owners that first replied only with a matching digest.
 pub enum Reread {
     NotSent,
-    /// No digest is offered from now on. If an owner in `waiting` does not reply again, the read phase restarts.
+    /// The owners were asked for their full rows, and may no longer reply with just a matching digest. If an owner in
+    /// `waiting` does not reply again, the read phase restarts.
     Sent {
         waiting: NodeSet,
     },
 }
 
 impl Reread {
-    /// Returns true if an owner's second reply is outstanding.
+    /// Returns true if an owner that first replied only with a matching digest has yet to send its full rows.
     pub fn is_waiting(&self) -> bool {
         matches!(self, Reread::Sent { waiting } if !waiting.is_empty())
     }
 
-    /// Returns true if the second reply of `node` is outstanding.
+    /// Returns true if `node` first replied only with a matching digest and has yet to send its full rows.
     pub fn waits_for(&self, node: NodeId) -> bool {
         matches!(self, Reread::Sent { waiting } if waiting.contains(node))
     }
 
-    /// Stops waiting for `node`. Returns true if its second reply was outstanding.
+    /// Stops waiting for `node` to send its full rows after a digest-only reply. Returns true if they were outstanding.
     pub fn remove(&mut self, node: NodeId) -> bool {
         match self {
             Reread::Sent { waiting } => waiting.remove(node),
@@ -102,16 +113,17 @@ impl Reread {
 /// When a read phase stops expecting replies from the nodes that it has asked.
 #[derive(Clone, Copy, Default)]
 pub struct OverdueTimes {
-    /// A node that has sent nothing at all for this long is overdue.
+    /// A read stops expecting a reply from a node that has sent nothing at all for this long.
     pub silence_us: u64,
-    /// The time at which to look for such nodes.
+    /// The time at which the read checks for nodes that have sent nothing for `silence_us`, and stops expecting their
+    /// replies.
     pub silent_nodes_us: u64,
-    /// The time at which every node that has not replied is overdue.
+    /// The time at which the read stops expecting a reply from any node.
     pub all_nodes_us: u64,
 }
 
 impl ReadPhase {
-    /// Records the reply of an owner.
+    /// Records an owner's reply to the read. `novice` is true if that owner has not caught up after losing data.
     pub(super) fn hear(&mut self, from: NodeId, ack: Ack, novice: bool) {
         let heard = if novice { &mut self.bootstrapping } else { &mut self.acks };
         heard.insert(from, ack);
@@ -134,10 +146,10 @@ impl ReadPhase {
         }
     }
 
-    /// Counts the weak replies toward a sloppy quorum, because no better reply is expected.
+    /// Counts the last-resort replies toward a sloppy quorum, because no better reply is expected.
     ///
     /// An owner that is catching up counts as its own fallback node, so the receipt shows a degraded quorum. A fallback
-    /// node without hints counts under [`Self::accepts_empty`]. A strict read counts neither.
+    /// node without hints counts if [`Self::accepts_empty`] allows it. A strict read counts neither.
     pub(super) fn settle(&mut self) {
         if self.strict {
             return;
@@ -158,7 +170,8 @@ impl ReadPhase {
         self.counts_empty && (self.write_quorum.is_some() || replies.values().any(is_owner))
     }
 
-    /// Returns the replies that would count, weak ones included, if `nodes` replied too.
+    /// Returns the replies that would count toward the quorum if `nodes` replied too. That includes last-resort
+    /// replies, from owners that are catching up and from fallback nodes without hints.
     pub(super) fn with_replies_from(
         &self,
         cx: &CoordinatorContext,
@@ -191,19 +204,20 @@ impl ReadPhase {
             || self.expected().next().is_none() && self.could_be_met_by(&self.acks)
     }
 
-    /// Returns true if the level is satisfied and no expected reply could still reveal an earlier attempt or a removal.
+    /// Returns true if the consistency level is satisfied and no expected reply could still reveal a removal, or an
+    /// earlier attempt of a retried write.
     pub(super) fn is_enough(&self) -> bool {
         self.is_met()
             && !self.reread.is_waiting()
             && !(self.find_prior_attempt && self.expected().any(|node| !self.silent.contains(node)))
     }
 
-    /// The nodes that were asked, have not replied and are not overdue.
+    /// The nodes that were asked and have not replied, except those that the read has given up on as too slow.
     pub(super) fn expected(&self) -> impl Iterator<Item = NodeId> {
         self.awaited().filter(|node| !self.overdue.contains(*node))
     }
 
-    /// The next time at which a node may become overdue; `u64::MAX` if there is none.
+    /// The next time at which the read may give up on a slow node; `u64::MAX` if there is none.
     pub(super) fn next_check_us(&self, now_us: u64) -> u64 {
         let times = [self.overdue_at.silent_nodes_us, self.overdue_at.all_nodes_us];
         times.into_iter().filter(|at_us| *at_us > now_us && !self.strict).min().unwrap_or(u64::MAX)

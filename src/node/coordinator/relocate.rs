@@ -15,21 +15,24 @@ use crate::data::row::{Deadline, Put, Row};
 use crate::node::replica::DotAllocator;
 use crate::wire::message::{BESIDE_MAX, PlacementReport};
 
-/// A decision to relocate a write, with the TTL generation to move it to.
+/// A decision to move a write to another TTL generation (the part of a key's history that shares one expiry), with the
+/// generation to move it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
     pub joins: TargetGeneration,
-    /// True if the write's current TTL generation has expired.
+    /// True if the expiry that the write adopted at first has already passed.
     pub ended: bool,
-    /// True if the write's current TTL generation has a TTL, or may have one that only the reporting owner knows.
+    /// True if the write has a TTL before it is moved, or may have one that is known only to the owner that reported
+    /// the mismatch.
     pub ends: bool,
 }
 
-/// Decides from an owner's placement report whether `delta` must move to another TTL generation. Returns `None` if the
-/// write is in the right TTL generation, or if the owner knows less than the coordinator.
+/// Decides whether `delta` must move to another TTL generation (the part of a key's history that shares one expiry).
+/// `strays` is an owner's report that its rows contradict what the coordinator assumed. Returns `None` if the write is
+/// in the right generation, or if the owner knows less than the coordinator.
 ///
-/// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has seen or pre-removed
-/// a dot, and `leans` whether a dot belongs to a provisional write.
+/// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has applied a dot or its
+/// removal. `leans` tests whether a dot belongs to a write whose own generation is unconfirmed or was corrected.
 pub fn decide(
     strays: &PlacementReport,
     delta: &Delta,
@@ -110,7 +113,8 @@ pub fn decide(
     missed.then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }
 
-/// Returns true if the operation writes without a pre-read, so that it may join the wrong TTL generation.
+/// Returns true if the operation writes entries whose expiry the coordinator chooses from the rows that it knows. The
+/// choice is wrong if the coordinator has missed a TTL change or a deletion.
 pub fn may_be_misplaced(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
@@ -120,8 +124,9 @@ pub fn may_be_misplaced(op: &Op) -> bool {
     }
 }
 
-/// Returns true if this node has added later increments to the running total that contains `delta`. If `delta` moved to
-/// another TTL generation, that total would no longer show whether it contains the increment.
+/// Returns true if this node has added later increments to the per-node counter total that contains `delta`. `here`
+/// holds the key's local rows. If `delta` were rewritten under another expiry of the key, that total would no longer
+/// show whether it contains the increment.
 pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     effects().any(|(dot, effect)| {
@@ -133,8 +138,8 @@ pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
     })
 }
 
-/// If `delta` adds to a running total, returns the dot counter of that total's previous increment. `here` holds the
-/// rows before `delta`.
+/// If `delta` adds to a node's sum of its own increments, returns the dot counter of the previous increment in that
+/// sum. `here` holds the key's rows before `delta`.
 pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
     let mut effects = delta.mutations.iter().flat_map(|one| &one.effects);
     let counted = effects.find(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))?;
@@ -144,11 +149,12 @@ pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
     }
 }
 
-/// Builds the mutations that remove a write from its TTL generation and repeat it in the generation `facts.joins`, with
-/// the new reply. Returns `None` if no part of the write is live any more.
+/// Builds the mutations that remove a write from its TTL generation (the part of a key's history that shares one
+/// expiry) and repeat it in the generation `facts.joins`, with the new reply. Returns `None` if no part of the write is
+/// live any more.
 ///
 /// Entries are removed by dot, and an increment by subtracting its amount. Entries that were removed or replaced since
-/// are not repeated. The function strips the misplaced entries from `delta`, which keeps only its removals.
+/// are not repeated. The function strips the old generation's entries from `delta`, which keeps only its removals.
 /// `facts.object` includes the rows of `delta`. If `ended` is true, the old generation has expired and does not count
 /// toward the reply.
 pub fn rewrite(

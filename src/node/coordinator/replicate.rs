@@ -25,7 +25,8 @@ use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
 
 /// How long the coordinator waits beyond the quorum for an owner whose acknowledgement could change the write. This is
-/// less than [`AWAITED_US`](super::AWAITED_US), so a further round is still allowed afterwards.
+/// less than [`AWAITED_US`](super::AWAITED_US), the time for which the client certainly still waits, so a corrected
+/// write may still be sent afterwards.
 const EXTRA_WAIT_US: u64 = 25_000;
 
 impl Coordinator {
@@ -262,8 +263,8 @@ impl Coordinator {
         self.replicate(cx, running, Payload::Delta(Arc::new(whole)), replicating.reply, replicating.rounds + 1)
     }
 
-    /// Continues a write whose quorum is met. Before the reply, a further round removes any increments that the owners
-    /// held when the new value arrived, so that the client reads exactly the value that it set.
+    /// Continues a write whose quorum is met. Before the reply, a further round of replication removes any increments
+    /// that the owners held when the new value arrived, so that the client reads exactly the value that it set.
     pub(super) fn acknowledged(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -350,8 +351,8 @@ impl Coordinator {
         self.replicate(cx, running, Payload::Delta(Arc::new(whole)), replicating.reply, ROUNDS_MAX)
     }
 
-    /// Fails a write whose value is stored but whose earlier increments can no longer be removed safely: the client may
-    /// have been answered by another node and have incremented again.
+    /// Fails a write whose value is stored, but which can no longer safely remove the increments that the value
+    /// replaces: the client may have been answered by another node and have incremented again.
     fn fail_counter_reset(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -361,8 +362,8 @@ impl Coordinator {
         self.finish(cx, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }))
     }
 
-    /// Evaluates an owner's placement report. Returns the relocation to make, if the write is in the wrong TTL
-    /// generation.
+    /// Evaluates `strays`, an owner's report that the write may be in the wrong TTL generation (the part of a key's
+    /// history that shares one expiry). Returns where to move the write, or `None` if it stays.
     fn check_placement(
         &self,
         cx: &mut CoordinatorContext,
@@ -386,8 +387,8 @@ impl Coordinator {
         Ok(relocate::decide(strays, delta, &here, knows, leans, wall_ms))
     }
 
-    /// Relocates the live part of a write to the right TTL generation, after an owner reported a TTL or a deletion that
-    /// this node had missed.
+    /// Moves the live part of a write to the right TTL generation (the part of a key's history that shares one expiry),
+    /// after an owner reported a TTL or a deletion that this node had missed. The new timestamp is later than `above`.
     fn relocate_write(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -489,8 +490,9 @@ impl Coordinator {
     }
 }
 
-/// Applies a write on a coordinator that is an owner in the other layout only. Returns false if a running full sync
-/// will deliver the write instead.
+/// Applies a write on a coordinator that owns the key only in the other layout of a layout change. Returns false if
+/// this node must not count toward the quorum: a running full sync will deliver the write instead, the write may have
+/// adopted the wrong expiry, or it lost to a newer write.
 fn store_as_co_owner(
     cx: &mut CoordinatorContext,
     running: &InFlightRequest,
@@ -520,18 +522,20 @@ fn store_as_co_owner(
     Ok(newer.is_none_or(|outcome| outcome.newer.is_none()))
 }
 
-/// The outcome of an attempt to move a write to another TTL generation of its key.
+/// The outcome of an attempt to rewrite a write that adopted the wrong expiry of its key.
 #[derive(PartialEq, Eq)]
 enum Relocation {
-    /// No part of the write is live any more, so nothing was moved to another TTL generation.
+    /// No part of the write is live any more, so nothing was rewritten under another expiry.
     Nothing,
     Done,
-    /// The write stays where it is, because the client may have retried it elsewhere or issued a later write.
+    /// The write keeps the expiry that it adopted, because the client may have retried it elsewhere or issued a later
+    /// write.
     TooLate,
 }
 
-/// Returns true if the mutation must be timestamped later than the stored row. The expiry row that starts a new
-/// TTL generation is exempt: any later TTL on that generation was set by a request that saw the generation start.
+/// Returns true if the mutation must be timestamped later than the stored row. The "no TTL yet" row that an addition
+/// writes when it creates or re-creates a key is exempt: any later TTL in that row was set by a request that saw the
+/// addition.
 pub(super) fn is_timestamped(op: &Op, mutation: &Mutation) -> bool {
     let sets_deadline = matches!(op, Op::SetDeadline { .. } | Op::GetExpire { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {

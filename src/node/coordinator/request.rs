@@ -25,7 +25,7 @@ pub struct InFlightRequest {
     pub origin: Origin,
     pub request: Request,
     pub partition: Partition,
-    /// The epoch of the cluster record when the request was admitted.
+    /// The epoch (version) of the cluster configuration when the request was admitted.
     pub epoch: u64,
     pub started_us: u64,
     pub deadline_us: u64,
@@ -59,7 +59,7 @@ pub struct InFlightRequest {
 /// The inputs for choosing the timestamp of a write.
 #[derive(Default)]
 pub struct Timestamping {
-    /// A lower bound for the write's timestamp, in addition to the timestamps of the rows that were read.
+    /// A lower bound for the write's timestamp. The timestamp must also be later than those of the rows that were read.
     pub min: Hlc,
     /// The time at which the pre-read began. The write takes this timestamp, so that it stays earlier than any write
     /// that the client issues after a retry elsewhere.
@@ -76,31 +76,37 @@ pub struct Timestamping {
 pub struct Paging {
     /// The part of the key to read next.
     pub reach: Reach,
-    /// The rows that a random pick read before it wrapped around to the start of the set.
+    /// The rows that `SPOP` or `SRANDMEMBER` read from a random position before it wrapped around to the start of the
+    /// set.
     pub sampled_rows: Object,
     /// The cursor of the page after the one that was read, if there is one.
     pub next_cursor: Option<u64>,
-    /// True if the bounded probe was cut short, so the key may have more rows.
+    /// True if a read of only the key's first rows reached its row limit, so the key may have more rows.
     pub truncated: bool,
 }
 
 /// An extra read of other replicas, for a request that cannot rely on the local rows.
 #[derive(Default)]
 pub struct Probe {
-    /// The state of the read of the key's other data types.
+    /// The progress of the extra read that asks other replicas for the key's rows of other data types, or for any live
+    /// entry.
     pub state: ProbeState,
-    /// True if the probe only looks for an anchor entry. Such a probe is skipped if no owner replies.
+    /// True if the extra read of other replicas only looks for a live entry whose expiry the write can adopt. The write
+    /// goes ahead without the result if no owner replies.
     pub for_anchor: bool,
     /// True if the local value is not a valid number, so the other replicas are read before the increment is refused.
     pub numeric_recheck: bool,
 }
 
-/// The part of a write whose TTL generation is not confirmed yet.
+/// The state of an addition that adopted the expiry of an existing entry, until the other owners confirm that this
+/// entry is live.
 #[derive(Default)]
 pub struct Provisional {
-    /// The dots that this request added next to an anchor entry that the other owners have not confirmed yet.
+    /// The dots that this request added with the expiry of an existing entry that the other owners have not confirmed
+    /// as live yet.
     pub dots: Vec<Dot>,
-    /// True if the anchor is doubtful, so the coordinator briefly waits for the owners beyond the quorum.
+    /// True if the entry whose expiry this write adopted may be stale, so the coordinator briefly waits for the owners
+    /// beyond the quorum.
     pub await_all_owners: bool,
 }
 
@@ -109,7 +115,7 @@ pub struct Provisional {
 pub struct CounterReset {
     /// The increments that the owners held when this write's value reached them.
     pub counts: Counts,
-    /// True once a further round has removed those increments.
+    /// True once a further round of replication has removed the increments that this write's value replaces.
     pub applied: bool,
 }
 
@@ -163,7 +169,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Returns true if only this node can add the increment to a running total, whichever nodes the client has tried.
+    /// Returns true if only this node can add the increment to its per-node counter total, whichever nodes the client
+    /// has tried. Even a retry then needs no separate row for deduplication.
     pub fn counts_alone(&self, cx: &CoordinatorContext) -> bool {
         // This node may have counted an ID from before its start and forgotten it. An ID from a clock that is too far
         // ahead cannot prove that it is newer.
@@ -177,15 +184,17 @@ impl InFlightRequest {
             && self.request.op_id.is_some_and(begins)
     }
 
-    /// Returns true if this write must remove the earlier increments that the owners report. That happens once, and not
-    /// after a pre-read: increments that the pre-read missed were not yet acknowledged, or are not part of the reply.
+    /// Returns true if this write must remove the earlier increments that the owners report in their acknowledgements.
+    /// A write does that once, and not after a pre-read: increments that the pre-read missed were not yet acknowledged,
+    /// or are not part of the reply.
     pub fn resets_counters(&self) -> bool {
         !self.counter_reset.applied
             && !self.timestamping.retry_read_is_quorum
             && !plan::needs_pre_read(&self.request.op)
     }
 
-    /// Returns true if this write replaces a value of any data type. Its pre-read covers only string rows.
+    /// Returns true for a `SET` that must still remove the entries of other data types that the owners report. Its
+    /// pre-read covers only string rows.
     pub fn replaces_all(&self) -> bool {
         let replaces =
             matches!(self.request.op, Op::Set { condition: Condition::Always | Condition::Present, old: false, .. });
@@ -198,14 +207,15 @@ impl InFlightRequest {
     }
 }
 
-/// The state of a probe for the key's rows of other data types. The local replica may have missed their creation or
-/// removal.
+/// The state of an extra read that asks other replicas for the key's rows of other data types. The local replica may
+/// have missed their creation or removal.
 #[derive(Default)]
 pub enum ProbeState {
-    /// No probe was made; the local replica's rows are used.
+    /// No other replica was asked for the key's rows of other data types; the local replica's rows are used.
     #[default]
     Local,
-    /// The probe is in progress. It reads the first rows, and then all rows if the first ones have all expired.
+    /// Other replicas are being asked for the key's rows of all data types: the first rows, and then all rows if the
+    /// first ones have all expired.
     Reading(Scope),
     Done(Object),
 }
@@ -231,7 +241,8 @@ pub struct Replicating {
     pub refused: Option<RequestError>,
     /// The nodes that refused the write or whose link broke. They are not asked again.
     pub refusers: NodeSet,
-    /// The number of extra rounds so far.
+    /// The number of times that this write has been replicated again after a correction. Setting it to `ROUNDS_MAX`
+    /// forbids a new timestamp or expiry.
     pub rounds: u8,
     pub sync: bool,
     /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.
@@ -268,8 +279,8 @@ impl Payload {
     }
 }
 
-/// The stored state that a retried or ineffective operation replicates: rows or log rows, and optionally a delta
-/// without effects that records the operation ID.
+/// The stored state that a retried or ineffective operation replicates: rows or log entries, and optionally a delta
+/// (`note`) that records the operation ID or carries removals that some replicas have missed.
 #[derive(Clone, Default)]
 pub struct ExistingState {
     pub rows: Vec<RepairRow>,

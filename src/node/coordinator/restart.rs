@@ -10,23 +10,26 @@ use crate::wire::message::Scope;
 
 /// The reason for repeating a request's read phase.
 pub(super) enum Restart {
-    /// The local partition was reset during the read.
+    /// The local copy of the partition was discarded during the read.
     PartitionReset,
     /// The partition has new owners.
     OwnersChanged,
-    /// A random pick, a probe or a deletion needs another part of the key.
+    /// An operation that reads only some rows (such as `SPOP`, `EXISTS` or the `DEL` of a huge key) needs another part
+    /// of the key.
     ReadMore(Reach),
     /// The result depends on the key's rows of other data types, which the local replica may not know.
     CheckType,
-    /// An addition found no live entry here whose TTL it could join.
+    /// An addition to a key with a TTL found no live local entry whose expiry it could adopt, so the other replicas are
+    /// asked for one.
     FindAnchor,
-    /// The probe for [`Self::CheckType`] or [`Self::FindAnchor`] has replied.
+    /// The other replicas have answered the extra read for [`Self::CheckType`] (other data types) or
+    /// [`Self::FindAnchor`] (a live entry whose expiry to adopt).
     Probed(ProbeState),
     /// A write with this timestamp arrived during the pre-read, and may be the client's next write.
     NewerWrite(Hlc),
     /// The request has waited so long that the client may have retried it at another node.
     TreatAsRetry,
-    /// The local value is not a number, but another replica may hold a newer value.
+    /// An increment found that the local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
     /// An owner that had replied with a matching digest did not send its rows and causal context. It may know of a
     /// removal that no other reply shows, so its first reply must not count.

@@ -27,8 +27,9 @@ use crate::wire::message::{RepairRow, Scope};
 const REREADS_MAX: u8 = 3;
 
 impl Coordinator {
-    /// Builds the delta of a write, stores it locally and starts replication. `others` holds the key's rows of other
-    /// types.
+    /// Builds the delta of a write, stores it locally and starts replication. `object` holds the rows that were read,
+    /// `others` the key's rows of other types, and `surplus` the removals that some owner has missed. `owner` is true
+    /// if this node owns the key.
     pub(super) fn mutate(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -220,8 +221,8 @@ impl Coordinator {
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, 0)
     }
 
-    /// Finds the local anchor for an addition: the live entry, in any member or field, whose TTL generation the
-    /// addition joins. Only keys with a pending TTL need one.
+    /// Finds a live local entry, in any member or field of the key, whose expiry an addition adopts. Returns `None` if
+    /// there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
     fn find_anchor(
         &self,
         cx: &mut CoordinatorContext,
@@ -250,8 +251,8 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Stores a new delta locally: in the rows on an owner, otherwise as a hint for every owner. Returns false if the
-    /// hint store is full.
+    /// Stores a new delta locally: in the rows if this node owns the key (`owner`), otherwise as a hint for every
+    /// owner. Returns false if the hint store is full.
     pub(super) fn store_locally(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -273,8 +274,9 @@ impl Coordinator {
         Ok(true)
     }
 
-    /// Builds the payload that replicates the merged rows, and stores those rows locally. `note` is a delta that
-    /// travels with the rows. Returns `None` if the hint store has no capacity for `note`.
+    /// Builds the payload that replicates the merged rows (`object`), and stores those rows locally if this node owns
+    /// the key (`owner`). `note` is a delta that travels with the rows. Returns `None` if the hint store has no
+    /// capacity for `note`.
     pub(super) fn existing(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -322,8 +324,8 @@ fn is_numeric_error(error: &RequestError) -> bool {
     )
 }
 
-/// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for a
-/// second round, which may repeat every entry.
+/// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for
+/// sending the write again with a corrected timestamp or expiry, which may repeat every entry.
 pub(super) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
     let entries = delta.mutations.iter().map(|mutation| mutation.effects.len()).sum::<usize>();
     entries > 1 && delta.bytes() > message_bytes_max / 2

@@ -35,7 +35,7 @@ impl DotAllocator {
 
 impl Replica {
     /// Builds a delta and applies it locally. `plan` creates the mutations; the delta's timestamp is later than
-    /// `above`.
+    /// `above`. `remember` is true if replicas must store the operation ID on disk.
     #[allow(clippy::too_many_arguments)]
     pub fn build_and_apply(
         &mut self,
@@ -52,7 +52,9 @@ impl Replica {
         Ok(delta)
     }
 
-    /// Builds a delta without applying it. A fallback node does this and stores the delta as a hint.
+    /// Builds a delta without applying it; a fallback node stores such a delta as a hint. `plan` creates the mutations,
+    /// and the delta's timestamp is later than `above`. `remember` is true if replicas must store the operation ID on
+    /// disk.
     #[allow(clippy::too_many_arguments)]
     pub fn build_delta(
         &mut self,
@@ -67,8 +69,9 @@ impl Replica {
         self.build_delta_at(turn, now, None, key, op_id, remember, above, plan)
     }
 
-    /// Builds a delta without applying it, reusing the timestamp `given` if that is later than `above` and the promised
-    /// GC watermark. `given` must come from this replica's clock and must not have been used for another write.
+    /// Like [`Replica::build_delta`], but reuses the timestamp `given` if that is later than both `above` and the time
+    /// below which this node has promised to create no writes. `given` must come from this replica's clock and must not
+    /// have been used for another write.
     #[allow(clippy::too_many_arguments)]
     pub fn build_delta_at(
         &mut self,

@@ -111,8 +111,8 @@ impl Replica {
         Ok(outcome)
     }
 
-    /// Adds a dot to the causal context and the log. Dots that it removes and that have not arrived yet become
-    /// pre-removed.
+    /// Adds a dot to the causal context and the log. Dots that its mutation removes and that have not arrived yet are
+    /// recorded, so that their values are not written when they arrive.
     pub(super) fn log_dot(
         &mut self,
         turn: &mut Turn,
@@ -141,8 +141,9 @@ impl Replica {
         self.record_op_id(turn, now, partition, dot, entry)
     }
 
-    /// Returns the newest row timestamp that beats an already applied mutation. Anti-entropy may deliver a write's row
-    /// before the write itself arrives, and the coordinator still needs to know whether the write lost.
+    /// Returns the newest row timestamp that beats an already applied mutation, ignoring rows of the kind `except`.
+    /// Anti-entropy may deliver a write's row before the write itself arrives, and the coordinator still needs to know
+    /// whether the write lost.
     fn newer_timestamp(
         &self,
         turn: &Turn,
@@ -225,7 +226,8 @@ impl Replica {
         }
     }
 
-    /// Records that a row of `component` is being written under the key `prefix`. Every row write must call this.
+    /// Records that a row of the kind `component` is being written for the key with this row-key prefix, so that reads
+    /// look for that kind. Every row write must call this.
     pub(super) fn record_component(&mut self, partition: Partition, prefix: &[u8], component: Component) {
         self.objects.saw(prefix, component);
         if component != Component::Register && self.planted != InjectedBug::MixedForgotten {

@@ -17,11 +17,12 @@ struct Checkpoint {
     seen: Context,
     log_start: Context,
     newest: Hlc,
-    /// A bit set of [`RETRIES`], [`NOTHING_COUNTED`] and [`BOOTSTRAPPING`].
+    /// The partition's flags: a bit set of [`RETRIES`], [`NOTHING_COUNTED`] and [`BOOTSTRAPPING`].
     marks: u8,
     ends: bool,
     mixed: TypeFilter,
-    /// The incarnation that `spent` belongs to. Any other incarnation starts again from zero.
+    /// The incarnation whose highest allocated dot counter is stored in `spent`. Any other incarnation starts again
+    /// from zero.
     spent_incarnation: Incarnation,
     spent: u64,
     promised: Hlc,
@@ -30,7 +31,8 @@ struct Checkpoint {
 }
 
 const RETRIES: u8 = 1;
-/// Inverted, so that a checkpoint written before this flag existed reads as "may have counters".
+/// Checkpoint flag: no counter row was ever written in the partition. The flag is inverted, so that a checkpoint
+/// written before it existed reads as "may have counters".
 const NOTHING_COUNTED: u8 = 2;
 const BOOTSTRAPPING: u8 = 4;
 
@@ -94,8 +96,9 @@ pub(super) fn restore(
     Ok(())
 }
 
-/// Decodes a raw checkpoint record, for tools and tests that inspect a store. Returns the partition, its promised GC
-/// watermark, and whether it holds rows from an unfinished full sync.
+/// Decodes a raw checkpoint record, for tools and tests that inspect a store. Returns the partition, the timestamp
+/// below which the node has promised to create no writes in it, and whether it holds rows from an unfinished full sync.
+/// Returns `None` for any other record.
 pub fn inspect_checkpoint(key: &[u8], value: &[u8]) -> Option<(Partition, Hlc, bool)> {
     let partition = Partition(u16::from_be_bytes(key.strip_prefix(b"s")?.try_into().ok()?));
     let Checkpoint { promised, unsure, .. } = decode(value, "a checkpoint").ok()?;

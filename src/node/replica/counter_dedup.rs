@@ -21,31 +21,34 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::row::{Generation, Holds, Put, Row, tally_holds};
 use crate::storage::{Space, StoreError};
 
-/// The age in milliseconds beyond which an operation may have had an earlier attempt that is no longer in the in-memory
-/// cache.
+/// The age in milliseconds beyond which an increment may have had an earlier attempt that is no longer in the in-memory
+/// cache of recent operation IDs.
 const RECENT_ATTEMPT_MS: u64 = 5_000;
 
-/// A retried increment that may also be contained in a tally.
+/// A retried increment that has a row of its own and may also be contained in a tally (one node's sum of its own
+/// increments).
 struct Duplicate {
     /// The path of the row that stores the increment under its operation ID.
     path: Path,
-    /// The dot that added the increment to the tally.
+    /// The dot that added the same increment to a tally (one node's sum of its own increments).
     tally: Dot,
-    /// The tally's TTL generation.
+    /// The TTL generation (the part of a key's history that shares one expiry) of the per-node counter total that also
+    /// contains the increment.
     life: Generation,
 }
 
 impl Replica {
-    /// Returns true if this increment, which was added to a tally, may have another attempt stored here. Call it before
-    /// the entry is logged.
+    /// Returns true if `entry` adds an increment to a tally (one node's sum of its own increments), and another attempt
+    /// of that increment may be stored here. Call it before the entry is logged.
     pub(super) fn may_be_retry(&self, now: Now, partition: Partition, entry: &LogEntry) -> bool {
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
         let is_old = |op_id: OpId| op_id.wall_ms().saturating_add(RECENT_ATTEMPT_MS) < now.wall_ms;
         entry.tally && retries && entry.op_id.is_some_and(|op_id| is_old(op_id) || self.knows_recent(op_id))
     }
 
-    /// Returns the possible duplicates created by writing the row at `path`. An increment is a duplicate if it is both
-    /// in a tally and in a retry row.
+    /// Returns the increments that may count twice after `dot` wrote the row at `path`: once in a tally (one node's sum
+    /// of its own increments), and once in the row that a retry stored under the operation ID. If `again` is true, the
+    /// retry's row is sought under every expiry that the key has had, not only the tally's.
     fn duplicates_of_write(
         &self,
         turn: &Turn,
@@ -72,7 +75,8 @@ impl Replica {
         Ok(lives.into_iter().map(|other| Duplicate { path: at(other), tally: dot, life }).collect())
     }
 
-    /// If `path` is a retry row whose increment is known to be in a tally too, returns that duplicate.
+    /// If the row at `path` stores a retried increment that is known to be in a tally (one node's sum of its own
+    /// increments) too, returns that duplicate.
     fn duplicate_of_retry(
         &self,
         turn: &Turn,
@@ -97,8 +101,9 @@ impl Replica {
         Ok(Some(Duplicate { path: path.clone(), tally, life }))
     }
 
-    /// Links each duplicate's retry row to its tally. The link is an ordinary replicated mutation, so replicas that
-    /// cannot detect the duplicate learn of it; several replicas may write the same link.
+    /// Links the row of each retried increment to the tally (one node's sum of its own increments) that also contains
+    /// it, so that the increment counts once. The link is an ordinary replicated mutation, so replicas that cannot
+    /// detect the duplicate learn of it; several replicas may write the same link.
     ///
     /// If the retry was removed, the tally's copy is removed too. Otherwise a deleted counter would reappear with the
     /// value 0.
@@ -161,8 +166,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Deduplicates the increments touched by a log entry that was just applied. `again` is the result of
-    /// [`Replica::may_be_retry`].
+    /// Makes each retried increment in a just-applied log entry count only once. `again` is true if another attempt of
+    /// the increment may be stored here ([`Replica::may_be_retry`]).
     pub(super) fn deduplicate_entry(
         &mut self,
         turn: &mut Turn,
@@ -179,7 +184,7 @@ impl Replica {
         self.link_duplicates(turn, now, &entry.key, duplicates)
     }
 
-    /// Deduplicates the increment at `path` after its row arrived without a log entry.
+    /// Makes the retried increment at `path`, if it is one, count only once, after its row arrived without a log entry.
     pub(super) fn deduplicate_row(
         &mut self,
         turn: &mut Turn,
@@ -195,8 +200,9 @@ impl Replica {
     }
 }
 
-/// Returns the TTL generations in which a counter has retry rows. Costs one seek per generation, however many rows each
-/// has.
+/// Returns the TTL generations (parts of a key's history that each share one expiry) in which a counter has rows of
+/// retried increments. `field` is the counter's hash field, or `None` for a string. Costs one seek per generation,
+/// however many rows each has.
 fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Generation>, StoreError> {
     let (mut lives, mut next) = (Vec::new(), Some(Generation(0)));
     while let Some(from) = next {
@@ -217,7 +223,8 @@ fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result
     Ok(lives)
 }
 
-/// Returns a counter's tally rows from all TTL generations.
+/// Returns all of a counter's tally rows (each is one node's sum of its own increments), expired or not. `field` is the
+/// counter's hash field, or `None` for a string.
 fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
     let from = row_key(prefix, &Path::tally(field, Generation(0), Incarnation(0)));
     let mut rows = BTreeMap::new();

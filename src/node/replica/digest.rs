@@ -15,30 +15,34 @@ use crate::wire::codec;
 use super::keys::{log_range, tagged, upper_bound};
 use super::{PartitionState, Replica, Turn, corrupt, decode, get_row};
 
-/// The row limit of a piece: the range of a partition that one scrub step hashes.
+/// The row limit of a piece: the key range of a partition that the scrub (the background comparison of the owners'
+/// data) hashes in one step.
 const PIECE_ROWS: usize = 2_048;
-/// The approximate byte limit of a piece.
+/// The approximate byte limit of the key range that the scrub (the background comparison of the owners' data) hashes in
+/// one step.
 const PIECE_BYTES: usize = 4 << 20;
-/// The maximum number of local pieces read to check one of a peer's pieces. The same key range is larger here if it
-/// holds more uncollected garbage.
+/// The maximum number of local pieces (bounded key ranges) read to check the digest of one of a peer's pieces. The same
+/// key range is larger here if it holds more uncollected garbage.
 const PIECES_MAX: usize = 16;
 
-/// The components whose rows determine whether a key's other rows are live.
+/// The row kinds that determine whether a key's other rows are live.
 const LIVENESS_COMPONENTS: [Component; 4] =
     [Component::Register, Component::Deadline, Component::Counter, Component::FieldCounter];
 
 /// The digest of one piece (a bounded key range) of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Digest {
-    /// The wrapping sum of the hashes of the rows counted in `standing`.
+    /// The wrapping sum of the hashes of the key range's rows, except those that are just waiting for garbage
+    /// collection.
     pub sum: u128,
-    /// The number of rows in the piece, including garbage.
+    /// The number of rows in the hashed key range, including those that are just waiting for garbage collection.
     pub rows: u64,
-    /// The number of rows that are not just waiting for garbage collection.
+    /// The number of rows in the hashed key range that are not just waiting for garbage collection.
     pub standing: u64,
-    /// The row key at which the next piece starts; `None` for the last piece.
+    /// The row key at which the next range to hash starts; `None` at the end of the partition.
     pub next: Option<Bytes>,
-    /// The number of rows with dots outside the causal context. Anything but zero violates a replica invariant.
+    /// The number of rows in the hashed key range with dots outside the replica's causal context. Anything but zero
+    /// violates a replica invariant.
     pub unseen: u64,
 }
 
@@ -50,8 +54,8 @@ struct StoredRow {
 }
 
 impl Replica {
-    /// Computes the digest of the piece that starts at the row key `from`, or at the partition's start if `from` is
-    /// empty.
+    /// Computes the digest of one piece (a bounded key range) of a partition, for comparison with other owners. The
+    /// piece starts at the row key `from`, or at the partition's start if `from` is empty.
     ///
     /// A piece can start and end inside a large collection. A row's hash depends neither on piece boundaries nor on how
     /// much garbage an owner has collected.
@@ -75,9 +79,9 @@ impl Replica {
         })
     }
 
-    /// Computes the local digest sum over the key range of another owner's piece, which has `standing_max` non-garbage
-    /// rows. Reading stops at one row more, since the replicas then differ anyway. Returns `None` if the range holds
-    /// too much garbage to read in one batch.
+    /// Sums the hashes of the local rows in `from..to`, a key range in which another owner has `standing_max`
+    /// non-garbage rows. Reading stops at one row more, since the replicas then differ anyway. Returns `None` if the
+    /// range holds too much garbage to read in one batch.
     pub fn sum_between(
         turn: &Turn,
         partition: Partition,
@@ -106,9 +110,10 @@ impl Replica {
 
     /// Discards a partition's rows, log and causal context, so that the other owners send it again.
     ///
-    /// Allocated dots and the promised GC watermark are kept, so no dot is reused and no write is timestamped below the
-    /// watermark. This also requests a new incarnation: without its own tallies, the current one could store increments
-    /// only by operation ID until the tallies return (see [`Replica::holds_its_own`]).
+    /// The highest allocated dot and the timestamp below which this node has promised not to write are kept, so no dot
+    /// is reused and the promise holds. This also requests a new incarnation: without the stored sums of its own
+    /// increments, the current one would need a separate row for each increment until those sums return (see
+    /// [`Replica::holds_its_own`]).
     pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;
@@ -159,7 +164,8 @@ impl StoredRow {
         }
     }
 
-    /// For a retried increment, returns the paths of the tallies that also contain it.
+    /// If this row is a retried increment, returns the paths of the per-node counter totals that also contain the
+    /// increment.
     fn tallies(&self) -> Vec<Path> {
         let (Row::Retried(retried), Some(life)) = (&self.row, self.path.life()) else { return Vec::new() };
         let field = self.path.field();
@@ -167,7 +173,8 @@ impl StoredRow {
     }
 }
 
-/// Reads rows from `from` until `to` or the piece size limit. Also returns the row key at which the next piece starts.
+/// Reads a partition's rows from `from` until `to`, [`PIECE_ROWS`] or [`PIECE_BYTES`]. If a size limit stopped the
+/// read, also returns the row key at which to continue.
 fn piece(
     turn: &Turn,
     partition: Partition,
@@ -227,8 +234,8 @@ fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128
     Ok(digests)
 }
 
-/// Loads the register, expiry and tally rows that determine whether `rows` are live. Only the referenced ones are read,
-/// because a key can have any number of expiry rows.
+/// Loads into `object` the string value, expiry rows and per-node counter totals that determine whether `rows` are
+/// live. Only the referenced ones are read, because a key can have any number of expiry rows.
 fn load_liveness_rows(turn: &Turn, prefix: &[u8], rows: &[StoredRow], object: &mut Object) -> Result<(), StoreError> {
     let lives: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
     let register = Path::new(Component::Register, Bytes::new());

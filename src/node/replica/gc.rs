@@ -43,33 +43,39 @@ use crate::wire::message::Scope;
 use super::keys::{tagged, upper_bound};
 use super::{PartitionState, Replica, Turn, decode, get_row};
 
-/// The maximum number of GC index notes, or rows of one key, that one collection step examines.
+/// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
+/// garbage-collection step examines.
 const STEP_MAX: usize = 256;
-/// The maximum number of TTL generations that one step closes. Each costs a scan of its key, and thousands can expire
-/// per second.
+/// The maximum number of TTL generations (groups of a key's entries that expire together) that one garbage-collection
+/// step cleans up. Each costs a scan of its key, and thousands can expire per second.
 const CLOSED_MAX: usize = 64;
-/// The delay in milliseconds before retrying a row that the GC watermark has passed but that is still needed.
+/// The delay in milliseconds before garbage collection looks again at a row that is old enough to collect but still
+/// needed.
 const RETRY_AFTER_MS: u64 = 60_000;
-/// The maximum size of [`Position::removed_from`]. Once it is full, no TTL generation 0 is reopened in this GC round.
+/// The maximum number of keys in [`Position::removed_from`]. Once that set is full, this garbage-collection round
+/// clears no expired TTL from any key's generation 0 (the entries created without an expiry).
 const REMOVED_FROM_MAX: usize = 4096;
 
-/// The key of a GC index note and its optional mark.
+/// A GC index entry, which points to a row that may be collectable: its storage key and an optional mark. The mark is
+/// how far a counter's reset reached, or when a key's expired entries were first found to be gone.
 type Note = (Vec<u8>, Option<u64>);
 
 /// The progress of one garbage-collection round through a partition.
 #[derive(Default)]
 pub struct Position {
-    /// The last GC index note examined.
+    /// The storage key of the last GC index entry that this round examined.
     after: Option<Vec<u8>>,
     closing: Option<Closing>,
-    /// Keys from which this round removed entries by dot. Other owners have not seen those removals yet, so TTL
-    /// generation 0 of these keys must not be reopened, even if another note marked it empty earlier.
+    /// Keys from which this garbage-collection round removed expired entries by dot. Other owners have not seen those
+    /// removals yet, so the expired TTL of these keys' generation 0 (the entries created without an expiry) must not be
+    /// cleared, even if that generation was found empty earlier.
     removed_from: BTreeSet<Key>,
-    /// True once all due notes have been examined.
+    /// True once this round has examined all GC index entries that are due.
     notes_done: bool,
 }
 
-/// A scan in progress over the rows of one TTL generation. The row that stores the expiry is dropped last.
+/// A garbage-collection scan in progress over the rows of one TTL generation (the part of a key's history that shares
+/// one expiry). The row that stores the expiry is dropped last.
 struct Closing {
     note: Vec<u8>,
     mark: Option<Hlc>,
@@ -79,51 +85,55 @@ struct Closing {
     after: Option<Vec<u8>>,
     /// True if some row cannot be dropped yet, because not all owners have seen it.
     has_unstable_rows: bool,
-    /// True if the scan found an entry that would be live had the TTL generation not expired.
+    /// True if the scan found an entry that would be live if its expiry were ignored.
     has_entries: bool,
 }
 
-/// How the scan of a TTL generation treats the rows that it finds.
+/// How a garbage-collection scan treats the rows of one TTL generation (the part of a key's history that shares one
+/// expiry).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CloseMode {
-    /// Delete them locally.
+    /// Delete the expired rows on this replica only.
     Drop,
-    /// Remove them by dot, with a mutation that is replicated to the other owners.
+    /// Remove the expired entries by dot, with a mutation that is replicated to the other owners.
     RemoveByDot,
-    /// Only check whether any exist.
+    /// Change nothing; only check whether any entry still depends on the scanned expiry row.
     Inspect,
 }
 
-/// The next action for a GC index note after its row has been evaluated.
+/// The next action for a GC index entry (a "note") after the row that it points to has been evaluated.
 enum NoteAction {
-    /// Delete the note.
+    /// Delete the GC index entry.
     Delete,
-    /// Keep the note for the next round.
+    /// Keep the GC index entry for the next garbage-collection round.
     Keep,
-    /// Reschedule the note to this time, in Unix milliseconds.
+    /// Reschedule the GC index entry to this time, in Unix milliseconds.
     Later(u64),
-    /// Scan the rows of this key's TTL generation.
+    /// Close this TTL generation of the key (a group of entries that expire together): scan its rows to drop, remove or
+    /// just look for them.
     Close(Key, Generation, CloseMode),
 }
 
 /// Counts of the items dropped by one garbage-collection step.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Collected {
-    /// True if the round has finished this partition.
+    /// True if the garbage-collection round has finished this partition.
     pub done: bool,
-    /// Register tombstones.
+    /// The number of tombstones of string values that were dropped.
     pub delete_rows: u64,
     pub expired_rows: u64,
     pub counter_rows: u64,
-    /// Expiry rows.
+    /// The number of dropped rows that stored a key's expiry.
     pub deadlines: u64,
-    /// Keys whose expired TTL generation 0 was made available for new writes.
+    /// The number of keys whose expired TTL was cleared from generation 0 (the entries created without an expiry), so
+    /// that new writes can use that generation again.
     pub reopened: u64,
     pub op_ids: u64,
 }
 
 impl Replica {
-    /// Adds a GC index note for a row that is being written, if the row may become collectable.
+    /// Adds an entry to the garbage-collection index for the row that is being written at the storage key `at`, if the
+    /// row may become collectable.
     pub(super) fn index_for_gc(
         &mut self,
         turn: &mut Turn,
@@ -141,8 +151,8 @@ impl Replica {
         self.note_due(turn, partition, due_ms, at, reset_mark(row))
     }
 
-    /// Returns the earliest time at which a row can be collected, or `None` if it never can. 0 means as soon as the GC
-    /// watermark has passed it.
+    /// Returns the earliest time at which a row can be garbage-collected, or `None` if it never can. 0 means as soon as
+    /// the GC watermark (the time below which no new write can appear) has passed the row's timestamp.
     fn due_ms(&self, path: &Path, row: &Row) -> Option<u64> {
         let clock_ms = self.clock.last().wall_ms();
         match row {
@@ -202,9 +212,9 @@ impl Replica {
         })
     }
 
-    /// Durably promises to create no more writes in this partition below the returned timestamp, this node's share of
-    /// the GC watermark. The timestamp is at most `upto` and at most the wall clock, because the hybrid clock can stay
-    /// ahead of real time for long after it has observed a fast clock.
+    /// Durably promises to create no more writes in this partition below the returned timestamp. Garbage collection
+    /// needs such a promise from every node. The timestamp is at most `upto` and at most the wall clock, because the
+    /// hybrid clock can stay ahead of real time for long after it has observed a fast clock.
     pub fn promise(&mut self, turn: &mut Turn, now: Now, partition: Partition, upto: Hlc) -> Result<Hlc, StoreError> {
         let floor = self.clock.tick(now, Hlc(0)).min(Hlc::from_wall_ms(now.wall_ms)).min(upto);
         let state = self.state(turn, partition)?;
@@ -213,8 +223,8 @@ impl Replica {
         Ok(floor)
     }
 
-    /// Stores a GC watermark that all members have promised. Values that expired before it may be collected, so they
-    /// stay expired even if the clock is set back.
+    /// Stores `floor` as the agreed GC watermark: the time below which all members have promised to create no writes.
+    /// Values that expired before it may be collected, so they stay expired even if the clock is set back.
     pub fn agree(&self, turn: &mut Turn, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
         if floor > self.agreed_watermark(turn, partition)? {
             turn.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
@@ -227,8 +237,8 @@ impl Replica {
         Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
     }
 
-    /// Returns the time by which expiry is evaluated in a partition: the wall clock, plus the agreed GC watermark if
-    /// the clock is behind it.
+    /// Returns the times by which expiry is evaluated in a partition: the wall clock and, if the clock may be behind
+    /// it, the agreed GC watermark (the time before which expired values may already have been collected).
     pub fn as_of(&mut self, turn: &Turn, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
         let wall_ms = now.wall_ms;
         // The clock is normally past every promised watermark, and then no store read is needed.
@@ -240,8 +250,9 @@ impl Replica {
         Ok(AsOf { wall_ms, floor })
     }
 
-    /// Runs one bounded garbage-collection step, dropping rows that `cut` proves safe to drop. `names` is true on the
-    /// one owner that issues replicated removals where those are needed.
+    /// Runs one bounded garbage-collection step from `position`. It drops the rows that `cut` proves safe to drop:
+    /// every owner has seen them, and no older write can still appear. `names` is true on the one owner that issues
+    /// replicated removals where those are needed.
     pub fn collect(
         &mut self,
         turn: &mut Turn,
@@ -333,7 +344,8 @@ impl Replica {
         Ok(notes)
     }
 
-    /// Evaluates the row that a due note points to. Drops the row directly if no scan of its key is needed.
+    /// Evaluates the row that a due GC index entry (`note`) points to, and drops the row directly if no scan of its key
+    /// is needed. `names` is true on the one owner that issues replicated removals.
     #[allow(clippy::too_many_arguments)]
     fn evaluate_note(
         &mut self,
@@ -457,19 +469,20 @@ impl Replica {
         })
     }
 
-    /// Returns true if this TTL generation of a string has live counter contributions.
+    /// Returns true if a string has live increments in the TTL generation `life` (the part of the key's history that
+    /// shares one expiry).
     ///
-    /// Only the register stores their expiry. A node that has already collected the register can overwrite the value
-    /// without resetting the counter, and the contributions would then stay forever. So one owner removes them with a
-    /// replicated mutation before any owner drops the register.
+    /// Only the string's register row stores their expiry. A node that has already collected the register can overwrite
+    /// the value without resetting the counter, and the increments would then stay forever. So one owner removes them
+    /// with a replicated mutation before any owner drops the register.
     fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Generation) -> Result<bool, StoreError> {
         let rows = self.read(turn, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
         Ok(parts.any(|part| part.counts && part.has_entries))
     }
 
-    /// Returns true if a retried-increment row refers to the tally at `path`. The tally's row is then needed to decide
-    /// whether that increment counts.
+    /// Returns true if the row of a retried increment refers to the tally (one node's sum of its own increments) at
+    /// `path`. The tally's row is then needed to decide whether that increment counts.
     fn is_linked_to_retry(
         &self,
         turn: &Turn,
@@ -499,8 +512,8 @@ impl Replica {
         }
     }
 
-    /// Processes the next rows of the TTL generation being closed, and its expiry after the last row. Returns the
-    /// number of rows examined.
+    /// Continues the garbage-collection scan in `position.closing`, which covers a key's entries that share one expiry.
+    /// Processes the next rows, and the expiry itself after the last row. Returns the number of rows examined.
     fn continue_closing(
         &mut self,
         turn: &mut Turn,
@@ -580,7 +593,8 @@ impl Replica {
         Ok(examined)
     }
 
-    /// Finishes closing a TTL generation after all its rows have been examined.
+    /// Finishes the garbage-collection scan of a key's entries that share one expiry, after all rows have been
+    /// examined. Drops or clears the expiry itself if that is safe.
     fn finish_closing(
         &mut self,
         turn: &mut Turn,
@@ -692,7 +706,8 @@ fn parse_mark(note: &[u8]) -> Option<u64> {
     note.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Returns the mark for a counter row's note: the last dot counter that its reset covers.
+/// Returns the mark for a counter row's GC index entry: the last dot counter that the row's reset covers. Returns
+/// `None` for any other row, or a counter without a reset.
 fn reset_mark(row: &Row) -> Option<u64> {
     match row {
         Row::Counter { floor, .. } => floor.map(|floor| floor.upto),
@@ -700,19 +715,20 @@ fn reset_mark(row: &Row) -> Option<u64> {
     }
 }
 
-/// Returns the dots of a row's entries that would be live if the TTL generation `life` had not expired.
+/// Returns the dots of a row's entries that belong to the TTL generation `life` (the part of the key's history that
+/// shares one expiry) and would be live if it had not expired.
 pub fn content_of(path: &Path, row: &Row, life: Generation) -> Vec<crate::data::id::Dot> {
     generation_part(path, row, life).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
 }
 
-/// The part of a row that belongs to one TTL generation.
+/// The part of a row that belongs to one TTL generation (the part of a key's history that shares one expiry).
 struct GenerationPart {
     dots: Vec<crate::data::id::Dot>,
-    /// True if the row stores the TTL generation's expiry, and so must be dropped last.
+    /// True if the row stores the expiry of the entries being collected, and so must be dropped last.
     stores_expiry: bool,
-    /// True for a counter row, which belongs to the TTL generation as a whole.
+    /// True for a counter row, which has a single expiry and so is collected as a whole.
     counts: bool,
-    /// True if some entry would be live had the TTL generation not expired.
+    /// True if some entry in this part of the row would be live if its expiry were ignored.
     has_entries: bool,
 }
 
@@ -748,8 +764,8 @@ fn generation_part(path: &Path, row: &Row, life: Generation) -> Option<Generatio
     (!dots.is_empty()).then_some(GenerationPart { dots, stores_expiry, counts, has_entries })
 }
 
-/// Rounds a due time up, more coarsely the further away it is, so that a key whose expiry moves with every write leaves
-/// few notes.
+/// Rounds the due time of a GC index entry up, more coarsely the further away it is, so that a key whose expiry moves
+/// with every write leaves few index entries.
 fn round_due_time(due_ms: u64, clock_ms: u64) -> u64 {
     let step = (due_ms.saturating_sub(clock_ms) / 8).max(1_000).next_power_of_two();
     due_ms.saturating_add(step) / step * step
@@ -762,7 +778,7 @@ fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Splits a note's key into its due time and the row key that it points to.
+/// Splits the storage key of a GC index entry into its due time and the row key that it points to.
 fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
     let due_ms = u64::from_be_bytes(note.get(3..11)?.try_into().ok()?);
     Some((due_ms, &note[11..]))
@@ -823,7 +839,7 @@ mod tests {
         delta.unwrap().mutations[0].dot
     }
 
-    /// Returns a cut in which all owners have seen everything that `replica` has.
+    /// Returns garbage-collection bounds under which all owners have seen everything that `replica` has.
     fn cut(replica: &Replica, now: Now) -> GcBounds {
         let floor = Hlc::from_wall_ms(now.wall_ms);
         GcBounds { floor, began: floor, target: replica.loaded(P).unwrap().seen.clone() }
@@ -833,7 +849,8 @@ mod tests {
         while !replica.collect(turn, now, P, cut, &mut position, true).unwrap().done {}
     }
 
-    /// The scan starts because the expiry row says "never". An expiry set during the scan must not be deleted with it.
+    /// A GC scan starts because a key's expiry row says "never expires". An expiry set during the scan must not be
+    /// deleted with that row.
     #[test]
     fn expiry_set_during_a_gc_scan_survives() {
         let store = MemoryStore::default();
@@ -856,7 +873,8 @@ mod tests {
         assert!(matches!(held, Some(Row::Deadline(deadline)) if deadline.at_ms == at_ms), "{held:?}");
     }
 
-    /// The note of an earlier reset must not cause a later reset of the same counter to be dropped early.
+    /// The GC index entry of an earlier counter reset must not cause a later reset of the same counter to be dropped
+    /// early.
     #[test]
     fn counter_reset_is_kept_for_the_retry_window() {
         let store = MemoryStore::default();

@@ -13,8 +13,9 @@ use crate::wire::control::HandoverState;
 const OPERATION_BYTES: usize = 40;
 
 impl Replica {
-    /// Returns a partition's state for another holder. If `operations_from` is set, the state includes about
-    /// `bytes_max` bytes of the stored operation IDs from that one on.
+    /// Returns the state of a partition that a full sync does not carry, for another node that stores the partition
+    /// during a change of owners. If `operations_from` is set, the state includes about `bytes_max` bytes of the stored
+    /// operation IDs from that one on.
     pub(crate) fn handover_state(
         &mut self,
         turn: &Turn,
@@ -48,7 +49,8 @@ impl Replica {
         result.map(|()| handover)
     }
 
-    /// Merges another holder's watermarks and operation IDs into this replica.
+    /// Merges the garbage-collection timestamps and operation IDs from another node's copy of the partition into this
+    /// replica, during a change of owners.
     pub(crate) fn take_handover_state(
         &mut self,
         turn: &mut Turn,

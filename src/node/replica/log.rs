@@ -23,14 +23,14 @@ use super::keys::{log_key, parse_log_key};
 use super::sync::size;
 use super::{Replica, Turn, corrupt, decode, get_row};
 
-/// A log page stops once the row bytes read for it exceed this multiple of its size limit.
+/// A page of the replication log ends once the row bytes read for it exceed this multiple of its size limit.
 const READ_FOR_SENT: usize = 8;
 
-/// The maximum number of mutations searched per log page for the removers of its dots. The search takes about 20 ms at
-/// this limit and blocks the lane's requests.
+/// The maximum number of mutations that are searched, per log page, for those that removed the page's writes. The
+/// search takes about 20 ms at this limit and blocks the shard's requests.
 const SEARCHED_MAX: u64 = 20_000;
-/// The approximate byte limit for the chain of later mutations that is sent with a retried operation that they
-/// overwrote.
+/// The approximate byte limit for the chain of later mutations that overwrote a retried operation's writes and are sent
+/// with its log entries.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
 /// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
@@ -39,7 +39,7 @@ const SEARCHED_AT_ONCE: u64 = 4_096;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LogEntry {
     pub key: Key,
-    /// The rows of `key` that the mutation touched.
+    /// The rows of the key that the mutation touched.
     pub paths: Vec<Path>,
     /// The dots that the mutation removed.
     pub removes: Vec<Dot>,
@@ -48,7 +48,8 @@ pub struct LogEntry {
     pub op_id: Option<OpId>,
     /// True if the operation ID is stored on disk for the whole deduplication window, not just kept in memory.
     pub remember: bool,
-    /// True if the mutation added to a tally (one incarnation's running total of a counter).
+    /// True if the mutation added an increment to a tally (one node incarnation's sum of its own increments to a
+    /// counter).
     pub tally: bool,
     /// The timestamp that the coordinator gave the mutation.
     pub made: Hlc,
@@ -72,11 +73,12 @@ const ENTRY_BYTES_MIN: usize = 64;
 
 impl Replica {
     /// Returns the next page of log entries that are missing from the peer's causal context `have`. The page holds
-    /// about `bytes_max` bytes if removers had to be searched for, otherwise an eighth of that.
+    /// about `bytes_max` bytes if the log had to be searched for the mutations that removed its writes, otherwise an
+    /// eighth of that.
     ///
-    /// Each page is self-contained: it includes the entries of all missing dots in its rows, and the remover of every
-    /// removed dot. If this node lost its data between two pages, no other node could supply them. The peer is told to
-    /// run a full sync if one such group exceeds `whole_max`, the message size limit, or if the search for removers
+    /// Each page is self-contained: it includes the entries of all missing dots in its rows, and the mutation that
+    /// removed each removed dot. If this node lost its data between two pages, no other node could supply them. The
+    /// peer is told to run a full sync if one such group exceeds `whole_max`, the message size limit, or if the search
     /// would be too long.
     pub fn log_page(
         &mut self,
@@ -287,8 +289,9 @@ fn greatest_seen(seen: &Context) -> Vec<(Incarnation, u64)> {
 
 /// An incremental search of the log for the mutations that removed dots of one key.
 ///
-/// It starts with the newest entries, because retried operations are usually recent. It reports "not found" only after
-/// the whole log, because a receiver that applied a dot without its remover would diverge permanently.
+/// It starts with the newest entries, because it serves retried operations, which are usually recent. It reports "not
+/// found" only after the whole log, because a receiver that applied a dot without the mutation that removed it would
+/// diverge permanently.
 struct Search {
     removers: BTreeMap<Dot, Dot>,
     unsearched: Vec<(Incarnation, u64)>,
@@ -402,8 +405,9 @@ fn was_collected(entry: &LogRow) -> bool {
     entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && is_never_removed_by_dot(path.component))
 }
 
-/// Returns true if the entry's garbage-collected rows are all tallies of which the peer has a later version. A later
-/// tally includes the earlier one, so the peer only missed a message and needs no full sync.
+/// Returns true if the entry's garbage-collected rows are all tallies (per-node sums of increments) of which the peer,
+/// whose causal context is `have`, has a later version. A later tally includes the earlier one, so the peer only missed
+/// a message and needs no full sync.
 fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
     let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);
@@ -472,8 +476,8 @@ mod tests {
         assert_eq!((page.entries.len(), page.more), (1_501, false));
     }
 
-    /// A member's remover can be far later in the log than its addition. Finding it must not scan an unbounded log for
-    /// every page.
+    /// The mutation that removed a member can be far later in the log than its addition. Finding it must not scan an
+    /// unbounded log for every page.
     #[test]
     fn removers_are_included_and_their_search_is_bounded() {
         let store = MemoryStore::default();

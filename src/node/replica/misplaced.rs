@@ -25,7 +25,7 @@ use crate::wire::message::{BESIDE_MAX, GLANCE, LogRow, PlacementReport, Scope};
 pub enum EntryHeld {
     /// The entry is live.
     Stands,
-    /// The entry is a counter contribution covered by a reset. The reset also applies if the contribution arrives
+    /// The entry is an increment that a counter reset has removed. The reset also applies if the increment arrives
     /// later.
     Floored,
     /// The entry is absent: it never arrived, was removed or has expired.
@@ -33,8 +33,9 @@ pub enum EntryHeld {
 }
 
 impl Replica {
-    /// Checks whether a delta writes into the wrong TTL generation, as far as this replica knows. Call it before
-    /// applying the delta. Returns `None` if this replica agrees with the coordinator's assumptions.
+    /// Checks whether a delta writes into the wrong TTL generation (the part of a key's history that shares one
+    /// expiry), as far as this replica knows. Call it before applying the delta. Returns a report for the coordinator,
+    /// or `None` if this replica agrees with the coordinator's assumptions.
     ///
     /// The coordinator may have missed the generation's expiry, or missed that the key was deleted and re-created. This
     /// owner may equally be the stale one; the coordinator decides from the report. Preventing the case would need a
@@ -136,8 +137,8 @@ impl Replica {
         Ok(Some(Box::new(PlacementReport { news, ended, beside, apart, gone, seen })))
     }
 
-    /// Returns the state of `entry` on this replica. A counter contribution that a reset covers is reported as reset
-    /// even if its tally has grown since.
+    /// Returns the state of `entry` on this replica. An increment that a counter reset covers is reported as reset,
+    /// even if its node has added further increments to the same row since.
     pub fn held(&self, turn: &Turn, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
         let row = get_row(turn, &row_key(&prefix, &entry.path))?;
@@ -152,8 +153,8 @@ impl Replica {
         Ok(if stands { EntryHeld::Stands } else { EntryHeld::Nothing })
     }
 
-    /// Returns true if `entries`, the mutations of one operation, wrote only into TTL generations that had already
-    /// expired at the time of the write, as far as this replica knows. Call it before applying them.
+    /// Returns true if everything that `entries`, the mutations of one operation, wrote had adopted an expiry that had
+    /// already passed at the time of the write, as far as this replica knows. Call it before applying them.
     pub fn came_too_late(&mut self, turn: &mut Turn, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
         let mut late = false;
         for entry in entries {

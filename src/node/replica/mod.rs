@@ -86,13 +86,14 @@ pub struct Replica {
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
-    /// For recent value writes, the counter entries that the write found here on arrival and must reset. A retry gets
-    /// the same answer. `None` means that the write found a newer value; a write that found no counters has no entry.
+    /// For each recent write of a value (`SET`, `HSET`), the increments and other entries that the write found here on
+    /// arrival and must remove. A retry gets the same answer. `None` means that the write found a newer value; a write
+    /// that found nothing to remove is not in the map.
     resets: BTreeMap<OpId, Option<Counted>>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
-    /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition. The
-    /// node must then switch to a new incarnation.
+    /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition to
+    /// fetch it again. The node must then switch to a new incarnation.
     pub amnesia: bool,
     /// The latest monotonic time passed to this replica, in microseconds. Operation IDs loaded from the log are aged
     /// from it.

@@ -23,8 +23,8 @@ use crate::data::path::Component;
 /// every machine.
 const OBJECT_BYTES: usize = 128;
 
-/// The maximum number of rows of an object that is cached whole. A read of an uncached key first scans up to this many
-/// rows, whatever its scope.
+/// The maximum number of rows of a key that is cached whole. A read of an uncached key first scans up to this many
+/// rows, whichever part of the key it needs.
 pub const SMALL_ROWS: usize = 8;
 /// The maximum size of an object that is cached whole, in bytes.
 pub const SMALL_BYTES: usize = 4 << 10;
@@ -46,7 +46,7 @@ impl Mask {
         self.0 == 0
     }
 
-    /// Returns true if the mask contains no component other than the register.
+    /// Returns true if the mask contains no row kind other than the register, which holds a string value.
     pub fn is_plain(self) -> bool {
         self.0 & !Self::of(Component::Register).0 == 0
     }
@@ -65,12 +65,13 @@ impl Mask {
 /// The cached rows of an object.
 #[derive(Clone, Debug, Default)]
 pub enum Held {
-    /// The rows have not been read, or have changed since.
+    /// The key's rows are not cached: they have not been read, or have changed since they were read.
     #[default]
     Nothing,
-    /// All rows of the object.
+    /// All rows of the key are cached.
     All(Packed),
-    /// The object was too large to cache. This state lasts until the entry is evicted, even if the object shrinks.
+    /// The key's rows were too many or too large to cache. This state lasts until the cache entry is evicted, even if
+    /// the key shrinks.
     TooMuch,
 }
 
@@ -107,7 +108,7 @@ pub struct Known {
 /// The prefix shared by all row keys of one object.
 type Prefix = Box<[u8]>;
 
-/// A lane's cache of component masks and small objects, keyed by row-key prefix.
+/// One shard's cache of which row kinds each key has, and of all rows of small keys. It is keyed by row-key prefix.
 pub struct Objects {
     cache: Cache<Prefix, Known, Weight, Seeded, DefaultLifecycle<Prefix, Known>>,
     hasher: Seeded,
@@ -139,9 +140,9 @@ impl Objects {
         self.cache.insert(prefix.into(), Known { mask, held, bytes });
     }
 
-    /// Adds `component` to an object's mask when a row is written. An uncached object stays uncached, because the rest
-    /// of its mask is unknown. Registers are deferred to [`Objects::changed`]: they are the most common write, and each
-    /// lookup here is likely a CPU cache miss.
+    /// Adds `component` to a key's cached set of row kinds when a row is written. An uncached key stays uncached,
+    /// because its other row kinds are unknown. Registers (string values) are deferred to [`Objects::changed`]: they
+    /// are the most common write, and each lookup here is likely a CPU cache miss.
     pub fn saw(&mut self, prefix: &[u8], component: Component) {
         if component == Component::Register {
             return;

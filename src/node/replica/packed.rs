@@ -33,7 +33,7 @@ pub struct Piece<'a> {
 }
 
 impl Piece<'_> {
-    /// Returns a sort key that orders pieces like their paths.
+    /// Returns a sort key that orders packed rows like their paths.
     fn order(&self) -> (Component, &[u8]) {
         (self.component, self.member)
     }
@@ -84,7 +84,7 @@ impl Packed {
         true
     }
 
-    /// Returns true if the buffer is empty or holds only a register row.
+    /// Returns true if the buffer is empty or holds only a register row (a string value or its tombstone).
     pub fn is_plain(&self) -> bool {
         let mut pieces = self.pieces();
         pieces.next().is_none_or(|piece| piece.component == Component::Register && pieces.next().is_none())

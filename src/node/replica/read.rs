@@ -22,7 +22,8 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
 impl Replica {
-    /// Returns true if memory alone proves that a key has no row other than a register, and so no expiry row either.
+    /// Returns true if in-memory state alone proves that a key has no row other than a register (a string value), and
+    /// so no expiry row either. False proves nothing.
     pub fn is_plain_text(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -53,15 +54,15 @@ impl Replica {
         Ok(rows > count || bytes > bytes_max)
     }
 
-    /// Returns a key's cached rows if the cache is current and the key has at most a register row.
+    /// Returns a key's cached rows if the cache is current and the key has at most a register row (a string value).
     pub fn plain_text(&self, turn: &Turn, key: &Key) -> Option<&Packed> {
         let prefix = key_prefix(self.partition_of(key), key);
         let Held::All(rows) = &self.objects.get(&prefix)?.held else { return None };
         (rows.is_plain() && !turn.touches(Space::Rows, &prefix)).then_some(rows)
     }
 
-    /// Returns the set of components in which a key may have rows. It can include empty components, but never omits one
-    /// that has rows.
+    /// Returns the set of row kinds (register, counter, set members and so on) that a key may have. It can include
+    /// kinds without rows, but never omits one that has rows.
     pub fn mask(&mut self, turn: &Turn, key: &Key) -> Result<Mask, StoreError> {
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -215,8 +216,8 @@ impl Replica {
         Ok(rows)
     }
 
-    /// Returns up to `most` live hash fields (without their values) and set members of a key, plus all rows of its
-    /// other components. Expired fields and members are skipped, however many there are.
+    /// Returns up to `most` live hash fields (without their values) and set members of a key, plus all its rows of
+    /// other kinds. Expired fields and members are skipped, however many there are.
     pub fn read_visible(
         &mut self,
         turn: &Turn,
@@ -247,7 +248,8 @@ impl Replica {
         Ok(object.rows.into_iter().collect())
     }
 
-    /// Reads a key that is known to have at most a register row, with one point lookup.
+    /// Reads a key that is known to have at most a register row (a string value), with one point lookup. `touched` is
+    /// true if the current batch has uncommitted changes to the key; the result is then not cached.
     fn read_register(
         &mut self,
         turn: &Turn,
@@ -290,7 +292,8 @@ impl Replica {
     }
 
     /// Reads an uncached key with a single scan and caches the result. Returns the rows in `scope`, or `None` if the
-    /// key has more than [`SMALL_ROWS`] rows.
+    /// key has more than [`SMALL_ROWS`] rows. `touched` is true if the current batch has uncommitted changes to the
+    /// key; only its row kinds are then cached.
     fn read_small(
         &mut self,
         turn: &Turn,
@@ -394,8 +397,8 @@ fn range(
     collect(turn, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
 }
 
-/// Appends one page of a component's rows: up to `limit` cursor positions starting at `from`, plus the first row after
-/// them, if any, which shows that more follow.
+/// Appends one page of a key's rows of the kind `component` to `rows`: up to `limit` cursor positions (member or field
+/// hashes) in `from..upto`, plus the first row after them, if any, which shows that more follow.
 fn page(
     turn: &Turn,
     prefix: &[u8],

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId};
 
-/// The number of IDs per TTL generation. The hash table grows at 7/8 of a power of two, so this fills it exactly.
+/// The number of operation IDs in one generation (one hash table) of the cache. The table grows at 7/8 of a power of
+/// two, so this fills it exactly.
 const GENERATION_MAX: usize = (1 << 12) / 8 * 7;
-/// The number of TTL generations shared among a node's lanes, about 20 MB in total.
+/// The number of hash tables of recent operation IDs that a node's shards share, about 20 MB in total.
 const GENERATIONS_MAX: usize = 128;
-/// The minimum number of TTL generations per lane, about 5 MB. That is 100,000 IDs, or four seconds of writes on one
-/// saturated core; frontends retry for two seconds by default.
+/// The minimum number of hash tables of recent operation IDs per shard, about 5 MB. That is 100,000 IDs, or four
+/// seconds of writes on one saturated core; frontends retry for two seconds by default.
 const GENERATIONS_MIN: usize = 32;
 
 /// The record of an applied operation, used to recognize its retries.
@@ -23,15 +24,17 @@ const GENERATIONS_MIN: usize = 32;
 pub struct Known {
     /// One of the dots that the operation was applied as.
     pub dot: Dot,
-    /// True if the operation is an increment that was added to a tally (one incarnation's running total).
+    /// True if the operation is an increment that was added to a tally (one node incarnation's sum of its own
+    /// increments).
     pub tally: bool,
 }
 
 struct Generation {
     known: HashMap<OpId, Known, Seeded>, // lookup only
-    /// The monotonic time of the last insertion, in microseconds.
+    /// The monotonic time at which an operation ID was last inserted into this table, in microseconds.
     last_us: u64,
-    /// The range of the creation times embedded in the IDs, in Unix milliseconds.
+    /// The earliest creation time embedded in this table's operation IDs, in Unix milliseconds. `newest_ms` is the
+    /// latest.
     oldest_ms: u64,
     newest_ms: u64,
 }
@@ -45,9 +48,10 @@ impl Generation {
 /// A bounded map from recent operation IDs to the dots that they were applied as.
 pub struct RecentOps {
     generations_max: usize,
-    /// Newest first.
+    /// The hash tables of operation IDs, newest first. Each is evicted as a whole.
     generations: VecDeque<Generation>,
-    /// The newest creation time in any TTL generation but the first. A later ID can only be in the first.
+    /// The latest creation time of an operation ID in any hash table but the newest. A later ID can only be in the
+    /// newest table.
     older_ms: u64,
     hasher: Seeded,
 }
@@ -57,12 +61,13 @@ impl RecentOps {
         Self { generations_max: GENERATIONS_MAX, generations: VecDeque::new(), older_ms: 0, hasher }
     }
 
-    /// Limits this cache to its share of the node's memory budget, given the number of lanes.
+    /// Limits this cache to its share of the node's memory budget. `lanes` is the number of shards, each of which has
+    /// such a cache.
     pub fn divide(&mut self, lanes: u16) {
         self.generations_max = (GENERATIONS_MAX / usize::from(lanes.max(1))).max(GENERATIONS_MIN);
     }
 
-    /// Returns how many TTL generations, starting with the newest, may contain the ID.
+    /// Returns how many of the cache's hash tables, starting with the newest, may contain the ID.
     fn reach(&self, op_id: OpId) -> usize {
         if op_id.wall_ms() > self.older_ms { 1 } else { self.generations.len() }
     }
@@ -97,7 +102,7 @@ impl RecentOps {
         newest.newest_ms = newest.newest_ms.max(op_id.wall_ms());
     }
 
-    /// Evicts the TTL generations whose last insertion was before `before_us`.
+    /// Evicts the hash tables of operation IDs whose last insertion was before `before_us`.
     pub fn forget(&mut self, before_us: u64) {
         while self.generations.back().is_some_and(|oldest| oldest.last_us < before_us) {
             self.generations.pop_back();

@@ -19,7 +19,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{COUNTED_BYTES_MAX, COUNTED_MAX, Count, Counted, Scope};
 
-/// The components of non-string types. A string write replaces them in addition to the old text and counter.
+/// The row kinds of non-string types. A string write replaces them in addition to the old text and counter.
 const NON_STRING: [Component; 6] = [
     Component::Field,
     Component::FieldCounter,
@@ -29,9 +29,10 @@ const NON_STRING: [Component; 6] = [
     Component::Flag,
 ];
 
-/// The maximum number of operations whose counter-reset report is kept for retries.
+/// The maximum number of operations for which a replica keeps its report of the entries that the written value
+/// replaces, so that a retry gets the same report.
 const RESETS_MAX: usize = 1_024;
-/// The approximate size limit of each kept counter-reset report, in bytes.
+/// The approximate size limit, in bytes, of each report of replaced entries that a replica keeps for retries.
 const RESET_BYTES_MAX: usize = 4 << 10;
 
 impl Replica {
@@ -69,8 +70,9 @@ impl Replica {
     /// Returns the counter entries and entries of other types that a just-applied value replaces, so that the
     /// coordinator can remove them. Returns `None` if the delta wrote no value, or a newer value has won.
     ///
-    /// `anew` is the result of [`Replica::is_first_arrival`]. If true, all entries found predate the value. A retry
-    /// gets the report of the first attempt, because entries added since then must survive.
+    /// `anew` is true if the operation has reached this replica for the first time ([`Replica::is_first_arrival`]); all
+    /// entries found then predate the value. A retry gets the report of the first attempt, because entries added since
+    /// then must survive.
     pub fn replaced_entries(
         &mut self,
         turn: &Turn,
@@ -144,8 +146,8 @@ impl Replica {
     }
 
     /// Returns the entries that an operation's value replaced on arrival and that have not been removed yet. A second
-    /// coordinator that finds the value already written uses this to finish the reset. Returns `None` if no report was
-    /// kept.
+    /// coordinator that finds the value already written uses this to finish removing them. Returns `None` if this
+    /// replica kept no list of those entries.
     pub fn counts_left(&self, turn: &Turn, key: &Key, op_id: Option<OpId>) -> Result<Option<Counted>, StoreError> {
         let Some(Some(report)) = op_id.and_then(|op_id| self.resets.get(&op_id)) else { return Ok(None) };
         let mut left = report.clone();
@@ -172,8 +174,8 @@ impl Replica {
     }
 }
 
-/// Shrinks a counter-reset report to [`RESET_BYTES_MAX`]. An oversized report keeps only its smallest entry, if that
-/// fits, and is marked incomplete.
+/// Shrinks a report of the entries that a new value replaces to [`RESET_BYTES_MAX`]. An oversized report keeps only its
+/// smallest entry, if that fits, and is marked incomplete.
 fn shrink_report(report: &Counted) -> Counted {
     let size = |count: &Count| size_of::<Count>() + count.floor.path.member.len();
     if report.counts.iter().map(size).sum::<usize>() <= RESET_BYTES_MAX {

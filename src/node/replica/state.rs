@@ -17,8 +17,8 @@ use crate::storage::{Space, Storage, StoreError};
 pub struct PartitionState {
     /// The causal context: the dots whose effects have all been applied here.
     pub seen: Context,
-    /// Pre-removed dots: a removal named them before they arrived. When such a mutation arrives its value is not
-    /// written, but its own removals are still applied.
+    /// The dots whose removal was applied here before they arrived. When the mutation with such a dot arrives, its
+    /// value is not written, but its own removals are still applied.
     pub dead: BTreeSet<Dot>,
     /// The dots whose log entries have been trimmed. A peer that lacks any of them needs a full sync.
     pub log_start: Context,
@@ -28,14 +28,15 @@ pub struct PartitionState {
     pub retries: bool,
     /// True if any key in this partition ever had an expiry. If false, writes need no expiry check.
     pub ends: bool,
-    /// The key-hash buckets in which a row other than a register was ever written.
+    /// The key-hash buckets in which a row other than a register (a plain string value) was ever written.
     pub mixed: TypeFilter,
     /// True if a counter row was ever written in this partition.
     pub counted: bool,
-    /// The highest dot counter of this incarnation that is allocated but may be missing from `seen`. Such dots belong
-    /// to writes coordinated as a fallback node, which are stored only as hints, or to the delta being applied.
+    /// The highest dot counter of this incarnation that is allocated but may be missing from the causal context. Such
+    /// dots belong to writes coordinated as a fallback node, which are stored only as hints, or to the delta being
+    /// applied.
     pub spent: u64,
-    /// True if an unfinished full sync has written rows whose dots are not in `seen` yet.
+    /// True if an unfinished full sync has written rows whose dots are not in the causal context yet.
     pub unsure: bool,
     /// True while the replica is bootstrapping: it started empty and has not caught up with all other owners, so a
     /// missing row does not prove that the key is absent.
@@ -46,24 +47,27 @@ pub struct PartitionState {
     /// True if an unclean shutdown may have lost the last acknowledged writes. Cleared once the replica has caught up
     /// with all other owners. Not persisted.
     pub tail_lost: bool,
-    /// The GC watermark this node has promised: it creates no more writes in this partition with an earlier timestamp.
+    /// This node creates no more writes in this partition with a timestamp below this one. Garbage collection relies on
+    /// that promise.
     pub promised: Hlc,
-    /// The newest timestamp of a garbage-collected register. An unseen write with an earlier timestamp comes from a
-    /// clock that was set back.
+    /// The newest timestamp of a garbage-collected string value or tombstone. An unseen write with an earlier timestamp
+    /// comes from a clock that was set back.
     pub dropped: Hlc,
-    /// The number of rows, mostly tombstones, that can be garbage-collected as soon as the GC watermark passes them.
+    /// The number of rows, mostly tombstones, that can be garbage-collected as soon as the GC watermark (the time below
+    /// which no new write can appear) passes them.
     pub garbage: u64,
-    /// The earliest future due time in the GC index, in Unix milliseconds.
+    /// The earliest time for which the garbage collection of a row is scheduled, in Unix milliseconds; `u64::MAX` if
+    /// none is. Rows that need not wait for a particular time are left out.
     pub due_first_ms: u64,
     /// The creation time of the oldest stored operation ID, in Unix milliseconds.
     pub op_first_ms: u64,
     /// The number of entries in this partition's replication log.
     pub log_entries: u64,
-    /// Incremented whenever `seen` changes.
+    /// Incremented whenever the partition's causal context changes.
     pub version: u64,
     /// Incremented by every batch that changes rows. Not persisted.
     pub rows_version: u64,
-    /// How many times this partition was discarded for a resync since the process started.
+    /// How many times the local copy of this partition was discarded since the process started.
     pub forgotten: u64,
     /// True if the current batch must write a checkpoint, because state changed that cannot be rebuilt from the log.
     pub checkpoint_due: bool,
@@ -100,7 +104,8 @@ impl Default for PartitionState {
 }
 
 impl PartitionState {
-    /// Returns the applied and the pre-removed dots. A dot in this set that appears in no row has been removed.
+    /// Returns the dots that were applied here, plus those whose removal arrived before them. A dot in this set that
+    /// appears in no row has been removed.
     pub fn knowledge(&self) -> Context {
         let mut knowledge = self.seen.clone();
         for dot in &self.dead {
@@ -109,7 +114,7 @@ impl PartitionState {
         knowledge
     }
 
-    /// Returns true if `dot` has been applied or pre-removed here.
+    /// Returns true if `dot` has been applied here, or its removal has arrived before it.
     pub fn knows(&self, dot: Dot) -> bool {
         self.seen.contains(dot) || self.dead.contains(&dot)
     }

@@ -34,7 +34,7 @@ const POINT_DELETES_MAX: u64 = 16;
 pub struct RowPage {
     /// The sender's causal context.
     pub seen: Context,
-    /// The sender's pre-removed dots.
+    /// The dots whose removal the sender has applied although the dots themselves have not reached it.
     pub dead: Vec<Dot>,
     pub rows: Vec<(Bytes, Row)>,
     /// The row key after which the next page starts; `None` on the last page.
@@ -159,8 +159,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Merges a peer's row with the local one using both causal contexts. Returns the locally applied dots that the
-    /// merge removed.
+    /// Merges a peer's row with the local one, using the local causal context `mine` and the peer's, `theirs`. Returns
+    /// the locally applied dots that the merge removed.
     #[allow(clippy::too_many_arguments)]
     fn merge_row(
         &mut self,
@@ -333,11 +333,11 @@ impl Replica {
         }
     }
 
-    /// Applies one page of a full sync by merge-joining the key range that it covers, so that rows the peer removed are
-    /// removed here too.
+    /// Applies one page of a full sync by merge-joining the row keys after `after` and up to `next`, so that rows the
+    /// peer removed are removed here too. `theirs` is the peer's causal context.
     ///
-    /// Returns the row key after which to continue. That key is before the end of the page if the range holds more than
-    /// `bytes_max` bytes of local rows that the peer lacks.
+    /// Returns the row key after which to continue, or `None` at the end of the partition. That key is before the end
+    /// of the page if the range holds more than `bytes_max` bytes of local rows that the peer lacks.
     #[allow(clippy::too_many_arguments)]
     pub fn apply_row_page(
         &mut self,
@@ -395,11 +395,12 @@ impl Replica {
         Ok(next)
     }
 
-    /// Returns true if this is the expiry row of an expired TTL generation, which a full sync must keep even if the
-    /// peer has dropped it.
+    /// Returns true if the row at `at` is the expiry row of an expired TTL generation (the part of a key's history that
+    /// shares one expiry). A full sync must keep that row even if the peer has dropped it.
     ///
     /// The generation's other rows may be in later pages and would become visible again without it, so garbage
-    /// collection drops them together. Generation 0 is exempt, because the peer may have reopened it.
+    /// collection drops them together. Generation 0, which holds entries created without an expiry, is exempt, because
+    /// the peer may have cleared its TTL for reuse.
     fn is_expired_generation(
         &mut self,
         turn: &Turn,
@@ -416,9 +417,10 @@ impl Replica {
         Ok(deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
-    /// Completes a full sync by adopting the causal context (`seen`) and the pre-removed dots (`dead`) that the peer
-    /// had when the sync began. Without `dead`, a write that the peer had already removed would be applied when it
-    /// arrives. `left` is the result of [`Replica::begin_sync`].
+    /// Completes a full sync by adopting what the peer had when the sync began: its causal context (`seen`), and the
+    /// dots whose removal reached it before they did (`dead`). Without `dead`, a write that the peer had already
+    /// removed would be applied when it arrives. `left` is true if an earlier interrupted sync has left rows outside
+    /// the causal context, as returned by [`Replica::begin_sync`].
     pub fn finish_sync(
         &mut self,
         turn: &mut Turn,

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 const PARTITION_BYTES: usize = 2;
 const WORDS: usize = 8;
 
-/// One bit per key-hash bucket, set once any row other than a register has been written there. Bits are never cleared.
+/// One bit per key-hash bucket, set once any row other than a register (a plain string value) has been written there.
+/// Bits are never cleared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TypeFilter([u64; WORDS]);
 
 impl TypeFilter {
-    /// Returns true if the key with this row-key prefix may have a row other than a register.
+    /// Returns true if the key with this row-key prefix may have a row other than a register (a plain string value).
     pub fn has(&self, prefix: &[u8]) -> bool {
         let (word, bit) = place(prefix);
         self.0[word] & bit != 0

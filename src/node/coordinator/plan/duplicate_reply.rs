@@ -15,15 +15,18 @@ use super::siblings;
 /// The rows that an already applied operation changed, as far as the log or a hint still shows them.
 #[derive(Default)]
 pub struct Traces {
-    /// Each changed row; the value is true if the operation wrote an entry there, and false if it only removed entries.
+    /// Each row that the retried operation changed. The value is true if the operation wrote an entry there, and false
+    /// if it only removed entries.
     rows: BTreeMap<Path, bool>,
     is_known: bool,
-    /// True if an attempt had no effect. Its removals, if any, only repaired replicas.
+    /// True if an earlier attempt of the retried operation had no effect. That attempt's removals, if any, only
+    /// repaired replicas.
     was_idle: bool,
 }
 
 impl Traces {
-    /// Collects the operation's rows from log rows, which may include other operations' removals, and from a hint.
+    /// Collects the rows that operation `op_id` changed, from the log entries `known`, which may include other
+    /// operations' removals, and from the hint `hinted`.
     pub fn new(op_id: Option<OpId>, known: &[LogRow], hinted: Option<&Delta>) -> Self {
         let mut traces = Self::default();
         for entry in known.iter().filter(|entry| entry.op_id == op_id) {
@@ -35,7 +38,7 @@ impl Traces {
         traces
     }
 
-    /// Records the rows of one mutation.
+    /// Records the rows that one mutation changed, each with true if the mutation wrote an entry there.
     fn add<'a>(&mut self, rows: impl Iterator<Item = (&'a Path, bool)>) {
         let mut is_empty = true;
         for (path, put) in rows {

@@ -14,24 +14,26 @@ use crate::node::injected_bugs::InjectedBug;
 
 use super::{Facts, Mutations};
 
-/// The TTL generation to which a misplaced write is relocated.
+/// The destination of a write that must move to another TTL generation (the part of a key's history that shares one
+/// expiry), because its coordinator missed an expiry or a deletion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TargetGeneration {
     Life(Generation),
-    /// A new TTL generation, created for this write.
+    /// A new TTL generation, so that the write shares its expiry with no earlier entry of the key.
     New,
 }
 
-/// The number of empty TTL generations of a key that may wait for their expiry before one is reused. Reuse is not free:
-/// it leaves a row that every read of the key examines.
+/// The number of a key's TTL generations (groups of entries that expire together) that may be empty and wait for their
+/// expiry before one is reused. Reuse is not free: it leaves a row that every read of the key examines.
 const EMPTY_GENERATIONS_MAX: usize = 3;
 
-/// Chooses the TTL generation for a string value without a TTL: generation 0 while that has no expiry row, otherwise a
-/// new or an empty generation.
+/// Chooses the TTL generation (the part of a key's history that shares one expiry) for a string value without a TTL:
+/// the default generation 0 while that has no expiry row, otherwise a new or an empty generation. `replaced` is the
+/// generation of the old value, which is not reused.
 ///
 /// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
-/// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the value is
-/// relocated.
+/// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the coordinator
+/// then moves the value to another generation.
 pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
     let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
     if joins.is_some() || lags {
@@ -58,9 +60,10 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generat
     }
 }
 
-/// Chooses the TTL generation for an addition: that of the key's live entries, so that the addition expires with them.
-/// Any other unexpired generation may belong to a deleted value. A new generation gets an expiry row, so that a later
-/// `EXPIRE` finds it. If `named` is given, every attempt of that operation derives the same new generation.
+/// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`: that
+/// of the key's live entries, so that the addition expires with them. Any other unexpired generation may belong to a
+/// deleted value. A new generation gets an expiry row, so that a later `EXPIRE` finds it. If `named` is given, every
+/// attempt of that operation derives the same new generation.
 pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {
@@ -89,15 +92,16 @@ pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option
     }
 }
 
-/// Returns the anchor of an addition: the live entry whose TTL generation the addition joins.
+/// Returns the anchor of an addition such as `SADD`: the key's live entry whose expiry the addition adopts. Returns
+/// `None` if no live entry is known.
 pub fn beside(facts: &Facts) -> Option<Entry> {
     let Facts { object, wall_ms, .. } = *facts;
     let elsewhere = || facts.beside.filter(|entry| object.is_alive(entry.life, None, wall_ms)).cloned();
     object.last_visible(wall_ms).or_else(elsewhere)
 }
 
-/// Returns the expiry basis of `delta`: the TTL and the anchor that the coordinator assumed, for other owners to
-/// verify.
+/// Returns what the coordinator assumed when it built `delta`, for other owners to verify: the key's TTL, and the live
+/// entry whose expiry the write adopts.
 pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     let object = facts.object;
     let stamp_of = |life| match object.rows.get(&Path::deadline(life)) {
@@ -122,10 +126,11 @@ fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> G
     life
 }
 
-/// Starts a TTL generation that another attempt may have started already, and on which a TTL may have been set since.
+/// Starts the TTL generation `life` (a group of the key's entries that expire together), which another attempt of this
+/// operation may have started already, and on which a TTL may have been set since.
 ///
-/// The expiry row is needed, because a bounded probe finds the generation by it. The row is dated at the end of the
-/// previous generation, so it loses against any TTL of this one.
+/// The expiry row is needed, because a read of only the key's first rows finds the generation by it. The row is dated
+/// at the end of the previous generation, so it loses against any TTL of this one.
 fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Generation {
     let Facts { object, wall_ms, .. } = *facts;
     let ended_ms = object.deadlines().filter_map(|(_, at_ms)| at_ms).filter(|at_ms| *at_ms <= wall_ms).max();
@@ -167,8 +172,8 @@ pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, cond
     holds
 }
 
-/// Returns the unexpired TTL generations that may have live entries. For a collection that is all of them, because the
-/// probe reads only the first entries.
+/// Returns the key's unexpired TTL generations (groups of entries that expire together) that may have live entries. For
+/// a collection that is all of them, because `object` may hold only the first entries.
 fn lives(object: &Object, wall_ms: u64) -> Vec<Generation> {
     let mut lives: Vec<Generation> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
     let alone = [Component::Register, Component::Counter, Component::Retry];

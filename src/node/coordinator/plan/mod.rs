@@ -43,33 +43,37 @@ pub fn floor(path: &Path, row: &Row) -> Option<Effect> {
 /// The inputs for planning one write.
 pub struct Facts<'a> {
     pub key: &'a Key,
-    /// The merged rows within the operation's [`scope`].
+    /// The key's rows within the operation's [`scope`], merged from the replicas that were read.
     pub object: &'a Object,
-    /// The key's rows of other data types: all of them for `Set` and `Delete`, otherwise only the first few.
+    /// The key's rows of the data types that the operation does not work on: all of them for `Set`, which replaces
+    /// them, otherwise at most the first few.
     pub others: &'a Object,
-    /// The coordinator's live entry with the latest expiry, if `object` has no live entry and the key has a pending
-    /// TTL.
+    /// A live entry of the key, outside the rows read for this write, whose expiry the write adopts: the one that
+    /// expires last. Set only if the rows that were read have no live entry and the key has a pending TTL.
     pub beside: Option<&'a Entry>,
-    /// The TTL generation to write to, if the write is being relocated.
+    /// The TTL generation (the part of a key's history that shares one expiry) to write to. Set only when a write is
+    /// repeated because it first went to the wrong one.
     pub joins: Option<TargetGeneration>,
     /// True if the coordinator is an owner of the key.
     pub owner: bool,
     /// True if the coordinator may have missed a TTL on the value that a `Set` replaces.
     pub lags: bool,
-    /// True if `object` comes from a bounded probe that was cut short.
+    /// True if only the key's first rows were read and the key may have more.
     pub is_short: bool,
-    /// If `object` is a page of a collection, the cursor of the next page.
+    /// The cursor of the next page, if the operation read one page of a set or hash and more follow.
     pub next: Option<u64>,
     /// True if the write may coexist with values of other data types under the same key.
     pub mixes: bool,
     pub wall_ms: u64,
     pub siblings_max: u64,
     pub op_id: Option<OpId>,
-    /// True if this is the first attempt with this operation ID.
+    /// True if the request was never sent before with this operation ID, so it cannot be a retry.
     pub fresh: bool,
-    /// True if no other node can add this increment to a running total, whichever nodes the client has tried.
+    /// True if no other node can add this increment to its per-node counter total, whichever nodes the client has
+    /// tried. Even a retry then needs no separate row for deduplication.
     pub counts_alone: bool,
-    /// True if the coordinator's rows contain all of its own earlier increments, so it may extend its running total.
+    /// True if the coordinator's rows contain all of its own earlier increments, so it may add this increment to their
+    /// stored sum.
     pub counts_on: bool,
     /// The bug that the simulator has injected, if any.
     pub planted: InjectedBug,
@@ -132,8 +136,8 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
     }
 }
 
-/// Returns the reply of an addition to an empty key, or `None` if the reply of `op` does not show whether the key was
-/// empty.
+/// Returns the reply that the addition `op` (such as `INCR` or `SADD`) gives on an empty key, or `None` if the reply of
+/// `op` does not show whether the key was empty.
 pub(crate) fn reply_if_empty(op: &Op) -> Option<Reply> {
     match op {
         Op::Increment { by, integer } | Op::HashIncrement { by, integer, .. } => {

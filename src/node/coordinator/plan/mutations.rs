@@ -46,14 +46,15 @@ impl Mutations<'_> {
         self.chunked(effects);
     }
 
-    /// Adds counter resets. Each gets its own dot, because a row must describe the whole mutation that wrote to it.
+    /// Adds counter resets to the write. Each gets its own dot, because a row must describe the whole mutation that
+    /// wrote to it.
     pub fn floors(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             self.push(vec![effect]);
         }
     }
 
-    /// Adds removals, grouped so that many share one dot.
+    /// Adds removals to the write, grouped so that many share one dot.
     pub fn chunked(&mut self, mut effects: Vec<Effect>) {
         while effects.len() > REMOVALS_MAX {
             let rest = effects.split_off(REMOVALS_MAX);
@@ -64,8 +65,9 @@ impl Mutations<'_> {
         }
     }
 
-    /// Removes every row of `object`: members, siblings, fields and flags by dot, counters with a reset baseline, and
-    /// the register with a tombstone. Expired rows are removed too, so that they need not wait for garbage collection.
+    /// Removes every row of `object`: members, siblings, fields and flags by dot, counters by recording the amount seen
+    /// so far as removed, and the string value with a tombstone. Expired rows are removed too, so that they need not
+    /// wait for garbage collection.
     pub fn remove_all(&mut self, object: &Object) {
         let (mut effects, mut floors) = (Vec::new(), Vec::new());
         let mut register = false;
@@ -96,7 +98,8 @@ impl Mutations<'_> {
         self.floors(counts.filter_map(|(path, row)| Effect::reset(path, row)).collect());
     }
 
-    /// Returns a TTL generation number that is unique to this write.
+    /// Returns a number, unique to this write, for a new TTL generation (the part of a key's history that shares one
+    /// expiry).
     pub fn new_life(&self) -> Generation {
         Generation(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1)
     }

@@ -11,26 +11,28 @@ use crate::wire::message::{Collection, GLANCE, PAGE_PLACES, Scope};
 /// The part of a key that a request reads next. A random pick from a large set reads only one range of the set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Reach {
-    /// The first rows, which may be the whole key.
+    /// Read the key's first rows, which may be all of them.
     #[default]
     Beginning,
-    /// A range that starts at a random position.
+    /// Read a range of the set that starts at a random position, for `SPOP` or `SRANDMEMBER`.
     Somewhere,
-    /// The random range reached the end of the set, and continues at the start for `places` more hash positions.
+    /// The random range read for `SPOP` or `SRANDMEMBER` reached the end of the set, and continues at the start for
+    /// `places` more positions in the members' hash order.
     Around {
         places: u32,
     },
     Whole,
-    /// All rows except members and fields, for deleting a key that has too many of those.
+    /// Read all rows except set members and hash fields, for deleting a key that has too many of those.
     Rest,
 }
 
-/// The minimum number of hash positions from which a random pick chooses. A member after a wide gap is more likely to
-/// start the range; a long range makes that bias small.
+/// The minimum length of the range of a set from which `SPOP` or `SRANDMEMBER` chooses, in distinct member hashes. A
+/// member after a wide gap in hash order is more likely to start the range; a long range makes that bias small.
 const PICK_PLACES: u32 = 64;
 
-/// Returns the part of the key that a random pick or a bounded probe must read next, or `None` if `object` is
-/// sufficient. `more` is true if the key may have rows beyond those that were read.
+/// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
+/// `None` if `object` is sufficient. `reach` is the part that was just read, and `more` is true if the key may have
+/// rows beyond it.
 pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
     let Op::SetPick { count, .. } = op else {
         // The probed rows may all have expired while later rows are live, provided that any generation is live.
@@ -58,7 +60,8 @@ pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64)
     }
 }
 
-/// Returns true if, for some component, a bounded probe was cut short and found no live row.
+/// Returns true if a read of only a key's first rows may have missed live ones: for some row kind, `object` reached the
+/// row limit and has no live row.
 pub fn hides_some(object: &Object, wall_ms: u64) -> bool {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline).any(|component| {
         let rows = || object.of(component);
@@ -167,12 +170,14 @@ pub fn is_blind(op: &Op) -> bool {
 }
 
 /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
-/// coordinator, conditional writes run in sequence, and increments with client-chosen IDs share one running total.
+/// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that node's
+/// counter total.
 pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
     is_conditional(op) || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
 }
 
-/// Returns true if the write evaluates the stored value. A removal of named entries does not count: it commutes with others.
+/// Returns true if the write's effect depends on the stored value. A plain removal such as `DEL` or `SREM` does not
+/// count: it commutes with other writes.
 pub(crate) fn is_conditional(op: &Op) -> bool {
     let removes_by_name = matches!(
         op,
@@ -187,7 +192,7 @@ pub(crate) fn is_conditional(op: &Op) -> bool {
     needs_pre_read(op) && !removes_by_name
 }
 
-/// Returns the components of a key that an operation works on; `None` means all components.
+/// Returns the row kinds of a key that an operation works on; `None` means all kinds.
 pub fn own_components(op: &Op) -> Option<&'static [Component]> {
     match op {
         Op::Kind | Op::Kinds | Op::Exists | Op::Deadline | Op::SetDeadline { .. } | Op::Delete | Op::DeleteRest => None,
