@@ -12,13 +12,13 @@ pub enum ClientError {
     /// The client's certificate or key is unusable. No request was sent.
     #[error("the client's identity cannot be used: {cause}")]
     Identity {
-        /// The reason.
+        /// The reason why the certificate or key cannot be used.
         cause: String,
     },
     /// No seed node returned a layout. No data request was sent.
     #[error("no node answered: {}", describe_seeds(.tried))]
     NoSeed {
-        /// Each address with the error that it gave.
+        /// Each seed address with the error that it gave.
         tried: Vec<(String, String)>,
     },
     /// A node returned an error: on the last attempt, or on an earlier one if the last got no reply.
@@ -31,7 +31,7 @@ pub enum ClientError {
         outcome: Outcome,
         /// The operation ID with which to retry a write so that it is applied once.
         op_id: Option<OpId>,
-        /// The receipt of the attempt that failed with `error`.
+        /// The report of which replicas answered or were missing, for the attempt that failed with `error`.
         receipt: Box<Receipt>,
         /// The number of attempts made.
         attempts: u32,
@@ -61,9 +61,9 @@ pub enum ClientError {
     /// The layout has no member with this ID or name. No request was sent.
     #[error("the layout has no node {node}; it has {members}")]
     UnknownNode {
-        /// The requested ID or name.
+        /// The requested node ID or name.
         node: String,
-        /// The names of the members, separated by commas.
+        /// The names of the cluster's members, separated by commas.
         members: String,
     },
     /// No member is in [`ClientOptions::zone`](super::ClientOptions::zone). No data request was sent.
@@ -98,8 +98,8 @@ impl ClientError {
         }
     }
 
-    /// Returns the deduplication window in milliseconds if the write was not applied because its operation ID was
-    /// outside it.
+    /// If the write was not applied because the timestamp in its operation ID was outside the period in which nodes
+    /// deduplicate retries, returns the length of that period in milliseconds.
     pub(super) fn expired_op_id_window_ms(&self) -> Option<u64> {
         match self {
             ClientError::Refused {

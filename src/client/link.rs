@@ -100,8 +100,8 @@ const UNREACHABLE_AFTER: Duration = Duration::from_millis(60);
 const UNREACHABLE_ROUND_TRIPS: u32 = 4;
 /// The number of replies needed before a link's latency is known well enough to call a reply late.
 const ANSWERS_MIN: u64 = 64;
-/// If more bytes than this have arrived since a request, its reply may be in transit, so the node is not considered
-/// stuck.
+/// If more bytes than this have arrived from a node since a request was sent, the reply may be in transit, so the
+/// client does not give up early on the node for answering no requests.
 const STUCK_BYTES_MAX: u64 = 16 << 10;
 
 /// The reason why a request on a link got no reply.
@@ -124,7 +124,7 @@ pub(crate) enum CallFailure {
 enum WaitEnd {
     /// No packet has arrived since the request was sent.
     Unreachable,
-    /// See [`CallFailure::Stuck`].
+    /// The node is reachable but has answered no request for twice its usual worst latency ([`CallFailure::Stuck`]).
     Stuck,
     /// The time limit has passed.
     Slow,
@@ -136,8 +136,9 @@ const TIMEOUTS_MAX: u32 = 3;
 /// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// The amount by which a link's clock skips ahead when it has fallen behind the node's. It exceeds any suspension that
-/// a connection survives, so the node measures the offset between the clocks again from the next request.
+/// The amount added to the send times that a link reports with its requests, when the client's clock has fallen behind
+/// the node's because this machine was suspended. It exceeds any suspension that a connection survives, so the node
+/// measures the offset between the clocks again from the next request.
 const CLOCK_SKIP_MS: u64 = 60_000;
 
 /// An open connection to a node. Dropping it closes the connection.
@@ -152,15 +153,18 @@ pub(crate) struct LinkState {
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<ServerMessage>>>,
     in_flight_max: usize,
     frame_bytes_max: usize,
-    /// The sequence number of the next request, from which its ticket is built.
+    /// The sequence number of the next request, from which its ticket (the ID that matches it to its reply) is built.
     next_ticket: AtomicU64,
-    /// The origin of the send times in tickets (see [`transit`]). It precedes the dial.
+    /// The instant from which the send times reported with this link's requests are counted (see [`transit`]). It
+    /// precedes the dial.
     created: Instant,
-    /// The total of [`CLOCK_SKIP_MS`] steps added to send times.
+    /// The time added to the send times reported with requests, in steps of [`CLOCK_SKIP_MS`], to make up for
+    /// suspensions of this machine.
     skipped_ms: AtomicU64,
-    /// The number of consecutive timeouts.
+    /// The number of consecutive request timeouts on this link, with no frame received in between.
     silent: AtomicU32,
-    /// The value of `next_ticket` when a frame last arrived or a timeout was last counted.
+    /// The sequence number that the next request had when a frame last arrived or a timeout was last counted. Timeouts
+    /// of earlier requests do not count toward closing the link.
     last_event_ticket: AtomicU64,
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
@@ -203,9 +207,9 @@ impl LinkState {
         counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_MAX
     }
 
-    /// Skips the link's clock ahead after the node wrongly found a request to have expired in transit. That happens if
-    /// this machine was suspended, which stops its monotonic clock. `skipped_ms` is the value that the request was sent
-    /// with, so concurrent rejections cause only one skip.
+    /// Advances the send times reported with later requests, after the node wrongly found a request to have expired in
+    /// transit. That happens if this machine was suspended, which stops its monotonic clock. `skipped_ms` is the total
+    /// advance that applied when the request was sent, so concurrent rejections cause only one advance.
     fn skip_clock(&self, skipped_ms: u64) {
         let _ = self.skipped_ms.compare_exchange(
             skipped_ms,
@@ -338,7 +342,8 @@ impl Link {
         self.shared.end(why);
     }
 
-    /// Returns the failure for a request of `size` bytes on a link that has closed.
+    /// Returns the failure for a request of `size` bytes on a link that has closed. `sent` is true if the request may
+    /// have reached the node.
     fn broken(&self, size: usize, sent: bool) -> CallFailure {
         let why = self.shared.over.get().cloned().unwrap_or_else(|| "the link is closed".into());
         match parse_frame_limit(&why).filter(|limit| size as u64 > *limit) {
@@ -347,7 +352,8 @@ impl Link {
         }
     }
 
-    /// Sends the request that `build_message` builds from a new ticket, and waits for the reply.
+    /// Sends the request that `build_message` builds from a new ticket (the ID that matches it to its reply), and waits
+    /// for the reply.
     pub async fn call(
         &self,
         build_message: impl FnOnce(u64) -> ClientMessage,

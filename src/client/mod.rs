@@ -194,8 +194,8 @@ impl Client {
     /// Like [`named`](Client::named), for an operation ID that was never sent or is known not to have been applied.
     /// This saves the coordinator a search for earlier attempts.
     ///
-    /// The write may be retried with `named` until it gets a reply, but not afterwards: nodes do not record a first
-    /// attempt that had no effect, so a retry could have one.
+    /// The write may be retried with `named` until it gets a reply, but not afterwards: if a write sent this way
+    /// changes no data, nodes do not remember its ID, so a retry would run again and could change data.
     pub fn freshly_named(&self, op_id: OpId) -> Self {
         self.name(CallOpId { op_id, fresh: true })
     }
@@ -326,12 +326,13 @@ impl Client {
         boolean(self.request(key, Op::Set { value: value.into(), expiry, condition, old: false }).await?)
     }
 
-    /// Adds `by` to a counter. Returns the total as the coordinator sees it, which may omit concurrent increments.
+    /// Adds `by` to a counter. Returns the counter's new value as the coordinator sees it, which may omit concurrent
+    /// increments.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<Answer<i64>, ClientError> {
         integer(self.request(key, Op::Increment { by: Decimal::from_integer(by), integer: true }).await?)
     }
 
-    /// Adds a decimal number to a counter. Returns the total as the coordinator sees it.
+    /// Adds a decimal number to a counter. Returns the counter's new value as the coordinator sees it.
     pub async fn increment_decimal(&self, key: impl AsRef<[u8]>, by: Decimal) -> Result<Answer<Decimal>, ClientError> {
         decimal(self.request(key, Op::Increment { by, integer: false }).await?)
     }
@@ -447,7 +448,7 @@ impl Client {
         integer(self.request(key, Op::HashRemove { fields: list(fields) }).await?)
     }
 
-    /// Adds `by` to the counter in a hash field. Returns the total as the coordinator sees it.
+    /// Adds `by` to the counter in a hash field. Returns the counter's new value as the coordinator sees it.
     pub async fn hash_increment(
         &self,
         key: impl AsRef<[u8]>,

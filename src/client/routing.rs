@@ -14,7 +14,8 @@ pub struct Hop {
     pub far: bool,
     /// The cluster reports the member as up.
     pub up: bool,
-    /// The member recently replied to this client. This overrides `up`, whose source may itself be partitioned.
+    /// The member recently replied to this client. This overrides the cluster's report that it is down (`up`), which
+    /// may come from a node that is itself partitioned.
     pub answers: bool,
     /// The member recently failed to reply to this client and is in its backoff period.
     pub resting: bool,
@@ -105,7 +106,7 @@ pub fn others_to_try(hops: &[Hop], chosen: Option<usize>) -> usize {
 }
 
 /// Returns true if retrying after a failure at member `failed` is a plain failover, which adds no load to the cluster:
-/// that member is unresponsive or isolated, and another member is healthy.
+/// that member is unresponsive, or replies but is cut off or out of service, and another member is healthy.
 ///
 /// It is not a failover if all members are slow, since none then appears healthy. Nor is it if the member still answers
 /// other requests: it has probably worked on this one too, so a retry would add to an overload.
@@ -157,7 +158,7 @@ impl RetryBudget {
         Self { tenths, tenths_max: tenths, refilled_ms: now_ms }
     }
 
-    /// Credits the bucket for a call's first attempt.
+    /// Adds a tenth of a retry token to the bucket. Called once per call, when its request is sent for the first time.
     pub fn handle_first_try(&mut self) {
         self.tenths = (self.tenths + 1).min(self.tenths_max);
     }

@@ -45,7 +45,7 @@ enum State {
     Open {
         until_us: u64,
     },
-    /// A trial is in flight. If its outcome is never reported, another is allowed at `until_us`.
+    /// A trial attempt is in flight. If its outcome is never reported, another is allowed at `until_us`.
     HalfOpen {
         until_us: u64,
     },

@@ -55,8 +55,8 @@ impl DiskMonitor {
         Ok(Self { shared, keeper, watch })
     }
 
-    /// Stops both threads. If the fsync thread is stuck on the disk, this was_hung only until hang detection has failed
-    /// the store.
+    /// Stops the fsync thread and the hang-detection thread. If the fsync thread is stuck on the disk, this waits only
+    /// until hang detection has failed the store.
     pub fn stop(self) {
         let Self { shared, keeper, watch } = self;
         drop(keeper.stop_signal);

@@ -58,7 +58,7 @@ pub(super) fn spawn(handle: Handle, request: Request, until_us: u64, done: impl 
 }
 
 struct Progress {
-    /// True once at least one entry has been removed.
+    /// True once at least one set member or hash field of the key being deleted has been removed.
     any: bool,
     receipt: Option<Receipt>,
     until_us: u64,

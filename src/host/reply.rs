@@ -21,7 +21,7 @@ pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// The recipient of one response. If it is dropped without a response, the outcome of the request is unknown.
 pub trait Answered: Send {
-    /// Receives the response. This runs on the lane's task, so it must only hand the response over.
+    /// Receives the response. This runs on the shard's task, so it must only hand the response over.
     fn answer(self: Box<Self>, response: Response);
 
     /// The monotonic time at which the client disconnected, if it has.
@@ -33,8 +33,9 @@ pub trait Answered: Send {
         false
     }
 
-    /// Returns true if the frontend generated the request's operation ID and never reuses it, unless the request is
-    /// marked `remember`. The node may then replace the ID before the request starts.
+    /// Returns true if the frontend generated the request's operation ID and never reuses it. The node may then replace
+    /// the ID before the request starts. This does not apply to a request that sets [`Request::remember`], whose ID the
+    /// client chose.
     fn owns_op_id(&self) -> bool {
         false
     }
@@ -52,7 +53,7 @@ pub struct HungUp {
 
 impl HungUp {
     /// Records that the client has disconnected now. `since_us` is the monotonic time at which it began waiting for a
-    /// response. Returns false if the disconnection was already recorded.
+    /// response, or `None` if it was not waiting. Returns false if the disconnection was already recorded.
     pub fn begin(&self, since_us: Option<u64>) -> bool {
         let now_us = clock::mono_us().max(1);
         let has_waited = since_us.is_some_and(|since_us| now_us.saturating_sub(since_us) >= AWAITED_US);
@@ -60,7 +61,8 @@ impl HungUp {
         self.at_us.compare_exchange(0, now_us, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// Records that the client had already given up by the time its commands reached this node.
+    /// Records that the client had already stopped waiting, and may have retried on another node, by the time its
+    /// commands reached this node.
     pub fn give_up(&self) {
         self.has_waited.store(true, Ordering::SeqCst);
     }
@@ -198,7 +200,7 @@ impl ReplyTo {
     }
 
     /// Returns true if the request should not run any more. A read is cancelled once its response cannot be delivered,
-    /// and a mutation once its client has [given up](Self::is_given_up).
+    /// and a mutation once its client has [disconnected after waiting](Self::is_given_up) and so may retry elsewhere.
     pub(super) fn is_cancelled(&self, is_read: bool) -> bool {
         match self {
             ReplyTo::Door { reply, .. } if is_read => reply.is_gone(),
@@ -207,12 +209,13 @@ impl ReplyTo {
         }
     }
 
-    /// See [`Answered::owns_op_id`].
+    /// Returns true if the node may replace the request's operation ID before the request starts, because the frontend
+    /// generated it; see [`Answered::owns_op_id`].
     pub(super) fn owns_op_id(&self) -> bool {
         matches!(self, ReplyTo::Door { reply, sole: true, .. } if reply.owns_op_id())
     }
 
-    /// The bytes of earlier replies that wait on a native client's link; 0 for other clients.
+    /// The bytes of earlier replies that wait to be sent to a native (QUIC) client; 0 for other clients.
     pub(super) fn unread_bytes(&self) -> usize {
         if let ReplyTo::Native { link, .. } = self { link.waiting(Class::Foreground).0 } else { 0 }
     }
@@ -242,7 +245,8 @@ impl ScanReplyTo {
         }
     }
 
-    /// How much of the timeout of a scan that arrived at `arrived_us` has elapsed. A frontend waits indefinitely.
+    /// Returns how much of the timeout of a scan that arrived at `arrived_us` has elapsed. This is always 0 for a
+    /// frontend in this process, which waits indefinitely.
     pub(super) fn waited_us(&self, arrived_us: u64, now_us: u64) -> u64 {
         if matches!(self, ScanReplyTo::Native { .. }) { now_us.saturating_sub(arrived_us) } else { 0 }
     }

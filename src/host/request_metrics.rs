@@ -9,7 +9,7 @@ use crate::data::op::{Reply, RequestError, WORDS};
 use crate::host::admission::INITIAL_LIMIT;
 use crate::wire::status::{RequestStatus, TOOK_US};
 
-/// The request counters of one lane.
+/// The request counters of one lane (the task that runs one shard).
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct RequestMetrics {
@@ -20,7 +20,8 @@ pub struct RequestMetrics {
     /// Latency histogram with the bounds in [`TOOK_US`], plus an overflow bucket.
     took: [AtomicU64; TOOK_US.len() + 1],
     took_us: AtomicU64,
-    /// The lane's concurrency limit, or 0 before the lane has published one.
+    /// The most client requests that the shard currently runs at once, or 0 before the shard's task has published a
+    /// limit.
     concurrency_limit: AtomicUsize,
 }
 
@@ -35,7 +36,7 @@ impl RequestMetrics {
         self.under_way.load(Ordering::Relaxed)
     }
 
-    /// The most client requests that the lane currently runs at once.
+    /// The most client requests that the shard currently runs at once.
     pub(super) fn concurrency_limit(&self) -> usize {
         match self.concurrency_limit.load(Ordering::Relaxed) {
             0 => INITIAL_LIMIT,
@@ -64,7 +65,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Adds this lane's counters to `status`.
+    /// Adds this shard's request counters to `status`.
     pub fn tell(&self, status: &mut RequestStatus) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         status.under_way += self.under_way() as u64;

@@ -6,9 +6,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The longest interval between two heartbeats of a running process, in microseconds.
+/// The longest interval between two calls of [`StallDetector::heartbeat`] in a process that is not stalled, in
+/// microseconds.
 pub const HEARTBEAT_US: u64 = 100_000;
-/// A gap this long between heartbeats means that the process was stalled.
+/// A gap this long between two calls of [`StallDetector::heartbeat`] means that the process was stalled.
 const STALL_US: u64 = 250_000;
 /// Members probe each other regularly, so this long without a datagram from any peer means a partition.
 const PARTITION_US: u64 = 1_000_000;
@@ -21,7 +22,7 @@ const RETRANSMIT_MAX_US: u64 = 120_000_000;
 pub struct Absence {
     pub since_us: u64,
     pub lasted_us: u64,
-    /// The time since the outage ended.
+    /// The time since the stall or network partition ended.
     pub over_us: u64,
 }
 
@@ -29,11 +30,12 @@ pub struct Absence {
 /// running while the machine is suspended; 0 means never.
 #[derive(Debug)]
 pub struct StallDetector {
-    /// The gap in peer traffic that counts as a partition.
+    /// The time without a datagram from any peer that counts as a network partition.
     partition_us: u64,
     heartbeat_us: AtomicU64,
     peer_seen_us: AtomicU64,
-    /// The start of the latest outage. `back_us` is its end, and late commands may arrive until `until_us`.
+    /// The start of this node's latest stall or network partition. `back_us` is its end, and commands sent during it
+    /// may arrive until `until_us`.
     away_us: AtomicU64,
     back_us: AtomicU64,
     until_us: AtomicU64,
@@ -47,7 +49,7 @@ impl StallDetector {
         Self { partition_us, heartbeat_us, peer_seen_us, away_us, back_us, until_us }
     }
 
-    /// Records a heartbeat. Must be called at least every [`HEARTBEAT_US`].
+    /// Records that the process is running at `now_us`. Must be called at least every [`HEARTBEAT_US`].
     pub fn heartbeat(&self, now_us: u64) {
         let heartbeat_us = self.heartbeat_us.load(Ordering::Relaxed);
         if is_long(heartbeat_us, now_us, STALL_US) {
@@ -84,7 +86,7 @@ impl StallDetector {
         self.until_us.store(now_us + retransmit_us, Ordering::Relaxed);
     }
 
-    /// Returns the latest outage if commands sent during it may still arrive.
+    /// Returns this node's latest stall or network partition, if commands that clients sent during it may still arrive.
     pub fn last_away(&self, now_us: u64) -> Option<Absence> {
         let absence = |since_us, back_us: u64| Absence {
             since_us,

@@ -90,7 +90,8 @@ impl FaultControl {
         self.set_default_rule(rule);
     }
 
-    /// Sets the rule for one peer. `Rule::default()` exempts the peer from the general rule.
+    /// Sets the fault rule for one peer. `Rule::default()` exempts the peer from the rule given to
+    /// [`set_default_rule`](Self::set_default_rule).
     pub fn set_peer(&self, peer: SocketAddr, rule: Rule) {
         self.change(|rules| {
             rules.peers.insert(canonical(peer), rule);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One host may hold at most `1 / HOST_SHARE` of the slots.
+/// One remote host may account for at most `1 / HOST_SHARE` of the limit on concurrent incoming handshakes.
 const HOST_SHARE: usize = 4;
 
 pub(super) struct HandshakeLimit {
@@ -40,8 +40,9 @@ impl HandshakeLimit {
         Arc::new(Self { count, usage: Mutex::default() })
     }
 
-    /// Decides whether a handshake from `address` may start. Source addresses can be spoofed, so half of all slots, and
-    /// half of each host's slots, are reserved for validated addresses.
+    /// Decides whether a handshake from `address` may start. `is_validated` is true if the peer has proved that it
+    /// receives packets at that address. Source addresses can be spoofed, so half of the limit on concurrent
+    /// handshakes, in total and for each host, is reserved for validated addresses.
     pub fn admit(self: &Arc<Self>, address: IpAddr, is_validated: bool) -> Admission {
         let host = host_of(address);
         let host_max = (self.count / HOST_SHARE).max(2);
@@ -58,7 +59,8 @@ impl HandshakeLimit {
         Admission::Begin(Slot { limit: self.clone(), host })
     }
 
-    /// Ignores lock poisoning: after a panic between two assignments the counts are still accurate enough.
+    /// Locks the counts of handshakes in progress. Ignores lock poisoning: after a panic between two assignments the
+    /// counts are still accurate enough.
     fn usage(&self) -> MutexGuard<'_, Usage> {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -14,11 +14,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a dial waits for a name with no previous answer. It allows for two silent name servers at glibc's 5 s each.
+/// How long a dial waits for the lookup of a host name that has never been resolved. It allows for two silent name
+/// servers at glibc's 5 s each.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a dial waits for a fresh answer before it uses the previous one.
+/// How long a dial waits for a new lookup of a host name before it uses the name's last known addresses.
 const FRESH_ANSWER_WAIT: Duration = Duration::from_millis(250);
-/// Maximum number of remembered names: well above the 1,000 members that a layout can have.
+/// The maximum number of host names whose addresses are remembered: well above the 1,000 members that a layout can
+/// have.
 const NAMES_MAX: usize = 4_096;
 
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -29,7 +31,7 @@ type Lookup = dyn Fn(String) -> Pin<Box<dyn Future<Output = io::Result<Vec<Socke
 pub(super) struct Resolver {
     lookup: Arc<Lookup>,
     names: Arc<Mutex<HashMap<String, Name>>>,
-    /// See [`LOOKUP_TIMEOUT`].
+    /// How long a dial waits for the lookup of a host name that has never been resolved; [`LOOKUP_TIMEOUT`] by default.
     pub first_answer_wait: Duration,
 }
 
@@ -38,7 +40,8 @@ struct Name {
     last_good: Option<Vec<SocketAddr>>,
     /// The lookup in flight. All dials share it, so a silent name server blocks at most one thread per name.
     pending: Option<watch::Receiver<Option<Answer>>>,
-    /// True while dials fall back to `last_good`, so that an outage is logged only once.
+    /// True while lookups of this name fail and dials use its last known addresses, so that an outage is logged only
+    /// once.
     is_stale: bool,
 }
 
@@ -112,7 +115,7 @@ impl Resolver {
         result.send_replace(Some(answer));
     }
 
-    /// Ignores lock poisoning: every update leaves the map usable.
+    /// Locks the table of known host names. Ignores lock poisoning: every update leaves the map usable.
     fn names(&self) -> MutexGuard<'_, HashMap<String, Name>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -37,7 +37,7 @@ pub struct NetCounts {
     pub bytes_sent: u64,
     pub frames_received: u64,
     pub bytes_received: u64,
-    /// Frames refused because a queue was full.
+    /// Outgoing frames refused because a link's send queue was full.
     pub queue_full: u64,
 }
 

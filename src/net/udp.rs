@@ -26,7 +26,7 @@ pub(super) struct Udp {
 }
 
 impl Udp {
-    /// Must be called within a runtime.
+    /// Makes `socket` non-blocking and registers it with Tokio. Must be called within a Tokio runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let state = UdpSocketState::new((&socket).into())?;

@@ -10,11 +10,11 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-/// The marker's file name within the store directory.
+/// The name of the file, within the store directory, that marks the store as corrupt across restarts.
 const FILE_NAME: &str = "DAMAGED";
 /// The text that identifies corruption in the message of [`StoreError::Corrupt`](super::StoreError::Corrupt).
 const DAMAGE_TEXT: &str = "damaged data";
-/// How much of a marker is read and quoted.
+/// The maximum number of bytes read from the file that marks a store as corrupt, to be quoted in the error message.
 const QUOTED_BYTES_MAX: u64 = 1 << 10;
 
 /// Returns true if the reason for which a store has stopped is corruption, which a restart does not cure.
@@ -22,18 +22,19 @@ pub(crate) fn survives_restart(cause: &str) -> bool {
     cause.contains(DAMAGE_TEXT)
 }
 
-/// The location of one store's damage marker, which may or may not exist.
+/// The location of the file that marks one store as corrupt across restarts. The file may or may not exist.
 pub(crate) struct DamageMarker {
     directory: PathBuf,
 }
 
 impl DamageMarker {
-    /// `directory` is the directory of the engine's files.
+    /// Locates the corruption marker file in `directory`, the directory of the storage engine's files. Does no I/O.
     pub(crate) fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned() }
     }
 
-    /// Durably records `cause`. An existing marker is kept, because the first cause is the most useful one.
+    /// Durably writes `cause` to the file that marks the store as corrupt. An existing file is kept, because the first
+    /// cause is the most useful one.
     pub(super) fn write(&self, cause: &str) -> io::Result<()> {
         let mut file = match File::create_new(self.directory.join(FILE_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -44,8 +45,8 @@ impl DamageMarker {
         File::open(&self.directory)?.sync_all()
     }
 
-    /// If the marker exists, returns the reason why the store must stay stopped, with instructions for the operator. An
-    /// empty or unreadable marker counts too.
+    /// If the file that marks the store as corrupt exists, returns the reason why the store must stay stopped, with
+    /// instructions for the operator. An empty or unreadable file counts too.
     pub(crate) fn cause(&self) -> Option<String> {
         let path = self.directory.join(FILE_NAME);
         let mut recorded = Vec::new();

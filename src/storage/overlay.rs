@@ -27,7 +27,7 @@ pub struct Overlay<'a, S: ?Sized> {
 
 #[derive(Default)]
 struct Pending {
-    /// `None` is a deletion.
+    /// The buffered puts and deletes, by key. `None` is a deletion.
     written: BTreeMap<Bytes, Option<Bytes>>,
     /// Deleted ranges, `from <= key < to`, in the order of their deletion. Almost always empty.
     ranges: Vec<(Bytes, Bytes)>,

@@ -25,19 +25,23 @@ use bytes::Bytes;
 use super::contract::{Batch, Op, Space, StoreError, prefix_end};
 use super::memory::within;
 
-/// A range is sparse if scanning it takes more than this many steps per row, plus [`STEPS_PER_SEEK`].
+/// A key range is sparse, and so is cached, if scanning it steps over more than this many RocksDB entries (live or
+/// deleted) per live row, plus [`STEPS_PER_SEEK`].
 const STEPS_PER_ROW: u64 = 3;
-/// The approximate cost of starting a scan of the engine, in steps.
+/// The approximate cost of starting a RocksDB scan, as the number of entries that could be stepped over in that time.
 const STEPS_PER_SEEK: u64 = 16;
-/// A scan is evaluated in chunks of up to this many rows, so only the sparse parts of a large collection are cached.
+/// A scan decides what to cache in chunks of up to this many rows, so that only the parts of a large collection that
+/// consist mostly of deleted entries are cached.
 const CHUNK_ROWS: usize = 64;
-/// A chunk also ends once it has buffered this many bytes.
+/// A chunk of scanned rows, which is cached or not as a whole, ends once it has buffered this many bytes, even if it
+/// has fewer than [`CHUNK_ROWS`] rows.
 const CHUNK_BYTES: usize = 64 << 10;
-/// For a larger value only the key is cached. The value is read by a point lookup, which tombstones do not slow down.
+/// The largest row value that is cached. For a larger one only the key is cached, and the value is read by a point
+/// lookup, which tombstones do not slow down.
 const VALUE_BYTES_MAX: usize = 256;
 /// The estimated memory overhead of one cached row or range.
 const ENTRY_BYTES: usize = 96;
-/// The number of locks: one for each partition of the largest layout.
+/// The number of separately locked slots in the cache: one for each partition of the largest possible cluster.
 const SLOTS: usize = 16_384;
 
 /// Read access to the engine's [`Space::Rows`].
@@ -55,7 +59,7 @@ pub(super) struct SparseCache {
     slots: Box<[Mutex<Slot>]>,
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// Counts the slots visited by eviction, which takes them in turn.
+    /// The number of per-partition slots that eviction has visited. It selects the next slot to clear, round robin.
     next_victim: AtomicUsize,
 }
 
@@ -66,7 +70,8 @@ type Slot = Option<Box<Cached>>;
 struct Cached {
     /// Maps the inclusive start of each cached range to its exclusive end. Ranges neither overlap nor touch.
     ranges: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// All rows within `ranges`. `None` stands for a value above [`VALUE_BYTES_MAX`].
+    /// All rows within the cached `ranges`, by key. `None` stands for a value that is above [`VALUE_BYTES_MAX`] and
+    /// must be read from the engine.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     bytes: usize,
 }
@@ -74,9 +79,9 @@ struct Cached {
 /// The rows that a scan of the engine has visited since the key `from`.
 struct Chunk {
     from: Vec<u8>,
-    /// The value of [`Rows::steps`] at `from`.
+    /// The engine's count of entries stepped over ([`Rows::steps`]) when the scan was at this chunk's start key.
     steps_before: u64,
-    /// The keys and small values, concatenated.
+    /// The keys of the chunk's rows and those values that are small enough to cache, concatenated.
     data: Vec<u8>,
     /// The length of each row's key, and of its value if that is in `data`.
     lengths: Vec<(usize, Option<usize>)>,
@@ -141,8 +146,8 @@ impl SparseCache {
         result
     }
 
-    /// Scans the engine from `from` to the next cached range or to `to`, and caches the sparse chunks. Returns the key at
-    /// which to continue, or `None` if the scan is over.
+    /// Scans the engine from `from` to the next cached range or to `to`, and caches the parts that consist mostly of
+    /// dead entries. Returns the key at which to continue, or `None` if the scan is over.
     fn scan_engine(
         &self,
         slot: &mut Slot,
@@ -175,7 +180,8 @@ impl SparseCache {
         Ok(next_range)
     }
 
-    /// Caches the range from the chunk's start to `to` if it is sparse. `steps` is the step count at `to`.
+    /// Caches the range from the chunk's start to `to` if it consists mostly of dead entries. `steps` is the engine's
+    /// count of entries stepped over ([`Rows::steps`]) when the scan reached `to`.
     fn insert_if_sparse(&self, slot: &mut Slot, chunk: &Chunk, to: &[u8], steps: u64) {
         let steps_max = STEPS_PER_SEEK + STEPS_PER_ROW * chunk.lengths.len() as u64;
         let is_sparse = steps.saturating_sub(chunk.steps_before) > steps_max;
@@ -196,7 +202,7 @@ impl SparseCache {
         }
     }
 
-    /// Runs `change` and adds its effect on the partition's size to the total.
+    /// Runs `change` on one partition's cached ranges, and adds the change in their size to the cache's total size.
     fn update(&self, cached: &mut Cached, change: impl FnOnce(&mut Cached)) {
         let before = cached.bytes;
         change(cached);
@@ -333,13 +339,14 @@ fn row_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
     ENTRY_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }
 
-/// Returns the slot for a row key's partition. A greater key never has a lower slot.
+/// Returns the index of the cache slot for a row key's partition. A greater key never has a lower slot.
 fn slot_of(key: &[u8]) -> usize {
     let byte = |at: usize| key.get(at).copied().unwrap_or(0);
     usize::from(u16::from_be_bytes([byte(0), byte(1)])).min(SLOTS - 1)
 }
 
-/// Returns the slots whose rows an operation may change, or `None` if it writes to another space.
+/// Returns the cache slots (one per partition) whose rows `op` may change, or `None` if `op` does not write to
+/// [`Space::Rows`].
 fn slots_of(op: &Op) -> Option<RangeInclusive<usize>> {
     match op {
         Op::Put { space: Space::Rows, key, .. } | Op::Delete { space: Space::Rows, key } => {

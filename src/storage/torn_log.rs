@@ -29,7 +29,8 @@ const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 const BATCH_HEADER_BYTES: usize = 12;
 
-/// Record types that only recycled logs have.
+/// The write-ahead log record types that RocksDB uses only when it reuses log files. This store never does, so such a
+/// record is damage.
 const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
 /// Truncates the logs in a RocksDB directory wherever replay must stop but would not. Costs one sequential read of the

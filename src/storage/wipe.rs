@@ -13,14 +13,14 @@ use super::folder::{self, FolderError};
 pub(super) const WIPE: &str = "wipe";
 const ASIDE: &str = "store.wiped";
 
-/// The outcome of checking for a wipe marker at startup.
+/// The outcome of checking at startup for the marker file with which fault injection requests an empty store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wiped {
-    /// There was no marker.
+    /// No wipe of the store had been requested.
     Nothing,
     /// The store was wiped. The directory is like that of a node that has never started.
     All,
-    /// There was a marker, but faults are not allowed, so the data was kept.
+    /// A wipe of the store had been requested, but this start does not allow fault injection, so the data was kept.
     Refused,
 }
 
@@ -32,8 +32,8 @@ pub fn mark(folder: &Path, node_name: &str) -> io::Result<()> {
     fs::File::open(folder)?.sync_all()
 }
 
-/// Wipes the store before a start, if it is marked and `allowed` is true. Returns an error and changes nothing if the
-/// directory is in use or belongs to another node or cluster.
+/// Wipes the store before a start, if [`mark`] requested that and `allowed` says that fault injection is enabled.
+/// Returns an error and changes nothing if the directory is in use or belongs to another node or cluster.
 pub fn settle(folder: &Path, node_name: &str, cluster_name: &str, allowed: bool) -> Result<Wiped, FolderError> {
     let aside = folder.join(ASIDE);
     if !folder.join(WIPE).exists() && !aside.exists() {

@@ -27,9 +27,9 @@ use crate::wire::message::PAGE_PLACES;
 
 /// The number of keys requested per scan page.
 const PAGE_KEYS: u32 = 512;
-/// How often a key is re-read when its type changes during the export.
+/// The maximum number of times that a key is re-read because its type changed during the export.
 const CHANGES_MAX: usize = 3;
-/// The number of keys reported individually for each kind of warning; further keys are only counted.
+/// The number of keys that an export reports individually for each kind of warning; further keys are only counted.
 const REPORTED_MAX: u64 = 20;
 
 /// The settings of an export.
@@ -49,7 +49,7 @@ pub(crate) struct ExportReport {
     pub keys: u64,
     pub bytes: u64,
     pub elapsed: Duration,
-    /// The number of keys that hold several types.
+    /// The number of exported keys that hold values of several types at once, as concurrent writes can cause.
     pub mixed: u64,
     /// The number of keys that could not be read. The export is complete only if this is zero.
     pub unread: u64,
@@ -109,7 +109,7 @@ struct Export {
     progress: Progress,
     /// The number of keys that could not be read.
     unread: u64,
-    /// The number of keys that hold several types.
+    /// The number of exported keys that hold values of several types at once, as concurrent writes can cause.
     mixed: u64,
 }
 
@@ -141,8 +141,8 @@ impl Export {
         Ok(true)
     }
 
-    /// Prints `warning` for `key`, unless `earlier` keys have already reached the limit for this kind of warning.
-    /// `category` describes that kind in the final "only counted" message.
+    /// Prints `warning` for `key`, unless `earlier`, the number of previous warnings of this kind, has reached
+    /// [`REPORTED_MAX`]. `category` completes the final message, "further keys that ... are only counted".
     fn warn(&self, earlier: u64, key: &[u8], warning: &str, category: &str) {
         if earlier < REPORTED_MAX {
             self.progress.say(&format!("export: {}: {warning}", format::text(key)));
@@ -155,7 +155,7 @@ impl Export {
 /// The size and number of types exported for one key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
-    /// Zero if the key was deleted or expired after the scan listed it.
+    /// The size of the lines exported for the key. Zero if the key was deleted or expired after the scan listed it.
     bytes: u64,
     kinds: usize,
 }
@@ -193,15 +193,15 @@ async fn read(client: &Client, key: &Bytes, mut kind: Kind, lines: &mpsc::Sender
     Ok(sent)
 }
 
-/// Returns the types to export, in order, for a key whose value was read as type `read` and whose type list was `held`.
-/// If `held` lacks `read`, the key changed between the two replies. Those types never coexisted, so only `read` is
-/// exported.
+/// Returns the types to export for a key, given two separate replies: its value, which had type `read`, and the list
+/// `held` of all its types. If `held` lacks `read`, the key changed between the replies. Those types never coexisted,
+/// so only `read` is exported.
 fn kinds_to_export(read: Kind, held: Vec<Kind>) -> Vec<Kind> {
     if held.contains(&read) { held } else { vec![read] }
 }
 
-/// Sends the key's value of type `kind` as records, starting with the page `first`, and returns the bytes sent. `mixes`
-/// is true if the key also holds other types.
+/// Sends the key's value of type `kind` to `lines` as records, and returns the bytes sent. `first` is the value's first
+/// page, already read, and the cursor of the next. `mixes` is true if the key also holds other types.
 async fn send(
     client: &Client,
     key: &Bytes,
@@ -228,8 +228,9 @@ async fn send(
     Ok(bytes)
 }
 
-/// Reads the key's value of type `kind`. For a set or hash, reads the page at cursor `from` and also returns the next
-/// cursor. Only a first page can fail with a type mismatch.
+/// Reads the key's value of type `kind`; `None` for an absent string or a flag that is off. For a set or hash, reads
+/// the page at cursor `from` and also returns the next page's cursor, if any. Only a first page can fail with a type
+/// mismatch.
 async fn page(client: &Client, key: &Bytes, kind: Kind, from: u64) -> Result<(Option<Part>, Option<u64>), ClientError> {
     Ok(match kind {
         Kind::String => (client.get(key).await?.value.map(Part::String), None),
@@ -253,9 +254,9 @@ fn is_wrong_type(error: &ClientError) -> bool {
     matches!(error.refusal(), Some(RequestError::WrongType))
 }
 
-/// Builds a record from a value and the expiry read after it. An outer `None` in `deadline` means that the key
-/// disappeared between the two reads. The value is then dropped, because it would otherwise be imported without an
-/// expiry.
+/// Builds a record from a value and the key's expiry, `deadline`, which was read after the value. `mixes` is true if
+/// the key also holds other types. An outer `None` in `deadline` means that the key disappeared between the two reads.
+/// The result is then `None`, because the value would otherwise be imported without an expiry.
 fn item(key: &Bytes, part: Part, mixes: bool, deadline: Option<Option<u64>>) -> Option<Item> {
     deadline.map(|expire_at_ms| Item { key: key.clone(), parts: vec![part], mixes, expire_at_ms })
 }

@@ -77,10 +77,12 @@ impl ItemId {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingItem {
     item: ItemId,
-    /// Distinguishes identical items in the journal. Assigned when the item's first operation ID is recorded.
+    /// A serial number that distinguishes this item from others with identical source and content in the journal.
+    /// `None` until the item's first operation ID is recorded.
     number: Option<u64>,
     next_step: u32,
-    /// The operation ID of step `next_step`, if an earlier run may have sent that step.
+    /// The operation ID of the item's next request (index `next_step`), if an earlier run of the import may have sent
+    /// that request.
     name: Option<OpId>,
     is_first: bool,
 }
@@ -91,17 +93,17 @@ impl PendingItem {
         self.next_step
     }
 
-    /// Returns true if the key did not exist when this item began, in this run or an earlier one. The key's current
-    /// value may then be a partial write of this item.
+    /// Returns true if the key did not exist when the import began to write this item, in this run or an earlier one.
+    /// The key's current value may then be a partial write of this item.
     pub fn is_first(&self) -> bool {
         self.is_first
     }
 }
 
-/// A summary of the work that earlier runs recorded in a journal.
+/// A summary of the work that earlier runs of the same import recorded in its journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EarlierRuns {
-    /// The number of items that earlier runs completed.
+    /// The number of items (records or files) that earlier runs of the import completed.
     pub items: u64,
     /// The journal's last modification time, in milliseconds since the Unix epoch.
     pub written_ms: u64,
@@ -167,7 +169,7 @@ impl Journal {
         &self.path
     }
 
-    /// Summarises earlier runs; `None` if the journal held no progress when it was opened.
+    /// Summarises the earlier runs of this import; `None` if the journal held no progress when it was opened.
     pub fn before(&self) -> Option<EarlierRuns> {
         self.before
     }
@@ -178,7 +180,8 @@ impl Journal {
         !earlier.done.is_empty() || !earlier.counted.is_empty()
     }
 
-    /// Returns true if an earlier run recorded an occurrence of `item` that this run has not claimed yet.
+    /// Returns true if an earlier run of the import recorded an occurrence of `item` that [`take_up`](Self::take_up)
+    /// has not yet matched to this run's input.
     pub(crate) fn contains(&self, item: ItemId) -> bool {
         let earlier = self.earlier();
         earlier.done.contains_key(&item)
@@ -187,8 +190,8 @@ impl Journal {
             || earlier.begun.range((item, 0)..=(item, u64::MAX)).next().is_some()
     }
 
-    /// Claims the next occurrence of `item` in the input. Returns its progress, or `None` if an earlier run completed
-    /// it and it must be skipped.
+    /// Matches one occurrence of `item` in the input to the journal's entries, each of which is used only once. Returns
+    /// the item's progress, or `None` if an earlier run of the import completed it and it must be skipped.
     pub fn take_up(&self, item: ItemId) -> Option<PendingItem> {
         self.earlier().take_up(item)
     }
@@ -197,8 +200,9 @@ impl Journal {
         self.earlier.lock().expect("nothing that can panic happens under the lock")
     }
 
-    /// Returns the operation ID for a non-idempotent step, and whether that ID is new. An ID recorded by an earlier run
-    /// is reused; otherwise `new` is synced to the journal before this method returns.
+    /// Returns the operation ID for the item's non-idempotent request at index `step`, and whether that ID is new. An
+    /// ID recorded by an earlier run of the import is reused; otherwise `new` is synced to the journal before this
+    /// method returns.
     pub async fn name(&self, pending: &mut PendingItem, step: u32, new: OpId) -> Result<(OpId, bool), CliError> {
         if let Some(op_id) = pending.name.take().filter(|_| pending.next_step == step) {
             return Ok((op_id, false));
@@ -208,27 +212,28 @@ impl Journal {
         Ok((new, true))
     }
 
-    /// Durably records that the item's key did not exist before the item's first step was sent.
+    /// Durably records that the item's key did not exist before the item's first write request was sent.
     pub async fn note_first(&self, pending: &mut PendingItem) -> Result<(), CliError> {
         pending.is_first = true;
         self.note_on_disk(format!("first {:032x}\n", pending.item.0)).await
     }
 
-    /// Cancels [`note_first`](Self::note_first) because no step of the item was applied. A value that a later run finds
-    /// under the key was therefore written by another client.
+    /// Withdraws the entry of [`note_first`](Self::note_first), that the item's key did not exist, because none of the
+    /// item's writes was applied. A value that a resumed import finds under the key was therefore written by another
+    /// client.
     pub async fn void_first(&self, pending: &PendingItem) -> Result<(), CliError> {
         self.note(Note { line: format!("void {:032x}\n", pending.item.0), on_disk: None }).await
     }
 
-    /// Records that `step` was definitely not applied and needs a new operation ID, and that all earlier steps were
-    /// acknowledged.
+    /// Records that the item's request at index `step` was definitely not applied and needs a new operation ID, and
+    /// that all its earlier requests were acknowledged.
     pub async fn note_refused(&self, pending: &PendingItem, step: u32) -> Result<(), CliError> {
         // An item without operation IDs is idempotent so far, so all its steps can be repeated.
         let Some(number) = pending.number else { return Ok(()) };
         self.note(Note { line: format!("from {:032x} {number} {step}\n", pending.item.0), on_disk: None }).await
     }
 
-    /// Records that every step of the item was acknowledged.
+    /// Records that every write request of the item was acknowledged.
     pub async fn note_done(&self, pending: &PendingItem) -> Result<(), CliError> {
         let number = pending.number.map(|number| format!(" {number}")).unwrap_or_default();
         self.note(Note { line: format!("done {:032x}{number}\n", pending.item.0), on_disk: None }).await
@@ -292,11 +297,11 @@ impl Journal {
 /// Whether the journal file is kept when an import ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// Keep the file: the import is incomplete, or the user chose the path with `--journal`.
+    /// Keep the journal file: the import is incomplete, or the user chose the path with `--journal`.
     Open,
-    /// The import is complete. Keep the file only if it contains non-idempotent items.
+    /// The import is complete. Keep the journal file only if it lists items that would count twice if imported again.
     Settled,
-    /// Delete the file: the import is complete, and its input was a pipe that cannot be replayed.
+    /// Delete the journal file: the import is complete, and its input was a pipe that cannot be replayed.
     Forgotten,
 }
 
@@ -327,9 +332,10 @@ struct Earlier {
     done: BTreeMap<ItemId, u64>,
     /// Completed non-idempotent items, with the number of occurrences of each.
     counted: BTreeMap<ItemId, u64>,
-    /// Incomplete items that have operation IDs, keyed by item and journal number.
+    /// Partly imported items that have operation IDs, keyed by item ID and by the serial number that distinguishes
+    /// identical items.
     begun: BTreeMap<(ItemId, u64), PendingItem>,
-    /// Incomplete items whose key did not exist when they began.
+    /// Partly imported items whose key did not exist when the import began to write them.
     first: BTreeSet<ItemId>,
     next_number: u64,
 }
@@ -452,7 +458,8 @@ fn load(file: &File, afresh: bool) -> io::Result<(Earlier, u64)> {
 
 /// A parsed journal line.
 enum Entry {
-    /// `step` is the item's next step; `name` is its operation ID if one was recorded.
+    /// The progress of a partly imported item: `step` is the index of its next request, and `name` is that request's
+    /// operation ID if one was recorded. `number` distinguishes identical items.
     Step {
         item: ItemId,
         number: u64,
@@ -463,11 +470,12 @@ enum Entry {
         item: ItemId,
         number: Option<u64>,
     },
-    /// The key did not exist when the item began.
+    /// The item's key did not exist when the import began to write the item.
     First {
         item: ItemId,
     },
-    /// Cancels an earlier `First`.
+    /// Withdraws an earlier `First` entry (the item's key did not exist), because none of the item's writes was
+    /// applied.
     Void {
         item: ItemId,
     },

@@ -179,8 +179,9 @@ impl Item {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
 
-    /// The record's expiry, if the key's existing values would share it. Returns `None` for a record whose only type is
-    /// a string, because `SET` carries its own expiry.
+    /// Returns the record's expiry if it has to be set on the whole key, where it also affects the key's existing
+    /// values. Returns `None` if the record has no expiry, or sets a string and no other type, because `SET` carries
+    /// its own expiry.
     pub fn shared_deadline(&self) -> Option<u64> {
         let has_string = self.parts.iter().any(|part| matches!(part, Part::String(_)));
         let has_others = self.parts.iter().any(|part| part.kind() != Kind::String);

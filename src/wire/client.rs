@@ -16,13 +16,14 @@ pub enum ClientMessage {
     Request { ticket: u64, request: Request },
     /// Reads one page of a partition's keys.
     Scan { ticket: u64, scan: ScanRequest },
-    /// Asks for the placement of a key.
+    /// Asks for a key's slot, partition, owners and fallback nodes.
     Where { ticket: u64, key: Key },
     /// Asks for the node's status.
     Status { ticket: u64 },
     /// Asks for the node's local state of one key.
     Explain { ticket: u64, key: Key },
-    /// Starts a scrub, which compares all rows with the other owners. The reply is a status that shows its progress.
+    /// Starts a scrub, in which the node compares all its rows with those of the other owners. The reply is a node
+    /// status that shows the scrub's progress.
     Scrub { ticket: u64 },
     /// Asks for the layout and the liveness of its members.
     Layout { ticket: u64 },
@@ -53,13 +54,13 @@ pub enum ServerMessage {
         ticket: u64,
         known: Result<Box<KeyStatus>, RequestError>,
     },
-    /// `up[i]` is the liveness of `layout.members[i]`.
+    /// The cluster's layout and the liveness of its members: `up[i]` is true if `layout.members[i]` is up.
     Layout {
         ticket: u64,
         layout: Layout,
         up: Vec<bool>,
     },
-    /// All faults that are now active, or the reason why the order was rejected.
+    /// All injected faults that are now active at the node, or the reason why it rejected the fault injection command.
     Fault {
         ticket: u64,
         status: Result<Box<FaultStatus>, RequestError>,

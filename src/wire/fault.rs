@@ -13,11 +13,11 @@ use crate::data::id::NodeId;
 
 /// The longest duration that a fault can be given. A fault without a duration lasts until it is healed.
 pub const FAULT_MAX_MS: u64 = 24 * 3_600_000;
-/// The longest pause. A paused node accepts no orders, so a pause cannot be ended early.
+/// The longest injected pause of a node's process. A paused node accepts no commands, so a pause cannot be ended early.
 pub const PAUSE_MAX_MS: u64 = 600_000;
-/// The largest wall clock offset, in either direction.
+/// The largest wall clock offset that can be injected, in either direction.
 pub const CLOCK_MAX_MS: i64 = 24 * 3_600_000;
-/// The largest packet delay, and the largest jitter.
+/// The largest packet delay, and the largest jitter, that can be injected.
 pub const DELAY_MAX_US: u32 = 10_000_000;
 /// A probability of 1, in parts per million.
 pub const PPM_MAX: u32 = 1_000_000;
@@ -29,9 +29,9 @@ pub enum FaultOrder {
     Network {
         /// The affected peers.
         peers: Vec<NodeId>,
-        /// The faults to apply to each of them.
+        /// The faults to apply to the traffic with each node in `peers`.
         faults: Vec<NetworkFault>,
-        /// The duration in milliseconds, or `None` to last until healed.
+        /// The duration of the faults in milliseconds, or `None` to last until healed.
         for_ms: Option<u64>,
     },
     /// Ends all network faults and removes the clock offset.
@@ -43,7 +43,7 @@ pub enum FaultOrder {
     },
     /// Suspends the whole process. It keeps its memory, sockets and locks, and answers no requests.
     Pause {
-        /// The duration in milliseconds.
+        /// The duration of the pause in milliseconds.
         for_ms: u64,
     },
     /// Terminates the process as `kill -9` would, just after replying.
@@ -54,7 +54,7 @@ pub enum FaultOrder {
     Clock {
         /// The offset from the machine's clock in milliseconds.
         offset_ms: i64,
-        /// The duration in milliseconds, or `None` to last until healed.
+        /// The duration of the clock shift in milliseconds, or `None` to last until healed.
         for_ms: Option<u64>,
     },
 }
@@ -68,12 +68,12 @@ pub enum NetworkFault {
     CutIn,
     /// Drops outgoing packets at random.
     Loss {
-        /// The probability in parts per million.
+        /// The probability that a packet is dropped, in parts per million.
         ppm: u32,
     },
     /// Sends outgoing packets twice at random.
     Duplicate {
-        /// The probability in parts per million.
+        /// The probability that a packet is sent twice, in parts per million.
         ppm: u32,
     },
     /// Delays every outgoing packet.
@@ -95,9 +95,9 @@ pub struct FaultStatus {
     pub network: Vec<PeerFault>,
     /// The wall clock offset, if there is one.
     pub clock: Option<ClockFault>,
-    /// The process fault that takes effect just after this reply.
+    /// The injected pause, kill or wipe that the node carries out just after sending this status, if any.
     pub soon: Option<Doom>,
-    /// The number of packets affected since the node started.
+    /// The number of packets that injected faults have affected since the node started.
     pub counts: FaultCounts,
 }
 
@@ -108,7 +108,7 @@ pub struct PeerFault {
     pub peer: NodeId,
     /// The peer's name.
     pub name: String,
-    /// The disturbance.
+    /// The fault applied to the packets to or from the peer.
     pub fault: NetworkFault,
     /// The remaining time in milliseconds, or `None` if the fault lasts until healed.
     pub left_ms: Option<u64>,
@@ -123,17 +123,17 @@ pub struct ClockFault {
     pub left_ms: Option<u64>,
 }
 
-/// A process fault that the node carries out as soon as it has acknowledged the order.
+/// An injected pause, kill or wipe, which the node carries out as soon as it has acknowledged the command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Doom {
-    /// See [`FaultOrder::Pause`].
+    /// The node suspends its whole process; see [`FaultOrder::Pause`].
     Pause {
-        /// The duration in milliseconds.
+        /// The duration of the pause in milliseconds.
         for_ms: u64,
     },
-    /// See [`FaultOrder::Kill`].
+    /// The node terminates as if by `kill -9`; see [`FaultOrder::Kill`].
     Kill,
-    /// See [`FaultOrder::Wipe`].
+    /// The node terminates, and its next start has an empty store; see [`FaultOrder::Wipe`].
     Wipe,
 }
 

@@ -19,11 +19,13 @@ const MARKER: u64 = 0xd7;
 const TIME_BITS: u32 = 36;
 const SEQUENCE_BITS: u32 = 20;
 
-/// The two clocks may drift apart by one part in this many (200 ppm) without the drift being taken for delay.
+/// A client's and a node's monotonic clocks may drift apart by one part in this many (200 ppm) without the drift being
+/// taken for a request's transit delay.
 const DRIFT_DIVISOR: u64 = 5_000;
 
-/// Returns the ticket for a link's request number `sequence`, sent at `sent_ms` on the link's clock. If the link is too
-/// old for the time to fit (about two years), the ticket has no send time.
+/// Builds the ticket (the ID that matches a reply to its request) for a connection's request number `sequence`. The
+/// ticket embeds `sent_ms`, the send time counted from just before the client dialled. If the connection is too old for
+/// that time to fit (about two years), the ticket has no send time.
 pub(crate) fn ticket(sequence: u64, sent_ms: u64) -> u64 {
     if sent_ms >> TIME_BITS != 0 {
         return sequence;
@@ -31,7 +33,7 @@ pub(crate) fn ticket(sequence: u64, sent_ms: u64) -> u64 {
     (MARKER << (TIME_BITS + SEQUENCE_BITS)) | (sent_ms << SEQUENCE_BITS) | (sequence % (1 << SEQUENCE_BITS))
 }
 
-/// Returns the send time in a ticket, if it has one.
+/// Returns the send time that the client embedded in a request's ticket (its ID on the connection), if there is one.
 pub(crate) fn sent_ms(ticket: u64) -> Option<u64> {
     (ticket >> (TIME_BITS + SEQUENCE_BITS) == MARKER).then_some((ticket >> SEQUENCE_BITS) % (1 << TIME_BITS))
 }
@@ -42,15 +44,17 @@ pub(crate) fn sent_ms(ticket: u64) -> Option<u64> {
 /// request. For a link's first request it can also be low by the duration of the handshake.
 #[derive(Debug, Default)]
 pub(crate) struct TransitDelay {
-    /// The smallest arrival time minus send time so far. It starts at 0, which is an upper bound on the clock offset
-    /// because the client's clock started first. Even a link's first request is therefore checked.
+    /// The smallest difference so far between a request's arrival time, on the node's clock, and its send time, on the
+    /// client's. It starts at 0, which is an upper bound on the clock offset because the client's clock started first.
+    /// Even a link's first request is therefore checked.
     offset_us: i64,
-    /// The arrival time of the request that set `offset_us`.
+    /// The arrival time of the request with the least transit delay so far, which set `offset_us`.
     measured_us: u64,
 }
 
 impl TransitDelay {
-    /// Records the arrival of a request and returns its delay. `arrived_us` is the time since the link was accepted.
+    /// Records the arrival of a request and returns its transit delay in microseconds, or 0 if `ticket` embeds no send
+    /// time. `arrived_us` is the time since the link was accepted.
     pub(crate) fn observe(&mut self, ticket: u64, arrived_us: u64) -> u64 {
         let Some(sent_ms) = sent_ms(ticket) else { return 0 };
         let offset_us = arrived_us.cast_signed() - (sent_ms * 1_000).cast_signed();

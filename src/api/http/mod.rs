@@ -72,7 +72,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 80 << 10;
 /// Maximum excess connections being sent a 503 at once. Further ones are closed without a response.
 const REJECTING_MAX: usize = 64;
-/// Time limit for sending that 503.
+/// Time limit for sending the 503 response to a connection over the connection limit.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after `accept` fails, for example when file descriptors run out. Retrying at once would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

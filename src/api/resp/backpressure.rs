@@ -9,35 +9,41 @@ use tokio::time::Sleep;
 
 use crate::api::resp::memory::{Account, Threshold};
 
-/// A client is stalled after this many consecutive ticks (seconds, except in tests) without progress.
+/// A client counts as stalled after this many consecutive timer ticks (seconds, except in tests) in which the server
+/// waited for it and it transferred less than [`PROGRESS_BYTES`].
 const STALL_TICKS: u32 = 5;
-/// Bytes that a client must send or receive per tick to count as making progress.
+/// Bytes that a client must send or receive per timer tick (one second, except in tests) to count as making progress.
 const PROGRESS_BYTES: usize = 16 << 10;
-/// How often per tick a waiting command checks the budget. Releasing memory does not wake waiting connections.
+/// How many times per timer tick (one second, except in tests) a command that waits for buffer memory checks whether
+/// some is free. Releasing memory does not wake waiting connections.
 const RETRIES_PER_TICK: u32 = 50;
-/// A large command is rejected after waiting for two ticks.
+/// The number of failed checks for free buffer memory after which a large command is rejected. They take two timer
+/// ticks (seconds, except in tests).
 const RETRIES_MAX: u32 = 2 * RETRIES_PER_TICK;
 
-/// Whether the incomplete command that a connection is receiving may exceed the fair share.
+/// Whether the incomplete command that a connection is receiving may exceed the fair share, the buffer size that every
+/// connection is guaranteed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Admission {
-    /// The command is within the fair share so far.
+    /// The command so far fits in the buffer size that every connection is guaranteed.
     NotNeeded,
     /// The connection has stopped reading until memory is free.
     Waiting { retries: u32 },
-    /// The command may grow up to the reject threshold. It never waits again, because commands that wait while
-    /// holding memory could deadlock.
+    /// The command may grow until other clients hold the node's whole client buffer budget. It never waits again,
+    /// because commands that wait while holding memory could deadlock. `waited` is true if it had to wait for memory
+    /// first.
     Admitted { waited: bool },
 }
 
 /// The result of a timer of [`Backpressure`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tick {
-    /// The connection only needs to check the budget again.
+    /// The connection only needs to check again whether buffer memory is available.
     Recheck,
-    /// The connection transferred almost no data during the last tick and should free its empty buffers.
+    /// The connection transferred almost no data during the last timer period and should free its empty buffers.
     Idle,
-    /// The client has stalled above its fair share while other clients are short of memory.
+    /// The client must lose its buffers: it has stalled while holding more than its guaranteed share of buffer memory,
+    /// and other clients are short of memory.
     Evict,
 }
 
@@ -47,12 +53,14 @@ pub(super) struct Backpressure {
     tick: Duration,
     admission: Admission,
     retry_timer: Option<Pin<Box<Sleep>>>,
-    /// Runs only while the connection holds memory, so small clients have no timer.
+    /// The periodic timer that detects a stalled client. It runs only while the connection has buffer memory charged to
+    /// it, so clients with small buffers have no timer.
     stall_timer: Option<Pin<Box<Sleep>>>,
-    /// Bytes sent and received during the current tick.
+    /// Bytes sent and received during the current period of `stall_timer`.
     transferred: usize,
     stalled_ticks: u32,
-    /// The budget's denial count at the start of the current tick.
+    /// The node-wide number of refused requests for buffer memory at the start of the current period of `stall_timer`.
+    /// An increase shows that clients are competing for memory.
     denials: u64,
 }
 
@@ -88,7 +96,8 @@ impl Backpressure {
         retries < RETRIES_MAX
     }
 
-    /// Ends the admission of a command that is complete or discarded. Returns true if it had to wait for memory.
+    /// Resets the memory admission state once the command being received is complete or discarded. Returns true if the
+    /// command was allowed its buffer memory only after waiting.
     pub fn end_command(&mut self) -> bool {
         std::mem::replace(&mut self.admission, Admission::NotNeeded) == Admission::Admitted { waited: true }
     }
@@ -98,7 +107,7 @@ impl Backpressure {
         matches!(self.admission, Admission::Waiting { .. })
     }
 
-    /// Returns true if the incomplete command is large and has been admitted.
+    /// Returns true if the command being received has been allowed to exceed the connection's guaranteed buffer size.
     pub fn is_admitted(&self) -> bool {
         matches!(self.admission, Admission::Admitted { .. })
     }
@@ -108,7 +117,8 @@ impl Backpressure {
         self.transferred = self.transferred.saturating_add(bytes);
     }
 
-    /// Polls the timers. `awaits_client` is true if the connection cannot proceed until the client reads or sends.
+    /// Polls the timer of a command that waits for memory, or else the timer that detects a stalled client.
+    /// `awaits_client` is true if the connection cannot proceed until the client reads or sends.
     pub fn poll_tick(&mut self, context: &mut Context<'_>, awaits_client: bool) -> Poll<Tick> {
         if let Admission::Waiting { retries } = &mut self.admission {
             ready!(poll_timer(&mut self.retry_timer, self.tick / RETRIES_PER_TICK, context));

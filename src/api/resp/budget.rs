@@ -23,22 +23,23 @@ pub struct Budget {
     value_bytes_max: usize,
     entries: AtomicUsize,
     bytes: AtomicUsize,
-    /// Number of unpaged responses received; `largest_bytes` is the size of the largest.
+    /// The number of responses received for this command, not counting pages of a set or hash that is read in full.
     replies: AtomicUsize,
     largest_bytes: AtomicUsize,
     /// Charges the collected data to the node's client buffer budget.
     account: Option<Mutex<Account>>,
-    /// True once that budget has had no capacity for the collected data.
+    /// True once the node's memory budget for client buffers has had no capacity for the data collected for this reply.
     is_denied: AtomicBool,
     /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
     /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
     pub hung_up: Arc<HungUp>,
 }
 
-/// After this many responses, later ones are assumed to be at most `LARGER_BY` times the largest so far.
+/// After a command has received this many responses, its later ones are assumed to be at most `LARGER_BY` times the
+/// largest so far.
 const REPLIES_KNOWN: usize = 16;
 const LARGER_BY: usize = 4;
-/// Lower bound of the assumed response size.
+/// The smallest size assumed for a future response when estimating how many requests of a command may be in flight.
 const PIECE_BYTES_MIN: usize = 64 << 10;
 
 impl Budget {
@@ -61,12 +62,14 @@ impl Budget {
         Self { account: Some(Mutex::new(Account::new(memory))), ..self }
     }
 
-    /// Returns the error for a command that was stopped by the node's budget and not by its own size.
+    /// Returns the `OVERLOADED` error if the command was stopped because the node ran out of memory for client buffers.
+    /// Returns `None` otherwise, even if the reply exceeded its own size limit.
     pub(super) fn memory_error(&self) -> Option<RequestError> {
         self.is_denied.load(Ordering::Relaxed).then(memory::exhausted)
     }
 
-    /// Adds collected entries and bytes. Returns false once the reply is over its limit.
+    /// Counts `entries` and `bytes` as collected for the reply. Returns false once the reply is over its size limit or
+    /// the node has no buffer memory for it.
     pub fn take(&self, entries: usize, bytes: usize) -> bool {
         let all_entries = self.entries.fetch_add(entries, Ordering::Relaxed) + entries;
         let all_bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -80,7 +83,7 @@ impl Budget {
         !self.is_spent()
     }
 
-    /// Adds the size of an unpaged response.
+    /// Counts the values in `reply` against the size limit of the command's reply. Not for pages of a set or hash.
     pub fn take_reply(&self, reply: &Reply) {
         let (entries, bytes) = match reply {
             Reply::Value(Some(value)) => (1, value.len()),

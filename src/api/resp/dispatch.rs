@@ -22,7 +22,7 @@ pub struct Resolved {
     command: &'static Command,
     place: usize,
     arguments: Vec<Bytes>,
-    /// Number of leading arguments that belong to those prefixes.
+    /// The number of leading arguments that belong to `TW.WITH` and `TW.ID` prefixes and not to the wrapped command.
     offset: usize,
     terms: RequestOptions,
     oversize: Option<Oversize>,

@@ -22,9 +22,9 @@ const PARTITIONS_AT_ONCE: usize = 32;
 const PARTITIONS_PER_PAGE: usize = 256;
 /// Maximum number of keys that `KEYS` returns; more matches are an error.
 const KEYS_MAX: usize = 1_000_000;
-/// Page size of full scans, in keys.
+/// The number of keys requested per page when `KEYS`, `DBSIZE` or `RANDOMKEY` scans a partition.
 const PAGE_KEYS: u32 = 1_000;
-/// Number of high bits of a key hash that a cursor stores.
+/// The number of high bits of a key's hash that a `SCAN` cursor stores.
 const CURSOR_HASH_BITS: u32 = 39;
 
 /// The result of an executed command.
@@ -32,13 +32,15 @@ pub struct Done {
     /// Position of the command in the connection's queue.
     pub ticket: u64,
     pub frame: Frame,
-    /// The receipt with the fewest spare acknowledgements among the command's requests, and the number of requests.
+    /// The receipt (the report of which replicas answered) of the command's request with the fewest acknowledgements
+    /// beyond those required, and the number of requests. `None` if the command made no single-key request.
     pub receipt: Option<(Receipt, usize)>,
     /// True if the command submitted at least one write.
     pub mutation: bool,
 }
 
-/// Runs a plan to completion. Most single-request plans bypass this function and use the connection's mailbox.
+/// Runs a command's plan to completion. `ticket` is the command's position in its connection's queue. Most
+/// single-request plans bypass this function: the connection submits them directly.
 pub async fn execute<B: Backend>(
     backend: B,
     ticket: u64,
@@ -102,8 +104,8 @@ fn with_command_outcome(part: Part, has_changed: bool) -> Part {
     part.map_err(|error| if has_changed { error.in_part() } else { error })
 }
 
-/// Runs request `number` of a command. After the client disconnects, further `SPOP` steps are not started, because the
-/// removed members would be lost.
+/// Runs one request of a command; `number` is its index among the command's requests. After the client disconnects,
+/// further requests of a multi-request `SPOP` are not started, because the removed members would be lost.
 async fn submit<B: Backend>(
     backend: &B,
     (key, op): (Key, Op),
@@ -122,8 +124,9 @@ async fn submit<B: Backend>(
     paged_read::submit(backend, request(backend, key, op, terms, number), budget).await
 }
 
-/// Runs all requests, as many concurrently as the reply budget allows, and returns each response with its request's
-/// index. Returns early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
+/// Runs all requests in `parts`, as many concurrently as the reply size limit `budget` allows, and returns each
+/// response with its index in `parts`. `first` is the index of `parts[0]` among all the command's requests. Returns
+/// early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
 async fn submit_all<B: Backend>(
     backend: &B,
     parts: Vec<(Key, Op)>,
@@ -177,7 +180,8 @@ fn derived(id: OpId, number: u64) -> OpId {
     OpId::new(id.wall_ms(), random)
 }
 
-/// Keeps the weaker of the two receipts and increments the request count.
+/// Stores in `kept` whichever of its receipt and `new` has fewer acknowledgements beyond those required, and increments
+/// the request count in `kept`.
 pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     *kept = Some(match kept.take() {
         Some((receipt, count)) => (receipt.weaker(new), count + 1),

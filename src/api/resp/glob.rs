@@ -8,9 +8,10 @@ use bytes::Bytes;
 
 use crate::api::resp::error::{COSTLY_PATTERN, Refusal};
 
-/// Matching steps allowed per byte of text.
+/// The number of glob matching steps allowed per byte of the matched text. One step examines one byte of the pattern.
 const STEPS_PER_BYTE: usize = 8;
-/// Extra steps shared by all texts matched with one [`Matcher`]; they take some tens of milliseconds.
+/// The glob matching steps allowed beyond [`STEPS_PER_BYTE`], shared by all texts matched with one [`Matcher`]. They
+/// take some tens of milliseconds.
 const STEPS_MAX: usize = 32 << 20;
 
 /// A glob matcher with a work limit, which keeps an expensive pattern from blocking its thread.

@@ -28,7 +28,7 @@ pub type Delivered<S> = (PendingReply<S>, Option<Response>);
 /// The mailbox in which one connection receives responses. Its size is bounded by the requests in flight.
 pub struct Mailbox<S> {
     inner: Arc<Inner<S>>,
-    /// Number of responses not yet collected.
+    /// The number of requests submitted with this mailbox whose responses the connection has not yet taken from it.
     awaited: usize,
 }
 
@@ -81,7 +81,8 @@ impl<S> Drop for ReplyHandle<S> {
 }
 
 impl<S: Send + 'static> Mailbox<S> {
-    /// Creates an empty mailbox. Reply handles report the client's disconnect from `hung_up`.
+    /// Creates an empty mailbox. `hung_up` records the client's disconnect, so that the node can see it for each
+    /// request in flight.
     pub fn new(hung_up: Arc<HungUp>) -> Self {
         let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up };
         Self { inner: Arc::new(inner), awaited: 0 }

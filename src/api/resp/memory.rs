@@ -18,13 +18,16 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::data::op::RequestError;
 
-/// Bounds of the budget, which otherwise equals the node's `memory` setting.
+/// The lower bound of the node's memory budget for client buffers. Between this and `LIMIT_MAX`, the budget equals the
+/// node's `memory` setting.
 const LIMIT_MIN: u64 = 64 << 20;
 const LIMIT_MAX: u64 = 1 << 30;
-/// Bounds of the fair share, which otherwise is the budget divided by the number of connections.
+/// The lower bound of the buffer size that every connection is guaranteed. Between this and `SHARE_MAX`, that size is
+/// the node's client buffer budget divided by the number of connections.
 const SHARE_MIN: usize = 16 << 10;
 const SHARE_MAX: usize = 128 << 10;
-/// Charges are rounded down to a multiple of this size, so small commands never write to the shared counter.
+/// The buffer size charged to the node's memory budget is rounded down to a multiple of this, so that small commands
+/// never write to the budget's shared counter.
 const CHARGE_UNIT: usize = 16 << 10;
 
 /// Returns the size in bytes of the client buffer budget for a node with the given `memory` setting.
@@ -32,19 +35,21 @@ pub(super) fn limit_for(memory_bytes: u64) -> usize {
     memory_bytes.clamp(LIMIT_MIN, LIMIT_MAX) as usize
 }
 
-/// Returns the error for a command that failed, without changing any data, because the budget is exhausted.
+/// Returns the error for a command that failed, without changing any data, because the node's memory budget for client
+/// buffers is exhausted.
 pub(super) fn exhausted() -> RequestError {
     RequestError::Overloaded("the node's memory for client buffers is exhausted (setting memory)".into())
 }
 
-/// A level of memory use at which a kind of growth stops. The module documentation lists the effects.
+/// A level of the node's client buffer use at which connections with large buffers are slowed down or refused.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Threshold {
-    /// Half of the budget.
+    /// Half of the client buffer budget. From here on, connections with large buffers are slowed down.
     Throttle,
-    /// The whole budget.
+    /// The whole client buffer budget. From here on, large commands and large replies to reads fail with `OVERLOADED`.
     Reject,
-    /// Twice the budget. The reply to a write cannot be dropped, so such replies can overdraw the budget this far.
+    /// Twice the client buffer budget. From here on, writes that return stored values (`GETDEL`) are refused. The reply
+    /// to an applied write cannot be dropped, so such replies can overdraw the budget this far.
     Critical,
 }
 
@@ -74,7 +79,7 @@ impl ClientMemory {
         self.fair_share.load(Ordering::Relaxed)
     }
 
-    /// Recomputes the fair share for a new number of open connections.
+    /// Recomputes the buffer size that every connection is guaranteed, for `count` open connections.
     pub fn set_connections(&self, count: usize) {
         self.fair_share.store((self.limit / count.max(1)).clamp(SHARE_MIN, SHARE_MAX), Ordering::Relaxed);
     }
@@ -117,7 +122,7 @@ impl Account {
         self.charged
     }
 
-    /// Records that the holder's buffers now total `bytes`.
+    /// Records that the buffers of this account's connection or command now total `bytes`.
     pub fn charge(&mut self, bytes: usize) {
         let bytes = bytes - bytes % CHARGE_UNIT;
         if bytes > self.charged {
@@ -128,8 +133,8 @@ impl Account {
         self.charged = bytes;
     }
 
-    /// Returns true if the holder may have a buffer of `bytes`: it is within the fair share, or all other holders
-    /// together are below `threshold`.
+    /// Returns true if this account's connection or command may have a buffer of `bytes`: either every connection is
+    /// guaranteed that size, or the buffers of all other accounts together are below `threshold`.
     pub fn allows(&self, bytes: usize, threshold: Threshold) -> bool {
         let others = || self.memory.used().saturating_sub(self.charged);
         let allowed = bytes <= self.memory.fair_share() || others() < self.memory.bytes_at(threshold);

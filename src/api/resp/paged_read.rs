@@ -13,8 +13,8 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::host::paged_delete;
 use crate::wire::message::PAGE_PLACES;
 
-/// Results up to this many entries are sorted by name; larger ones stay in hash order. Either order is the same on all
-/// nodes.
+/// A set or hash that is read in full is sorted by member or field name if it has at most this many entries; a larger
+/// one stays in hash order. Either order is the same on all nodes.
 const SORTED_MAX: usize = 100_000;
 
 /// Returns true if `op` covers a whole collection and so may need several requests.
@@ -89,7 +89,8 @@ struct Collected {
 }
 
 impl Collected {
-    /// Adds a page and returns the cursor of the next page, if any.
+    /// Adds a page of a set or hash to the result and returns the cursor of the next page, if any. If `counts` is true,
+    /// the entries are only counted and not kept.
     fn add(&mut self, page: Reply, counts: bool, budget: &Budget) -> Result<Option<u64>, RequestError> {
         let (mut members, mut pairs, next) = match page {
             Reply::MemberPage { members, next } => (members, Vec::new(), next),

@@ -15,7 +15,7 @@ const ARGUMENTS_MAX: i64 = 1024 * 1024;
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 * 1024;
 /// An announced length above this is a protocol error and not merely an oversized value (Redis's `proto-max-bulk-len`).
 const BULK_MAX: i64 = 512 * 1024 * 1024;
-/// An argument above this size exceeds one read, so the connection's buffer had to grow for it.
+/// An argument above this size exceeds one socket read, so the connection's buffer had to grow for it.
 const LARGE_BYTES: usize = 64 * 1024;
 
 /// Malformed input. The connection must be closed because the start of the next command is unknown. The texts match

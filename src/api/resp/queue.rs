@@ -50,7 +50,7 @@ struct Holders {
 }
 
 enum State<W, A> {
-    /// Not started; the number counts the earlier commands that block it.
+    /// The command has not started. The number counts the earlier commands on the same keys that block it.
     Waiting(W, u32),
     Running,
     Answered(A),
@@ -59,7 +59,7 @@ enum State<W, A> {
 struct Slot<W, A> {
     state: State<W, A>,
     touched: Touched,
-    /// Tickets of the later commands that wait for this one.
+    /// The sequence numbers (tickets) of the later commands that wait for this one.
     dependents: Vec<u64>,
 }
 
@@ -70,8 +70,8 @@ pub struct Queue<W, A> {
     slots: VecDeque<Slot<W, A>>,
     keys: HashMap<u64, Holders>,
     unfinished: usize,
-    /// Ticket of the only unfinished command. Its keys are added to `keys` only when a second command arrives, so a
-    /// client that does not pipeline never pays for the map.
+    /// The sequence number of the unfinished command, if it has been the only one since it started. Its keys are added
+    /// to the `keys` map only when a second command arrives, so a client that does not pipeline never pays for the map.
     alone: Option<u64>,
 }
 
@@ -91,7 +91,7 @@ impl<W, A> Queue<W, A> {
         self.slots.is_empty()
     }
 
-    /// Returns the ticket of the oldest command, whose reply is the next to be removed.
+    /// Returns the sequence number (ticket) of the oldest command, whose reply is the next to be removed.
     pub(super) fn first_ticket(&self) -> u64 {
         self.first
     }
@@ -110,8 +110,8 @@ impl<W, A> Queue<W, A> {
         });
     }
 
-    /// Appends a command that must be executed. Returns it with its ticket if it can start now; otherwise a later
-    /// [`Queue::finish`] releases it.
+    /// Appends a command that must be executed and accesses the keys in `touched`. Returns it with its sequence number
+    /// if it can start now; otherwise a later [`Queue::finish`] releases it.
     pub fn push_work(&mut self, work: W, touched: Touched) -> Option<(u64, W)> {
         let ticket = self.first + self.slots.len() as u64;
         self.unfinished += 1;
@@ -135,7 +135,8 @@ impl<W, A> Queue<W, A> {
         start
     }
 
-    /// Registers a command on its keys and returns the number of earlier commands it must wait for.
+    /// Registers command number `ticket` as a reader or writer of each key in `touched`, and returns the number of
+    /// earlier commands it must wait for.
     fn hold(&mut self, ticket: u64, touched: &Touched) -> u32 {
         let mut blockers = 0;
         for (hash, write) in touched.as_slice() {

@@ -18,15 +18,16 @@ use crate::api::resp::backpressure::poll_timer;
 use crate::api::resp::memory::{Account, Threshold};
 use crate::api::resp::session::{Client, Server};
 
-/// Maximum bytes buffered for one connection.
+/// The maximum bytes of unparsed input buffered for one client that keeps sending without reading its replies.
 const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// Size of one chunk. Memory is released chunk by chunk as the input is parsed.
+/// The size of one chunk of a connection's buffer of unparsed input. Memory is released chunk by chunk as the input is
+/// parsed.
 pub const PIECE_BYTES: usize = 16 << 10;
-/// Number of ticks (seconds, except in tests) for which the buffer may be full, with no reply read, before the pipeline
-/// overflows.
+/// The number of timer ticks (seconds, except in tests) for which a connection's buffer of unparsed input may be full,
+/// with the client reading no reply, before the rest of its pipeline is rejected.
 const RECHECKS_MAX: u32 = 10;
 
-/// The result of one attempt to read ahead.
+/// The result of one attempt to buffer more input from a client that is not reading its replies.
 pub(super) enum Filled {
     /// This many bytes were buffered; 0 if the buffer was full and should be tried again.
     Read(usize),
@@ -34,7 +35,8 @@ pub(super) enum Filled {
     Overflow,
 }
 
-/// The unparsed input that was read ahead on one connection, in arrival order.
+/// The unparsed input of one connection, in arrival order, that was buffered while the client was not reading its
+/// replies.
 pub struct ReadAhead {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -102,7 +104,8 @@ impl ReadAhead {
         Poll::Ready(Ok(Filled::Read(count)))
     }
 
-    /// Records that the client has sent or received bytes, which restarts the timeout.
+    /// Records that the client has sent or received bytes, which restarts the limit on how long this buffer may stay
+    /// full.
     pub fn moved(&mut self) {
         (self.pause, self.rechecks) = (None, 0);
     }
@@ -144,7 +147,8 @@ impl ReadAhead {
         bytes == 0 || (bytes < CONNECTION_BYTES_MAX && account.allows(bytes + PIECE_BYTES, Threshold::Throttle))
     }
 
-    /// Waits on a timer, because other connections do not wake this task when they release memory.
+    /// Waits one timer tick for buffer capacity, and reports an overflow after [`RECHECKS_MAX`] such waits. It uses a
+    /// timer because other connections do not wake this task when they release memory.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Filled> {
         ready!(poll_timer(&mut self.pause, self.server.tick, context));
         self.rechecks += 1;

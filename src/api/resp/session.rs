@@ -76,10 +76,11 @@ pub struct Server {
     pub connections_total: AtomicU64,
     pub rejected_total: AtomicU64,
     pub commands_total: AtomicU64,
-    /// Total bytes that all connections have read ahead (see [`ReadAhead`](crate::api::resp::read_ahead::ReadAhead)).
+    /// The total bytes of unparsed input buffered for all clients that keep sending without reading their replies (see
+    /// [`ReadAhead`](crate::api::resp::read_ahead::ReadAhead)).
     pub ahead_bytes: AtomicUsize,
-    /// Permits for rejected connections that stay open until the client has read the error. Without a permit the
-    /// connection is closed immediately, and the client may not see the error.
+    /// Permits that let a connection rejected at the connection limit stay open until the client has read the error.
+    /// Without a permit the connection is closed immediately, and the client may not see the error.
     pub turned_away: Semaphore,
     pub(super) memory: Arc<ClientMemory>,
     /// Time unit of the timeouts for clients that hold memory: one second, except in tests.
@@ -89,7 +90,8 @@ pub struct Server {
     cut_off: CutOffCache,
 }
 
-/// Number of permits in [`Server::turned_away`].
+/// The maximum number of connections, rejected at the connection limit, that stay open until the client has read the
+/// error.
 const TURNED_AWAY_MAX: usize = 64;
 
 /// The details of one connection that `CLIENT LIST` reports.
@@ -160,7 +162,8 @@ impl Server {
         }
     }
 
-    /// Returns true if clients that use the default consistency should move to other nodes.
+    /// Returns true if clients that use the default consistency should move to other nodes, because this node is
+    /// misconfigured, or can serve at most half of the keys while the members that it cannot reach could serve them.
     pub(super) fn is_cut_off(&self, node: &dyn NodeInfo) -> bool {
         self.cut_off.get(node, &self.options.consistency)
     }
@@ -219,7 +222,7 @@ pub enum ReplyMode {
 }
 
 impl ReplyMode {
-    /// Ends a one-command skip after that command has been processed.
+    /// Turns replies back on after the one command whose reply `CLIENT REPLY SKIP` suppressed has been processed.
     pub fn skipped(&mut self) {
         if *self == Self::Skipping {
             *self = Self::On;
@@ -241,7 +244,8 @@ impl WriteAcks {
         *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), reported: false };
     }
 
-    /// Returns the lowest count recorded. Later calls return the same count until the next write starts a new series.
+    /// Returns, for `WAIT`, the fewest replica acknowledgements that any write in the current series had, or `None` if
+    /// there has been no write. Later calls return the same count until the next write starts a new series.
     pub(crate) fn report(&mut self) -> Option<usize> {
         self.reported = true;
         self.least
@@ -262,7 +266,8 @@ pub struct Session {
     pub consistency: Consistency,
     pub timeout_ms: u64,
     pub reply_mode: ReplyMode,
-    /// The receipt of the latest command that produced one, and the number of requests that command made.
+    /// The receipt (the report of which replicas answered) of the latest command that produced one, and the number of
+    /// requests that command made.
     pub receipt: Option<(Receipt, usize)>,
     pub reached: WriteAcks,
     /// True between `MULTI` and `EXEC` or `DISCARD`, where all other commands are rejected.

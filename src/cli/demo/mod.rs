@@ -41,9 +41,10 @@ use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, StopSignals, demo
 use crate::net::entropy;
 
 const NODES: u16 = 3;
-/// The number of the node that is killed.
+/// The number, counted from 1, of the node that the demo kills.
 const VICTIM: u16 = 2;
-/// The percentage of files written when the node is killed. It is restarted at `RESTART_AT_PERCENT`.
+/// The percentage of the demo's files that have been written when it kills a node. The node is restarted at
+/// `RESTART_AT_PERCENT`.
 const KILL_AT_PERCENT: usize = 35;
 const RESTART_AT_PERCENT: usize = 80;
 /// The number of concurrent writer or reader tasks.

@@ -28,7 +28,7 @@ pub(super) struct Ledger {
     pub messages: Mutex<Vec<String>>,
     /// True while the killed node is down.
     pub outage: AtomicBool,
-    /// The latency of the slowest write during the outage.
+    /// The latency of the slowest write while the killed node was down.
     pub slowest_us: AtomicU64,
     pub words: Mutex<BTreeMap<String, WordLedger>>,
     /// The outcome of writing each file's content, keyed by the file's index in the corpus.
@@ -45,7 +45,7 @@ pub(super) enum Written {
 #[derive(Default)]
 pub(super) struct WordLedger {
     pub sum: i64,
-    /// The total of the increments that failed with an unknown outcome.
+    /// The sum of the increments of this word's counter that failed with an unknown outcome.
     pub sum_unknown: i64,
     pub files: BTreeMap<usize, Written>,
 }
@@ -79,7 +79,7 @@ impl Ledger {
 pub(super) struct Work {
     pub client: Client,
     pub texts: Vec<Text>,
-    /// The number of files to write; reduced on a slow machine.
+    /// The number of the demo's input files to write to the cluster; reduced on a slow machine.
     pub total: AtomicUsize,
     pub next: AtomicUsize,
     pub done: AtomicUsize,
@@ -152,7 +152,8 @@ impl Work {
         }
     }
 
-    /// Reduces the number of files if the rate so far would exceed the time budget for writing.
+    /// Reduces the number of input files to write if, at the rate so far, writing them would take longer than
+    /// [`WRITING_MAX`].
     fn fit_to_budget(&self) {
         let (done, elapsed) = (self.done.load(Ordering::Relaxed), self.progress.elapsed());
         if elapsed < Duration::from_secs(5) || done == 0 {

@@ -46,7 +46,8 @@ pub async fn run(args: FaultsArgs) -> Result<ExitCode, CliError> {
     Ok(code)
 }
 
-/// How long a node takes to pause or exit after acknowledging the command, unless its machine is overloaded.
+/// How long a node takes to pause or exit after acknowledging a pause, kill or wipe command, unless its machine is
+/// overloaded.
 const TAKE_EFFECT_DELAY: Duration = Duration::from_millis(150);
 
 type FaultReply = Result<FaultStatus, ClientError>;
@@ -70,7 +71,8 @@ async fn send_all(client: &Client, plan: &Plan) -> Vec<FaultReply> {
 /// The result of one node's fault command.
 enum NodeResult {
     Done,
-    /// The command failed on this node, but the other side of the cut enforces it.
+    /// The command to cut the network failed on this node, for the given reason, but the nodes on the other side of the
+    /// cut enforce it.
     Elsewhere(String),
     /// The node has fault injection disabled, so it has no faults to heal.
     Disabled,

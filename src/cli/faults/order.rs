@@ -81,7 +81,7 @@ pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
 
 /// The end of a link at which a network fault is applied.
 enum AppliedAt {
-    /// A cut, which either the sender or the receiver can enforce. Both get the command.
+    /// A network cut, which either the sender or the receiver of the packets can enforce. Both get the command.
     EitherEnd,
     Sender(Vec<NetworkFault>),
 }

@@ -8,13 +8,15 @@ use std::collections::{HashMap, VecDeque};
 
 use super::queue::extract;
 
-/// A reply of at least this size is large.
+/// A reply of at least this size is large: further reads of the same kind on that key are queued separately and limited
+/// by the reply bytes in flight.
 pub(crate) const LARGE_BYTES: usize = 256 << 10;
-/// The most expected reply bytes of the large reads running in one lane. A single larger read may run alone.
+/// The most expected reply bytes of the large reads running at once in one shard. A single larger read may run alone.
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
-/// The most large reads that may wait in one lane.
+/// The most reads with large expected replies that may wait to start in one shard.
 const WAITING_MAX: usize = 1_024;
-/// The most reply sizes remembered. A full table is cleared and relearned.
+/// The most entries in one shard's table of reads that recently had large replies. A full table is cleared and
+/// relearned.
 const SIZES_MAX: usize = 8_192;
 
 struct Entry<T> {
@@ -23,8 +25,8 @@ struct Entry<T> {
     deadline_us: u64,
 }
 
-/// The known sizes of large replies and the reads that wait for room. A read is identified by a fingerprint: a hash of
-/// its key and its kind of operation.
+/// The known sizes of large replies, and the reads that wait until fewer reply bytes are in flight. A read is
+/// identified by a fingerprint: a hash of its key and its kind of operation.
 pub(crate) struct LargeReads<T> {
     sizes: HashMap<u64, usize>,
     waiting: VecDeque<Entry<T>>,
@@ -41,12 +43,14 @@ impl<T> LargeReads<T> {
         self.waiting.is_empty()
     }
 
-    /// Returns true if the latest reply to this read was large.
+    /// Returns true if the latest reply to a read with this `fingerprint` (a hash of the key and the kind of operation)
+    /// had at least [`LARGE_BYTES`].
     pub(crate) fn is_large(&self, fingerprint: u64) -> bool {
         self.sizes.contains_key(&fingerprint)
     }
 
-    /// Records the size of a reply.
+    /// Records that a read with this `fingerprint` (a hash of the key and the kind of operation) had a reply of
+    /// `bytes`.
     pub(crate) fn record(&mut self, fingerprint: u64, bytes: usize) {
         if bytes >= LARGE_BYTES {
             if self.sizes.len() >= SIZES_MAX {
@@ -67,8 +71,9 @@ impl<T> LargeReads<T> {
         None
     }
 
-    /// Removes the oldest read that fits in the budget and whose recipient `has_room`. Returns it with the bytes
-    /// reserved for it, which must be passed to [`release`](Self::release) when it ends.
+    /// Removes the oldest waiting read whose expected reply fits within [`IN_FLIGHT_BYTES_MAX`] and whose recipient,
+    /// according to `has_room`, can accept that reply. Returns the read with the bytes reserved for it, which must be
+    /// passed to [`release`](Self::release) when it ends.
     pub(crate) fn pop(&mut self, mut has_room: impl FnMut(&T) -> bool) -> Option<(T, usize)> {
         let (at, bytes) = self.waiting.iter().enumerate().find_map(|(at, entry)| {
             let bytes = self.sizes.get(&entry.fingerprint).copied().unwrap_or(0);

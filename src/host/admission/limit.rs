@@ -1,52 +1,58 @@
 //! An adaptive limit on the number of client requests that run in one lane.
 
-/// The limit of a lane that has not been overloaded recently.
+/// The number of client requests that may run at once in a shard that has not been overloaded recently.
 pub(crate) const INITIAL_LIMIT: usize = 128;
-/// The limit never falls below this, so that batches stay large enough to be efficient.
+/// A shard's limit on concurrent client requests never falls below this, so that its commit batches stay large enough
+/// to be efficient.
 const LIMIT_MIN: usize = 48;
-/// The queueing delay a running request may accumulate. It is below the timers for fallback writes and retries.
+/// The queueing delay that a running request may accumulate before it counts as slow. It is below the delays after
+/// which a coordinator writes to fallback nodes or retries.
 const QUEUE_DELAY_US: u64 = 100_000;
-/// The most network round trips of a normal request: forwarding, pre-read and replication.
+/// The most network round trips of a normal request: forwarding to an owner, a read before the write, and replication.
 const ROUND_TRIPS: u64 = 3;
-/// A lane that spends more than this fraction of an interval in batches is busy.
+/// A shard counts as busy if it spends more than `1 / BUSY_SHARE` of the time between two adjustments of its
+/// concurrency limit processing batches.
 const BUSY_SHARE: u64 = 4;
-/// A busy lane shrinks its limit if more than one in this many requests is slow.
+/// A busy shard lowers its concurrency limit if more than one in this many requests exceeds the target latency.
 const SLOW_SHARE: usize = 10;
-/// A request stops occupying its slot after this many intervals. It is then waiting for an unresponsive peer rather
-/// than for the CPU, and must not block requests for other keys.
+/// A running request stops counting against the concurrency limit after this many adjustments of the limit. It is then
+/// waiting for an unresponsive peer rather than for the CPU, and must not block requests for other keys.
 const SLOT_INTERVALS: usize = 2;
 
-/// Limits running requests so that most of them finish within a target latency.
+/// Limits the client requests that run at once in one lane (the task that runs one shard), so that most of them finish
+/// within a target latency.
 ///
-/// Once per interval the limit shrinks if too many requests exceeded the target, and otherwise grows if it was reached.
-/// For a busy lane a tenth is too many, because a single saturated peer delays only the requests forwarded to it. An
-/// idle lane needs a majority, so that one failed peer does not shrink the limit.
+/// Once per interval the limit shrinks if too many requests exceeded the target, and otherwise grows if the limit was
+/// reached. For a busy lane a tenth is too many, because a single saturated peer delays only the requests forwarded to
+/// it. An idle lane needs a majority, so that one failed peer does not shrink the limit.
 ///
-/// The target includes the unloaded round trip, so distant peers and slow fsyncs do not count as queueing. Load inflates
-/// the measured round trip, so only an idle lane may raise its estimate.
+/// The target includes the unloaded round trip, so distant peers and slow fsyncs do not count as queueing. Load
+/// inflates the measured round trip, so only an idle lane may raise its estimate.
 pub(crate) struct ConcurrencyLimit {
     limit: usize,
-    /// The number of the current interval.
+    /// The sequence number of the current measurement interval. Each adjustment of the limit starts a new one.
     interval: u64,
     interval_start_us: u64,
     target_us: u64,
-    /// Occupied slots by the interval in which they were acquired, newest first.
+    /// The number of running requests that started in each recent measurement interval, newest interval first.
     occupied: [usize; SLOT_INTERVALS],
     observed: Observed,
-    /// The estimate of the unloaded round trip, or `u64::MAX` before the first interval.
+    /// The estimated round trip to the most distant peer without load, or `u64::MAX` before the first adjustment of the
+    /// limit.
     round_trip_us: u64,
 }
 
-/// Measurements of one interval.
+/// The measurements taken between two adjustments of the concurrency limit.
 #[derive(Default)]
 struct Observed {
-    /// The most slots occupied at once.
+    /// The most requests that counted against the concurrency limit at once.
     peak: usize,
-    /// Requests that finished in the batch that started them. Their latency cannot show queueing.
+    /// The number of successful requests that finished in the same batch of the shard's work that started them. Their
+    /// latency cannot show queueing.
     immediate: usize,
     fast: usize,
     slow: usize,
-    /// The time the lane spent preparing batches.
+    /// The time that the shard's task spent preparing batches.
     busy_us: u64,
 }
 
@@ -85,15 +91,17 @@ impl ConcurrencyLimit {
         self.occupied.iter().sum()
     }
 
-    /// Occupies a slot for a request started by the batch that began at `batch_us`.
+    /// Counts a request against the concurrency limit. `batch_us` is the start time of the shard's batch that starts
+    /// the request.
     pub(crate) fn acquire(&mut self, batch_us: u64) -> Slot {
         self.occupied[0] += 1;
         self.observed.peak = self.observed.peak.max(self.running());
         Slot { interval: self.interval, started_us: batch_us }
     }
 
-    /// Frees the slot of a request finished by the batch that began at `batch_us`. Only successes are measured,
-    /// because the latency of a failure reflects timers and faults rather than load.
+    /// Stops counting a finished request against the concurrency limit. `batch_us` is the start time of the shard's
+    /// batch that finished it. Only successes are measured, because the latency of a failure reflects timers and faults
+    /// rather than load.
     pub(crate) fn release(&mut self, slot: Slot, succeeded: bool, batch_us: u64) {
         if let Some(occupied) = self.occupied.get_mut((self.interval - slot.interval) as usize) {
             *occupied -= 1;
@@ -106,18 +114,19 @@ impl ConcurrencyLimit {
         *counter += usize::from(succeeded);
     }
 
-    /// Records the time the lane spent preparing one batch.
+    /// Records the time that the shard's task spent preparing one batch.
     pub(crate) fn record_batch(&mut self, took_us: u64) {
         self.observed.busy_us += took_us;
     }
 
-    /// Returns true if the current interval is over and [`adjust`](Self::adjust) must be called.
+    /// Returns true if the current measurement interval, twice the target latency, is over and [`adjust`](Self::adjust)
+    /// must be called.
     pub(crate) fn is_due(&self, now_us: u64) -> bool {
         now_us >= self.interval_start_us + 2 * self.target_us
     }
 
-    /// Ends the interval and adjusts the limit. `round_trip_us` is the current time for one exchange with the most
-    /// distant peer, including any fsync.
+    /// Ends the measurement interval and adjusts the concurrency limit. `round_trip_us` is the latest duration of one
+    /// round trip to the most distant peer, including any fsync.
     pub(crate) fn adjust(&mut self, now_us: u64, round_trip_us: u64) {
         let Observed { peak, immediate, fast, slow, busy_us } = std::mem::take(&mut self.observed);
         let is_busy = busy_us * BUSY_SHARE > now_us.saturating_sub(self.interval_start_us);

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// After shedding a retrying client's request, the queue applies the short wait limit for this long.
+/// After the queue has refused a request of a client that retries elsewhere for waiting too long, such requests may
+/// wait only a twentieth of their timeout, instead of a quarter, for this long.
 const SHEDDING_US: u64 = 1_000_000;
 
 /// How a client behaves while its request waits.
@@ -28,9 +29,9 @@ struct Entry<T> {
 /// until shedding stops, as in CoDel. The requests that do run are then too young to have been retried elsewhere, so
 /// they need no check for an earlier attempt.
 pub(crate) struct ClientQueue<T> {
-    /// Indexed by [`ClientKind`].
+    /// One queue of waiting requests per kind of client, indexed by [`ClientKind`].
     queues: [VecDeque<Entry<T>>; 2],
-    /// The queue to serve next.
+    /// The index of the queue that had the latest turn. The two queues are served alternately.
     next: usize,
     shedding_until_us: u64,
 }

@@ -1,26 +1,30 @@
 //! Backpressure and load shedding for pipelining connections.
 
-/// Pipelined commands may fill a node with this multiple of its concurrency limit. The queue then holds about a
-/// quarter of a second of work, which lets each connection read and write in efficient bursts.
+/// Pipelined commands in flight may fill a node up to this multiple of the number of requests that it runs at once. The
+/// queue then holds about a quarter of a second of work, which lets each connection read and write in efficient bursts.
 const QUEUED_PER_SLOT: usize = 4;
-/// One connection may have this fraction of the node's free capacity in flight.
+/// One connection may have `1 / FREE_SHARE` of the node's free capacity for pipelined commands in flight.
 const FREE_SHARE: usize = 4;
 
-/// The shortest interval between two samples of a connection's backlog.
+/// The shortest interval between two measurements of a connection's backlog of waiting commands.
 const SAMPLE_US: u64 = 100_000;
-/// The largest backlog in this first period of throttling is the baseline for detecting growth.
+/// The length of the initial period after a connection reaches its limit of commands in flight. Its largest backlog in
+/// that period is the baseline for detecting growth.
 const BASELINE_US: u64 = 500_000;
-/// A connection is not shed before it has been throttled for this long, so that a short stall refuses no commands.
+/// A connection's waiting commands are not refused before it has been at its limit of commands in flight for this long,
+/// so that a short stall refuses no commands.
 const GRACE_US: u64 = 1_000_000;
-/// Once a backlog has grown, the connection counts as open-loop for this long, and `OPEN_LOOP_GRACE_US` applies.
+/// Once a connection's backlog of commands has been refused for growing, the client counts for this long as sending
+/// regardless of replies (open-loop). Its backlog is then refused after `OPEN_LOOP_GRACE_US`, without a check for
+/// growth.
 const OPEN_LOOP_US: u64 = 5_000_000;
 const OPEN_LOOP_GRACE_US: u64 = 250_000;
 
-/// Returns how many commands one connection may have in flight, given the sum of the lanes' concurrency limits and the
-/// node's requests in flight.
+/// Returns how many commands one connection may have in flight (its window). `limit` is the sum of the shards' limits
+/// on running requests, and `in_flight` is the number of requests in flight on the whole node.
 ///
-/// The window is a share of the free capacity, so busy connections converge on equal windows without being counted.
-/// It stays clear of `requests_max`, where requests are refused, and is at least 1, so every connection progresses.
+/// The window is a share of the free capacity, so busy connections converge on equal windows without being counted. It
+/// stays clear of `requests_max`, where requests are refused, and is at least 1, so every connection progresses.
 pub(crate) fn pipeline_window(limit: usize, in_flight: usize, requests_max: usize) -> usize {
     let capacity = limit.saturating_mul(QUEUED_PER_SLOT).min(requests_max / 4 * 3);
     (capacity.saturating_sub(in_flight) / FREE_SHARE).max(1)
@@ -41,18 +45,19 @@ pub(crate) struct Throttle {
 struct Episode {
     since_us: u64,
     sampled_us: u64,
-    /// The baseline of the waiting bytes and of all unanswered bytes. Both must grow: a change of the window only
-    /// moves commands between waiting and in flight.
+    /// The initial sizes in bytes of the connection's waiting commands and of all its unanswered commands. Both must
+    /// grow before commands are refused, because a change of the connection's in-flight limit only moves commands
+    /// between waiting and in flight.
     baseline: Option<(usize, usize)>,
 }
 
 impl Throttle {
-    /// Records that commands are waiting because the window is full.
+    /// Records that commands are waiting because the connection is at its limit of commands in flight.
     pub(crate) fn hold(&mut self, now_us: u64) {
         self.episode.get_or_insert(Episode { since_us: now_us, sampled_us: now_us, baseline: None });
     }
 
-    /// Records that no commands are waiting for the window.
+    /// Records that no commands are waiting on the connection's limit of commands in flight.
     pub(crate) fn release(&mut self) {
         self.episode = None;
     }

@@ -37,15 +37,16 @@ use crate::wire::frame::Class;
 
 use plan::Plan;
 
-/// How often links are checked for changed peer addresses.
+/// How often the links to peers with an injected network fault are checked for new addresses.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for resolving a peer's host name.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 /// The most resolved addresses kept per peer.
 const ADDRESSES_MAX: usize = 16;
-/// Time allowed for a reply to leave the machine after it has left the link's queue.
+/// Before an injected pause or kill, the time allowed for the command's reply to leave the machine after it has left
+/// the link's queue.
 const REPLY_SEND_TIME: Duration = Duration::from_millis(50);
-/// The longest wait for a reply to leave the link's queue.
+/// Before an injected pause or kill, the longest wait for the command's reply to leave the link's queue.
 const REPLY_QUEUE_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Applies and tracks the faults injected into one node.
@@ -86,8 +87,9 @@ impl Faults {
         faults
     }
 
-    /// Applies a fault command, or rejects it and leaves the active faults unchanged. If the result has `soon` set, the
-    /// caller must pass it to [`meet`] after sending the reply.
+    /// Applies a fault injection command, or rejects it and leaves the active faults unchanged. `client` names the
+    /// sender in the log. If the result's `soon` holds a pause, kill or wipe, the caller must pass that to [`meet`]
+    /// after sending the reply.
     pub async fn take(&self, order: FaultOrder, client: &str, view: &View) -> Result<FaultStatus, RequestError> {
         let refuse = |why: String| RequestError::FaultRefused(format!("{}: {why}", self.name));
         let mut found = BTreeMap::new();

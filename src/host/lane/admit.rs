@@ -20,40 +20,46 @@ use crate::node::replica::Turn;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 
-/// While requests are waiting, the lane checks this often whether they have expired or may start.
+/// While requests are waiting to start, the shard's task checks this often whether they have expired or may start.
 const POLL_US: u64 = 5_000;
-/// A lane that has not looked at its waiting requests for this long was stalled.
+/// If a shard's task has not checked its waiting requests for this long, it was stalled, and that time does not count
+/// as queueing delay.
 const STALL_US: u64 = 250_000;
-/// A read that blocks the lane for this long is presumed to have a reply of `PRESUMED_BYTES` until it is answered.
-/// Otherwise a whole burst of reads of one large value would start before the first reply reveals the size.
+/// A read that blocks its shard's task for this long is presumed to have a reply of `PRESUMED_BYTES` until it is
+/// answered. Otherwise a whole burst of reads of one large value would start before the first reply reveals the size.
 const SLOW_READ_US: u64 = 2_000;
 const PRESUMED_BYTES: usize = 8 << 20;
-/// A large read does not start while more than this waits on the link that would carry its reply.
+/// A read with a large expected reply does not start while more than this many bytes wait to be sent on the link that
+/// would carry the reply.
 const LINK_BYTES_MAX: usize = 8 << 20;
-/// The longest wait of a large replica read, which carries no timeout of its own. This is the default request timeout.
+/// The longest time that a coordinator's read of this replica may wait to start because its reply is large. Such a read
+/// carries no timeout of its own; this is the default request timeout.
 const REPLICA_READ_WAIT_US: u64 = 2_000_000;
-/// A peer's read that has had no reply for this long (a duplicate that the shard ignored) releases its reservation.
+/// The reply bytes reserved for a peer's read are released if the read has had no reply for this long, as happens to a
+/// duplicate that the shard ignored.
 const PEER_READ_US_MAX: u64 = 30_000_000;
 
 pub(super) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
 const SHED: &str = "the node is overloaded and the request waited too long; it was not executed";
 pub(super) const TOO_MANY_LARGE_READS: &str = "too many large values are being read; the request was not executed";
 
-/// The admission state of one lane.
+/// The state with which one lane (the task that runs one shard) decides whether to start, queue or refuse requests.
 pub(super) struct Admission {
     limit: ConcurrencyLimit,
     queue: ClientQueue<ClientRequest>,
     large: LargeReads<LargeRead>,
     /// Reads running on behalf of peers, with the monotonic time at which each started.
     peer_reads: HashMap<(NodeId, Ticket), (RunningRead, u64)>,
-    /// Publishes the concurrency limit to the frontends.
+    /// The shard's request metrics, through which its concurrency limit is published to the frontends.
     metrics: Arc<RequestMetrics>,
     /// The monotonic time of the next check for expired requests.
     poll_us: u64,
-    /// The monotonic time at which the queue was last used, and the total time for which the lane has been stalled.
+    /// The monotonic time at which the queue of waiting client requests was last used. A long gap means that the
+    /// shard's task was stalled, and is added to `stalled_us`.
     queue_used_us: u64,
     stalled_us: u64,
-    /// The duration of the latest commit with an fsync since the limit was last adjusted.
+    /// The duration of the latest commit with an fsync since the concurrency limit was last adjusted, or 0 if there was
+    /// none.
     pub(super) fsync_us: u64,
 }
 
@@ -63,7 +69,7 @@ struct ClientRequest {
     reply: ReplyTo,
 }
 
-/// A read that waits for room for its large reply.
+/// A read with a large expected reply that waits until fewer reply bytes are in flight.
 enum LargeRead {
     Client(ClientRequest),
     Peer { from: NodeId, message: PeerMessage, since_us: u64 },
@@ -72,9 +78,10 @@ enum LargeRead {
 /// A client request that the shard is running.
 pub(super) struct RunningRequest {
     pub(super) reply: ReplyTo,
-    /// `None` for a large read, which is limited by bytes instead.
+    /// The request's place under the shard's concurrency limit. `None` for a read with a large expected reply, which is
+    /// limited by reply bytes instead.
     slot: Option<Slot>,
-    /// `None` for a mutation.
+    /// The state that tracks and reserves a read's reply size. `None` for a mutation.
     read: Option<RunningRead>,
 }
 
@@ -111,8 +118,8 @@ impl Admission {
         }
     }
 
-    /// Returns the monotonic time at which the lane must next check its waiting requests: 0 if a queued request can
-    /// start now, `u64::MAX` if none is waiting.
+    /// Returns the monotonic time at which the shard's task must next check its waiting requests: 0 if a queued request
+    /// can start now, `u64::MAX` if none is waiting.
     pub(super) fn poll_timeout(&self) -> u64 {
         match (self.queue.is_empty(), self.large.is_empty()) {
             (true, true) => u64::MAX,
@@ -121,8 +128,9 @@ impl Admission {
         }
     }
 
-    /// Returns the time by which queueing delay is measured. This clock stops while the lane is stalled, because a pause
-    /// of the process is not overload. A client that may retry elsewhere is still held to its real deadline.
+    /// Converts `now_us` to the clock by which queueing delay is measured. This clock stops while the shard's task is
+    /// stalled, because a pause of the process is not overload. A client that may retry elsewhere is still held to its
+    /// real deadline.
     fn queue_time_us(&mut self, now_us: u64) -> u64 {
         let gap_us = now_us.saturating_sub(std::mem::replace(&mut self.queue_used_us, now_us));
         if gap_us >= STALL_US && !self.queue.is_empty() {
@@ -131,7 +139,7 @@ impl Admission {
         now_us - self.stalled_us
     }
 
-    /// Records the time the lane spent preparing one batch.
+    /// Records the time that the shard's task spent preparing one batch.
     pub(super) fn record_batch(&mut self, took_us: u64) {
         self.limit.record_batch(took_us);
     }
@@ -147,7 +155,8 @@ impl Admission {
         running.reply
     }
 
-    /// Releases the reservation of the peer's read that `message` answers. Returns false if it answers no such read.
+    /// If `message`, sent to the peer `to`, answers a read by that peer, releases the reply bytes reserved for the
+    /// read. Returns false if it answers no such read.
     pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &PeerMessage) -> bool {
         let (Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }) = &message.body else { return false };
         let Some((read, _)) = self.peer_reads.remove(&(to, *ticket)) else { return false };
@@ -155,7 +164,8 @@ impl Admission {
         true
     }
 
-    /// `bytes` is the size of the reply, or `None` if the read failed.
+    /// Records the reply size of a finished read and releases the bytes reserved for it. `bytes` is the size of the
+    /// reply, or `None` if the read failed.
     fn finish_read(&mut self, read: RunningRead, bytes: Option<usize>) {
         if let Some(bytes) = bytes {
             self.large.record(read.fingerprint, bytes);
@@ -168,7 +178,8 @@ impl Admission {
 }
 
 impl Lane {
-    /// Starts a client's request if there is room for it, and queues it otherwise.
+    /// Starts a client's request if the shard is below its concurrency limit and no other request is queued, and queues
+    /// it otherwise.
     pub(super) fn admit_client(
         &mut self,
         now: Now,
@@ -188,7 +199,8 @@ impl Lane {
         Ok(())
     }
 
-    /// Starts a request that has a free slot, unless it is a large read, which must wait for room for its reply.
+    /// Starts a request that the concurrency limit allows and that has been queued for `queued_us`. A read with a large
+    /// expected reply instead waits until fewer reply bytes are in flight.
     fn start_or_defer(
         &mut self,
         now: Now,
@@ -248,7 +260,8 @@ impl Lane {
         self.run_input(now, Input::Request { ticket, request, sole }, read, turn, out)
     }
 
-    /// Hands a peer's message to the shard, unless it expired during `waited_us` in the inbox or is a large read.
+    /// Hands a peer's message to the shard. The message is instead refused if it expired during the `waited_us` that it
+    /// spent in the inbox, or queued if it is a read with a large expected reply.
     pub(super) fn admit_peer(
         &mut self,
         now: Now,
@@ -292,7 +305,8 @@ impl Lane {
         self.run_input(now, Input::Message { from, message }, read, turn, out)
     }
 
-    /// Runs one input in the shard. If it is a read of unknown size that takes long, the read is presumed large.
+    /// Runs one input in the shard. If the input is a `read` with no reply bytes reserved and it takes long, further
+    /// reads of the same kind on that key are presumed to have large replies.
     fn run_input(
         &mut self,
         now: Now,
@@ -311,8 +325,9 @@ impl Lane {
         Ok(())
     }
 
-    /// Sheds the requests that have waited too long and starts those that now have room. This uses about half of the
-    /// batch at most, so that neither waiting requests nor the inbox can starve the other.
+    /// Refuses the queued requests that have waited too long and starts those that the limits now allow. This uses
+    /// about half of the shard's batch at most, so that neither queued requests nor newly arrived inputs can starve the
+    /// other.
     pub(super) fn admit_waiting(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.admission.limit.is_due(now.mono_us) {
             self.adjust_limit(now.mono_us);
@@ -453,8 +468,9 @@ fn deduct_wait(body: &mut Body, waited_us: u64) -> Option<u64> {
     (waited_us == 0 || *timeout_us > 0).then_some(*timeout_us)
 }
 
-/// Returns the ticket and fingerprint of a peer's read whose reply carries the value. A replica read with a digest is
-/// normally answered without it, and its coordinator has already reserved the bytes.
+/// If `body` is a peer's read whose reply carries the value, returns its ticket (request ID) and a hash of its key and
+/// kind of read. A replica read with a digest is normally answered without the value, and its coordinator has already
+/// reserved the reply bytes.
 fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
     match body {
         Body::Forward { ticket, request } => Some((*ticket, request_fingerprint(request)?)),
@@ -465,12 +481,14 @@ fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
     }
 }
 
-/// Returns the fingerprint of a read, or `None` for a mutation.
+/// Returns a hash of a read's key and kind of operation, under which its reply size is remembered, or `None` for a
+/// mutation.
 fn request_fingerprint(request: &Request) -> Option<u64> {
     request.op.is_read().then(|| fingerprint(&request.key, (false, discriminant(&request.op))))
 }
 
-/// Identifies reads that probably have replies of the same size. A collision only misjudges one size.
+/// Hashes a key and a kind of read, to identify reads that probably have replies of the same size. A collision only
+/// misjudges one size.
 fn fingerprint(key: &Key, kind: impl Hash) -> u64 {
     let mut hasher = super::FastHasher::default();
     (key, kind).hash(&mut hasher);

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::data::id::NodeId;
 
-/// The reason given to clients and in the log while this node is outvoted.
+/// The reason given to clients and in the log while this node refuses requests because at least as many members have a
+/// different cluster layout as have this node's.
 pub const OUTVOTED_TEXT: &str = "its [layout] differs from that of other members, and too few have the same: compare it on all \
      nodes (`tidewater status` names who differs), correct it where it is wrong, and restart those nodes";
 

@@ -21,7 +21,8 @@ use crate::admin::format;
 use crate::transfer::ndjson::Item;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// How much of the text is examined to choose the framing or to look for field names.
+/// The number of bytes at the start of an input file that are examined to tell NDJSON from other JSON, or to look for a
+/// record's field names.
 const PEEK_BYTES_MAX: usize = 64 << 10;
 /// The largest first record by which [`Decoder::starts_with_record`] recognises a record file.
 const SNIFF_BYTES_MAX: u64 = 32 << 20;
@@ -143,8 +144,9 @@ impl Decoder {
     }
 }
 
-/// Chooses the framing from the first two tokens of the text; `None` if `head` is too short. Other malformed starts
-/// count as NDJSON, so that one bad first line does not prevent the remaining lines from being imported.
+/// Decides from the first two tokens of `head`, the start of the text, whether the text is NDJSON or other JSON; `None`
+/// if `head` is too short. A malformed start counts as NDJSON, so that one bad first line does not prevent the
+/// remaining lines from being imported.
 fn framing(head: &[u8]) -> Option<Framing> {
     let (first, rest) = head.trim_ascii_start().split_first()?;
     if !matches!(first, b'[' | b'{') {

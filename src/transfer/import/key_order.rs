@@ -10,7 +10,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::data::id::hash64;
 
-/// When this many keys are tracked, keys with no item in flight are dropped. Exceeds the maximum `--concurrency`.
+/// When the import tracks the write order of this many keys, it forgets the keys with no item in flight. Exceeds the
+/// maximum `--concurrency`.
 const TRACKED_KEYS_MAX: usize = 8_192;
 
 /// A queue of import items for each key, indexed by the key's hash.

@@ -43,12 +43,13 @@ use crate::wire::codec::MESSAGE_BYTES_MAX;
 const MEMORY_KIB: u32 = 64 << 10;
 /// The largest value that any node configuration accepts.
 const VALUE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - MESSAGE_ROOM_BYTES;
-/// The number of items reported individually for each kind of failure; further items are only counted.
+/// The number of import items (records or files) reported individually for each kind of failure; further items are only
+/// counted.
 const REPORTED_MAX: u64 = 20;
 /// The message for an item that was not attempted because an earlier item with the same key failed.
 const BLOCKED: &str = "not written, because an earlier item with the same key failed; repeat the command to retry both";
-/// The message for an item that an earlier run imported, when this run writes a preceding item with the same key and
-/// their order matters.
+/// The message for an item (record or file) that is skipped because an earlier run of the import wrote it, although
+/// this run has written an item that precedes it in the input, has the same key and does not commute with it.
 const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was \
                          written only now, so the key may hold the wrong value. Check and correct the key; repeating \
                          the command will not fix it";
@@ -57,21 +58,22 @@ const OVERTAKEN: &str = "skipped because an earlier run imported it, but a prece
 #[derive(Default)]
 struct Counts {
     acknowledged: AtomicU64,
-    /// Items skipped because the journal shows that an earlier run imported them.
+    /// The number of items (records or files) skipped because the journal shows that an earlier run imported them.
     skipped: AtomicU64,
-    /// Items whose expiry had already passed.
+    /// The number of records not written because their expiry had already passed.
     expired: AtomicU64,
     oversize: AtomicU64,
     failed: AtomicU64,
     /// Items not attempted because an earlier item with the same key was not acknowledged.
     blocked: AtomicU64,
-    /// Non-idempotent items that failed but may have been applied.
+    /// The number of non-idempotent records (counter increments, siblings) that failed but may have been applied.
     unknown: AtomicU64,
-    /// Items skipped although a preceding item with the same key was written; see [`OVERTAKEN`].
+    /// The number of items applied out of order: an earlier run of the import wrote the item, and only this run wrote
+    /// an item that precedes it in the input and has the same key. The key may hold the wrong value.
     overtaken: AtomicU64,
     /// Set by Ctrl-C: no further item may start.
     stopped: AtomicBool,
-    /// True if the stop left items unstarted or abandoned.
+    /// True if Ctrl-C left items of the import unstarted or abandoned.
     interrupted: AtomicBool,
     /// True if some file or directory could not be read.
     unread: AtomicBool,
@@ -90,11 +92,12 @@ struct Import {
 /// The input and settings of an import.
 pub(crate) struct ImportOptions {
     pub sources: Vec<Source>,
-    /// True if the user forced all files to be stored as values.
+    /// True if the user passed `--format value`, which stores every file as one string, even a file of records.
     pub values_forced: bool,
     /// Prepended to the keys of files that are stored as values.
     pub prefix: String,
-    /// The journal path that the user chose, which is skipped if it lies inside an imported directory.
+    /// The journal path given with `--journal`. That file is not imported, even if it lies inside an imported
+    /// directory.
     pub named_journal: Option<PathBuf>,
     /// Whether the journal is kept if the import completes. An incomplete import always keeps it.
     pub on_completion: Ending,
@@ -102,7 +105,7 @@ pub(crate) struct ImportOptions {
     pub total: Option<u64>,
     /// The maximum number of items in flight.
     pub concurrency: u16,
-    /// How often a request is retried after a retryable error.
+    /// The maximum number of times that a request is retried after a retryable error.
     pub retries: u32,
     /// Hides the progress display.
     pub quiet: bool,
@@ -120,7 +123,8 @@ pub(crate) struct ImportReport {
     pub overtaken: u64,
     /// True if repeating the import would write more items.
     pub is_resumable: bool,
-    /// The number of non-idempotent items for which the journal was kept although the import is complete.
+    /// The number of imported records that would count twice if repeated (counter increments, siblings), and for which
+    /// the journal was therefore kept after a complete import. 0 if the journal was kept or deleted for another reason.
     pub non_idempotent: u64,
     pub bytes: u64,
     pub elapsed: Duration,
@@ -129,7 +133,8 @@ pub(crate) struct ImportReport {
 }
 
 impl ImportReport {
-    /// Returns true if every unexpired item has been acknowledged, in input order.
+    /// Returns true if the cluster has acknowledged every unexpired record or file, and no key's writes were applied in
+    /// an order that conflicts with their order in the input.
     pub(crate) fn is_complete(&self) -> bool {
         !self.is_resumable && self.overtaken == 0
     }
@@ -300,8 +305,9 @@ fn parse_line(line: &[u8]) -> Result<Option<(&str, Item)>, String> {
     }
 }
 
-/// The journal ID of a record. The ID covers a trailing `\r`, so the other spelling is used if the journal knows only
-/// that one. Otherwise an editor that changes the line endings between runs would make counters count twice.
+/// Returns the ID under which the journal tracks the record `line` of the file `source`. The ID hashes a trailing `\r`
+/// too, so if the journal knows the record only with the other line ending (LF or CRLF), that ID is returned. Otherwise
+/// an editor that changes the line endings between runs of the import would make counters count twice.
 fn record_id(journal: &Journal, source: &str, line: &str) -> ItemId {
     let id = ItemId::new(source.as_bytes(), line.as_bytes());
     if journal.before().is_none() || journal.contains(id) {
@@ -317,8 +323,8 @@ fn record_id(journal: &Journal, source: &str, line: &str) -> ItemId {
 struct InFlight {
     tasks: JoinSet<()>,
     order: KeyOrder,
-    /// For the hash of each key written in this run, whether any of those writes is order-sensitive. Maintained only
-    /// while the journal has completed items left to skip.
+    /// Maps the hash of each key that this run of the import has written to whether any of those writes overwrites
+    /// data, so that its order matters. Maintained only while the journal has completed items left to skip.
     written: BTreeMap<u64, bool>,
 }
 
@@ -327,8 +333,9 @@ impl InFlight {
         *self.written.entry(hash64(&item.key)).or_default() |= item.order_matters();
     }
 
-    /// Returns true if this run has written an item that precedes the skipped `item` in the input, has the same key,
-    /// and does not commute with it. Additions commute.
+    /// Returns true if `item`, which is skipped because an earlier run of the import wrote it, is now out of order:
+    /// this run has written an item that precedes it in the input, has the same key, and does not commute with it.
+    /// Additions (increments, set members, siblings) commute with each other.
     fn is_overtaken(&self, item: &Item) -> bool {
         self.written.get(&hash64(&item.key)).is_some_and(|matters| *matters || item.order_matters())
     }
@@ -416,8 +423,8 @@ impl Import {
         });
     }
 
-    /// Reports an unreadable file. The journal must then keep its unmatched items, because they may belong to that
-    /// file.
+    /// Reports an unreadable file or directory. The journal must then keep the entries that match no item of this run's
+    /// input, because they may belong to that file.
     fn fail_to_read(&self, label: &str, error: &io::Error, size: u64) {
         self.counts.unread.store(true, Ordering::Relaxed);
         self.fail(label, &Failure::new(error), size);

@@ -11,14 +11,15 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 use super::decode::{Decoder, GZIP_TRUNCATED};
 use crate::admin::CliError;
 
-/// The file name prefix of default journals.
+/// The file name prefix of an import's journal (its progress file) when `--journal` gives no path.
 pub const JOURNAL_NAME: &str = ".tidewater-import-";
 /// The maximum length of one record. It allows for the largest configurable value (128 MiB) growing sixfold through
 /// JSON escaping.
 pub const LINE_BYTES_MAX: u64 = 1 << 30;
 
 const RECORD_EXTENSIONS: [&str; 4] = ["ndjson", "jsonl", "ldjson", "jsonlines"];
-/// Only gzip can be read. The others are listed so that such a record file is rejected instead of stored as a value.
+/// The file name extensions of compressed files. Import can read only gzip. The others are listed so that such a record
+/// file is rejected instead of stored as a value.
 const COMPRESSION_EXTENSIONS: [&str; 7] = ["gz", "gzip", "zst", "xz", "bz2", "lz4", "zip"];
 
 /// How a path is imported.

@@ -32,12 +32,13 @@ const PAUSE_CAP: Duration = Duration::from_secs(5);
 /// The clients, journal and progress display that all in-flight items share.
 pub(super) struct Writer {
     pub client: Client,
-    /// Separate connections for items above [`ORDINARY_BYTES_MAX`]. A node closes a connection that carries an
-    /// oversized frame, which would force all other requests on that connection to be resent.
+    /// A client with separate connections for items above [`ORDINARY_BYTES_MAX`], which may exceed a node's frame
+    /// limit. A node closes a connection that carries an oversized frame, which would force all other requests on that
+    /// connection to be resent.
     pub client_large: Client,
     pub journal: Journal,
     pub progress: Progress,
-    /// How often a request is retried after a retryable error.
+    /// The maximum number of times that a request is retried after a retryable error.
     pub retries: u32,
 }
 
@@ -47,8 +48,8 @@ impl Writer {
         item.has_ended(self.client.time_ms())
     }
 
-    /// Sends the item's remaining steps and journals the result. Returns false, without writing, if the item has
-    /// expired.
+    /// Sends the write requests of `item` that `pending` does not show as acknowledged, and journals the result. `size`
+    /// is the item's size in the input, in bytes. Returns false, without writing, if the item has expired.
     pub(super) async fn write(&self, mut pending: PendingItem, item: &Item, size: u64) -> Result<bool, Failure> {
         if self.has_ended(item) {
             if pending.is_first() {
@@ -87,14 +88,15 @@ impl Writer {
     }
 
     /// Prepares the key's expiry before the item is added to it, extending the expiry if it is earlier than the item's.
-    /// Returns the expiry to set after the write if the key then has none, in milliseconds since the Unix epoch.
+    /// Returns the expiry to set after the write if the key then has none, in milliseconds since the Unix epoch, or
+    /// `None` if no expiry is to be set.
     ///
     /// If the key does not exist, this fact is journalled. After a partial write, a resumed import could not otherwise
     /// distinguish its own data from an existing value that must never expire.
     ///
-    /// An item with `mixes` always uses the key's current state, even when resumed. A value without an expiry may be a
-    /// string that another client wrote since, and it must not expire with the item. The item then gets no expiry
-    /// either, and a warning is printed.
+    /// An item that may be stored alongside other types (`Item::mixes`) always uses the key's current state, even when
+    /// resumed. A value without an expiry may be a string that another client wrote since, and it must not expire with
+    /// the item. The item then gets no expiry either, and a warning is printed.
     async fn prepare_expiry(&self, pending: &mut PendingItem, item: &Item) -> Result<Option<u64>, Failure> {
         let Some(at_ms) = item.shared_deadline() else { return Ok(None) };
         if pending.is_first() && !item.mixes {
@@ -149,8 +151,8 @@ impl Writer {
         self.send(key, &Step { op, once: false, mixes: false }, (self.client.next_op_id(), true), false).await
     }
 
-    /// Sends one step, retrying with the same operation ID. `new` is true if no earlier run can have sent that ID;
-    /// `large` selects the connections for large items.
+    /// Sends one request, retrying with the same operation ID. `new` is true if no earlier run of the import can have
+    /// sent that ID; `large` selects the separate connections for items that may exceed a node's frame limit.
     async fn send(&self, key: &Bytes, step: &Step, (op_id, new): (OpId, bool), large: bool) -> Result<Reply, Failure> {
         let client = if large { &self.client_large } else { &self.client };
         let client = client.mixing_kinds(step.mixes);
@@ -194,7 +196,8 @@ pub(super) enum Fault {
     Blocked,
     /// The item may have been applied and would count twice under a new operation ID.
     Unknown,
-    /// An earlier run imported the item, but this run wrote a preceding item with the same key after it.
+    /// The item was applied out of order: an earlier run of the import wrote it, and only this run wrote an item that
+    /// precedes it in the input and has the same key.
     Overtaken,
 }
 
@@ -208,8 +211,8 @@ impl Failure {
     }
 }
 
-/// Classifies a failed step from its last `error` and the combined `outcome` of all attempts. `once` is true for a
-/// non-idempotent step.
+/// Classifies a failed request from its last `error` and the combined `outcome` of all attempts. `once` is true if the
+/// request is not idempotent.
 fn fault(error: &ClientError, once: bool, outcome: Outcome) -> Fault {
     if once && outcome == Outcome::Unknown {
         return Fault::Unknown;

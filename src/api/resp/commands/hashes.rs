@@ -14,7 +14,7 @@ use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
 
-/// Maximum count of `HRANDFIELD` with repetition.
+/// The maximum number of fields that `HRANDFIELD` returns for a negative count, which allows repetition.
 const REPEATED_MAX: i64 = 1_000_000;
 
 pub const COMMANDS: &[Command] = &[

@@ -14,7 +14,7 @@ use crate::api::resp::plan::{Goal, KeyScan, Plan};
 use crate::api::resp::session::Call;
 use crate::data::op::Kind;
 
-/// A larger `COUNT` is reduced to this value.
+/// The maximum `COUNT` of `SCAN`, `SSCAN` and `HSCAN`. A larger one is reduced to this value.
 const COUNT_MAX: i64 = 10_000;
 
 pub const COMMANDS: &[Command] = &[

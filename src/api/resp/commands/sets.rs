@@ -16,13 +16,14 @@ use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};
 use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 
-/// Maximum count of `SRANDMEMBER` with repetition, where the reply size does not depend on the set size.
+/// The maximum number of members that `SRANDMEMBER` returns for a negative count, which allows repetition, so that the
+/// set's size does not limit the reply.
 const REPEATED_MAX: i64 = 1_000_000;
 /// Maximum number of random members that a replica can pick without reading the whole set.
 const PICKED_MAX: u32 = PAGE_PLACES / 2;
-/// Number of members that the first step of `SPOP` removes, before their size is known.
+/// The number of members that a large `SPOP` removes with its first request, before the members' size is known.
 const TAKEN_FIRST: u32 = 1_000;
-/// Bytes that a member takes in a page in addition to its name.
+/// The bytes that a set member counts toward the size limit of one page of a paged read, in addition to its length.
 const MEMBER_ROW_BYTES: usize = 32;
 
 pub const COMMANDS: &[Command] = &[
@@ -100,13 +101,13 @@ fn spop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
 }
 
-/// State of an `SPOP` that removes many members in steps. Each step fits in one page, because a larger one would make
-/// the replica read the whole set.
+/// The state of an `SPOP` that removes many members with several consecutive requests (steps). Each step's members fit
+/// in one page of a paged read, because a larger step would make the replica read the whole set.
 struct Pop {
     key: Key,
     wanted: u32,
     seed: u64,
-    /// Maximum size of one step's result in bytes.
+    /// The maximum size in bytes of the members that one request of this `SPOP` can return.
     step_bytes_max: usize,
     taken: Vec<Bytes>,
     /// Total size of `taken` in bytes.
@@ -114,9 +115,9 @@ struct Pop {
 }
 
 impl Pop {
-    /// Plans the next step, or the reply if enough members are removed.
+    /// Plans the next request (step) of this `SPOP`, or the reply if enough members are removed.
     ///
-    /// Removed members exist only in `taken`. They are therefore returned even if a later step fails, and no step
+    /// Removed members exist only in `self.taken`. They are therefore returned even if a later step fails, and no step
     /// starts unless its result fits in the reply. Members removed by a step with an unknown outcome can be recovered
     /// only by repeating the command with the same operation ID.
     fn next_step(mut self) -> Plan {
@@ -143,7 +144,8 @@ impl Pop {
         }))
     }
 
-    /// Returns the size of the next step: enough members to fill half a page at the average size so far.
+    /// Returns how many members the next request of this `SPOP` removes: enough to fill half of [`PAGE_BYTES`] at the
+    /// average member size so far, but no more than the client still wants.
     fn next_count(&self) -> usize {
         let fitting = match self.taken.len() {
             0 => TAKEN_FIRST as usize,

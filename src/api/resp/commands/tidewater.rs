@@ -131,7 +131,7 @@ fn unknown_option(option: &str) -> Refusal {
 }
 
 /// If `name` is the prefix command `TW.WITH` or `TW.ID`, applies its options to `terms` and returns the number of
-/// arguments before the wrapped command.
+/// arguments before the wrapped command. Returns `None` for any other command.
 pub fn unwrap(
     name: &'static str,
     arguments: &[Bytes],
@@ -160,7 +160,8 @@ pub fn unwrap(
     Ok(Some(dashes + 1))
 }
 
-/// Placeholder for the command table. [`unwrap`] removes prefix commands before any handler runs.
+/// The command table's placeholder handler for `TW.WITH` and `TW.ID`. [`unwrap`] removes these prefix commands before
+/// any handler runs.
 fn wrapper(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     Err(SYNTAX.into())
 }

@@ -13,11 +13,13 @@ use crate::api::resp::memory::{self, Threshold};
 use crate::api::resp::plan::Plan;
 use crate::data::op::Op;
 
-/// Replies up to this size are always kept; an error in their place would save little.
+/// Replies up to this size are kept even when buffer memory is exhausted; an error in their place would save little.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
-/// Number of commands of an overflowed pipeline that are rejected before the task yields.
+/// The number of commands that a connection rejects before its task yields, when the client has pipelined more than can
+/// be buffered.
 const REJECTED_PER_BATCH: usize = 4_096;
-/// The reply to each command of an overflowed pipeline.
+/// The reply to each command that is rejected because the client pipelined more than can be buffered without reading
+/// replies.
 const PIPELINE_OVERFLOW: &str =
     "OVERLOADED pipeline too large; the command was not executed: read replies while sending, or send less at once";
 
@@ -34,7 +36,7 @@ fn returns_values(op: &Op) -> bool {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Charges the current size of all buffers to the budget.
+    /// Charges the current size of this connection's buffers to the node's memory budget for client buffers.
     pub(super) fn charge(&mut self) {
         // The rest of an admitted argument is charged in advance, so that not all large commands start at once.
         let expected = if self.backpressure.is_admitted() { self.parser.wanted(self.buffer.len()) } else { 0 };
@@ -43,7 +45,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.backpressure.account.charge(input + held + self.queue_bytes + self.reply_bytes + self.out_peak);
     }
 
-    /// Admits, delays or discards the command that is being received.
+    /// Checks the partly received command against the node's memory budget for client buffers, and lets it grow, pauses
+    /// reading, or discards it.
     pub(super) fn limit_incomplete_command(&mut self) {
         let is_kept = self.parser.is_between_commands()
             || self.parser.is_discarding()
@@ -67,7 +70,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         is_busy && !self.backpressure.account.allows(bytes, Threshold::Throttle)
     }
 
-    /// Returns true if `plan` must be rejected because its reply could be large and could not be dropped afterwards.
+    /// Returns true if `plan` must be rejected because buffer memory is critically short and the plan has a write that
+    /// returns stored values (`GETDEL`). Such a reply could be large, and cannot be dropped once the write is applied.
     pub(super) fn lacks_memory_for(&self, plan: &Plan) -> bool {
         let has_large_reply = match plan {
             Plan::One(_, op, _) => returns_values(op),
@@ -84,8 +88,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         bytes <= SMALL_REPLY_BYTES || self.reply_bytes + bytes <= memory.fair_share() || memory.is_below(threshold)
     }
 
-    /// Returns the reply of a command that changed no data, or an error if the budget has no capacity for the reply.
-    /// Also returns the size of the result. `is_next` is true if no earlier reply is outstanding.
+    /// Returns `frame`, the reply of `bytes` bytes to a command that changed no data, or an error reply if the node has
+    /// no buffer memory for it. Also returns the size of the returned frame. `is_next` is true if no earlier reply is
+    /// outstanding.
     pub(super) fn limit_reply(&self, frame: Frame, bytes: usize, is_next: bool) -> (Frame, usize) {
         let fits = match is_next {
             true => self.backpressure.account.allows(bytes, Threshold::Reject),
@@ -108,8 +113,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.overflow = Some(u64::from(held.is_some()));
     }
 
-    /// Counts and drops the buffered commands of an overflowed pipeline. Returns false if the pipeline has not
-    /// overflowed, or if the client has now been sent all its replies.
+    /// After the client has pipelined more than can be buffered, drops the buffered commands and counts the error
+    /// replies owed for them. Returns false if the pipeline has not overflowed, or if the client has now been sent all
+    /// its replies.
     pub(super) fn reject_overflow(&mut self) -> bool {
         let Some(mut owed) = self.overflow else { return false };
         if owed == 0 && self.queue.is_empty() && self.out.is_empty() {
@@ -148,7 +154,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Some(Frame::error(PIPELINE_OVERFLOW))
     }
 
-    /// Polls the memory timers. Returns `Ready(false)` if the connection must be closed.
+    /// Polls the timers that retry a command waiting for buffer memory and detect a stalled client. Returns
+    /// `Ready(false)` if the connection must be closed.
     pub(super) fn poll_backpressure(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let is_sending = !self.blocked && (!self.parser.is_between_commands() || !self.buffer.is_empty());
         // A client blocked by a full read-ahead buffer is not evicted: its pipeline overflows, which gives it errors.

@@ -15,19 +15,20 @@ use crate::data::op::RequestError;
 use crate::host::admission::Throttle;
 use crate::host::clock;
 
-/// Reads that a new connection may start before the first response shows how large its replies are.
+/// The number of read commands that a new connection may start before the first response shows how large its replies
+/// are.
 const INITIAL_READS: usize = 4;
-/// Each response allows this many further reads, as in TCP slow start.
+/// Each response allows its connection to start this many further read commands, as in TCP slow start.
 const READS_PER_RESPONSE: usize = 4;
 
-/// The pacing state of one connection.
+/// The state that limits how fast one connection starts its pipelined commands.
 pub(super) struct Pacing {
     throttle: Throttle,
-    /// True while the buffered commands are being refused.
+    /// True while the connection's buffered commands are being refused because they arrive faster than they execute.
     is_shedding: bool,
-    /// True if the previous sample found the socket empty and still open.
+    /// True if the previous measurement of the connection's backlog of commands found the socket empty and still open.
     was_idle: bool,
-    /// The number of reads that may start before another response arrives.
+    /// The number of read commands that the connection may start before another response arrives.
     read_credit: usize,
 }
 
@@ -36,12 +37,13 @@ impl Pacing {
         Self { throttle: Throttle::default(), is_shedding: false, was_idle: false, read_credit: INITIAL_READS }
     }
 
-    /// Returns true if commands are waiting for a response to open the window.
+    /// Returns true if buffered commands are waiting because the connection has reached its limit of commands in
+    /// flight.
     pub(super) fn is_held(&self) -> bool {
         self.throttle.is_held()
     }
 
-    /// Records whether dispatching stopped because the window was full.
+    /// Records whether the connection stopped starting commands because it reached its limit of commands in flight.
     pub(super) fn set_held(&mut self, is_held: bool) {
         if is_held {
             self.throttle.hold(clock::mono_us());
@@ -51,7 +53,8 @@ impl Pacing {
         }
     }
 
-    /// Returns the error for the next command if the backlog is being shed.
+    /// Returns the `OVERLOADED` error for the next command if the connection is refusing its backlog of buffered
+    /// commands, or `None` if the command may run.
     pub(super) fn shed_error(&self) -> Option<RequestError> {
         let cause = "commands arrive faster than the node can execute them; this one was not executed";
         self.is_shedding.then(|| RequestError::Overloaded(cause.into()))
@@ -72,7 +75,8 @@ impl Pacing {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Returns true if the next command must wait for a response. `window` caches the node's window for one dispatch.
+    /// Returns true if the next command must wait for a response to an earlier one. `window` caches the node's current
+    /// limit of commands in flight per connection, so that the backend is asked once per pass over the input buffer.
     pub(super) fn must_pace<B: Backend>(&self, backend: &B, window: &mut Option<usize>) -> bool {
         let in_flight = self.queue.unfinished();
         let has_choice = in_flight > 0 && !self.buffer.is_empty() && !self.pacing.is_shedding;
@@ -80,7 +84,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             && (self.pacing.read_credit == 0 || in_flight >= *window.get_or_insert_with(|| backend.pipeline_window()))
     }
 
-    /// Measures the backlog of a held connection and starts shedding it if necessary.
+    /// Measures the unparsed input of a connection that is at its limit of commands in flight, and starts refusing
+    /// those commands if that backlog keeps growing.
     ///
     /// Returns true if the client waited for its commands and then disconnected. It may have retried them on another
     /// node, so its writes must not run any more.
