@@ -42,15 +42,16 @@ impl fmt::Debug for Hlc {
 
 /// The point in time at which expiry is evaluated.
 ///
-/// Values normally expire by the wall clock. But the GC watermark can be ahead of it, if all clocks were fast when the
-/// watermark was agreed. Other replicas may already have garbage-collected values that expired below the watermark, so
-/// this replica treats them as expired too. Later writes have timestamps above the watermark and follow the clock
-/// alone.
+/// Values normally expire by the wall clock. But the GC watermark (the agreed time below which no new write can appear)
+/// can be ahead of it, if all clocks were fast when the watermark was agreed. Other replicas may already have
+/// garbage-collected values that expired below the watermark, so this replica treats them as expired too. Later writes
+/// have timestamps above the watermark and follow the clock alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AsOf {
     /// The wall clock as Unix time in milliseconds.
     pub wall_ms: u64,
-    /// The partition's GC watermark, or 0 if the wall clock has passed it.
+    /// The partition's GC watermark (the agreed time below which no new write can appear), or 0 if the wall clock has
+    /// passed it.
     pub floor: Hlc,
 }
 
@@ -61,18 +62,20 @@ impl AsOf {
         at_ms <= self.wall_ms || stamp.hlc < self.floor && at_ms <= self.floor.wall_ms()
     }
 
-    /// Returns true if the wall clock is behind the GC watermark, so values may be expired before the clock says so.
+    /// Returns true if the wall clock is behind the time up to which garbage collection may have dropped expired values
+    /// (the GC watermark). Values may then count as expired before the clock says so.
     pub fn is_behind(self) -> bool {
         self.floor.wall_ms() > self.wall_ms
     }
 }
 
-/// The last-writer-wins timestamp of a write. It is unique, because an incarnation never issues the same time twice.
+/// The last-writer-wins timestamp of a write. It is unique, because a writer (one incarnation of a node) never issues
+/// the same time twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct Stamp {
     /// The time of the write.
     pub hlc: Hlc,
-    /// The writer, which breaks ties.
+    /// The writer ID of the node that made the write. It breaks ties between equal times.
     pub incarnation: Incarnation,
 }
 

@@ -15,7 +15,7 @@ use super::id::NodeId;
 pub enum Level {
     /// Writes only: any one node, owner or fallback, has stored the write.
     Any,
-    /// This number of replicas.
+    /// This many replicas must answer.
     Count(u8),
     /// A majority of the owners.
     Quorum,
@@ -34,7 +34,7 @@ pub struct Consistency {
     pub read: Level,
     /// The number of acknowledgements that a write waits for (W).
     pub write: Level,
-    /// The number of those acknowledgements that must follow an fsync. `None` waits for no fsync.
+    /// The number of a write's acknowledgements that must come after an fsync. `None` waits for no fsync.
     pub durable: Option<Level>,
     /// The minimum number of distinct zones among the acknowledgements. 1 imposes no constraint.
     pub zones: u8,
@@ -181,12 +181,14 @@ pub struct Receipt {
     pub disagreed: Vec<NodeId>,
     /// Reads: the owners that lacked data. Read repair sends it unless anti-entropy delivers it within two rounds.
     pub repaired: Vec<NodeId>,
-    /// Writes: the coordinator wrote a second time, either to re-timestamp the write after a newer one, or to relocate
-    /// it to the right TTL generation (so that it shares the key's expiry, or survives an expiry that has passed).
+    /// Writes: true if the coordinator wrote a second time. It does so to give the write a timestamp later than a newer
+    /// write that a replica reported, or to correct the write's expiry (so that it expires together with the key, or
+    /// survives an expiry that has passed).
     pub stamped_again: bool,
     /// The operation ID was already known, so the operation was not applied again.
     pub duplicate: bool,
-    /// The write had no effect and was not replicated. `acks` lists the nodes that answered its pre-read.
+    /// True if the write had no effect and was not replicated. `acks` then lists the nodes that answered the read with
+    /// which the coordinator found that out.
     pub unchanged: bool,
     /// Reads: the number of retried increments that the result may count twice, because an owner that may have counted
     /// an earlier attempt was not asked or did not answer.
@@ -196,8 +198,8 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Combines the receipts of two consecutive parts of one request. The result has the acknowledgements of the weaker
-    /// part, and the missing, disagreeing and repaired nodes of both.
+    /// Combines the receipts of two consecutive parts of one request. The result has the acknowledgements of the part
+    /// that [`Receipt::weaker`] selects, and the missing, disagreeing and repaired nodes of both.
     pub fn and(self, other: Receipt) -> Receipt {
         let unite = |one: &[NodeId], two: &[NodeId]| {
             let mut nodes = [one, two].concat();
@@ -214,7 +216,8 @@ impl Receipt {
         Receipt { missing, disagreed, repaired, unchanged, doubted, took_us, ..self.weaker(other) }
     }
 
-    /// Returns the weaker receipt: a degraded one, or else the one with fewer acknowledgements to spare.
+    /// Returns the weaker receipt: one whose quorum needed fallback nodes or owners that are still catching up, or else
+    /// the one with fewer acknowledgements to spare.
     pub fn weaker(self, other: Receipt) -> Receipt {
         let strength =
             |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len() as i64 - i64::from(receipt.needed));

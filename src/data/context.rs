@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::id::{Dot, Incarnation};
 
-/// A set of dots, stored as a version vector for each incarnation's gap-free prefix plus the individual dots after
-/// gaps.
+/// A set of dots, stored as a version vector of each writer's (incarnation's) gap-free prefix, plus the individual dots
+/// after gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Context {
     clock: VClock<Incarnation>,
@@ -70,12 +70,13 @@ impl Context {
         above.max(self.upto(incarnation))
     }
 
-    /// Returns the version vector: the end of each incarnation's gap-free prefix.
+    /// Returns the version vector: for each writer (incarnation), the counter up to which the set contains all of its
+    /// dots.
     pub fn vector(&self) -> impl Iterator<Item = (Incarnation, u64)> + '_ {
         self.clock.dots.iter().map(|(incarnation, upto)| (*incarnation, *upto))
     }
 
-    /// Returns the dots that come after a gap.
+    /// Returns the dots that the version vector does not cover, because an earlier dot of the same writer is missing.
     pub fn cloud(&self) -> impl Iterator<Item = Dot> + '_ {
         self.cloud.iter().copied()
     }

@@ -16,22 +16,24 @@ impl NodeId {
     }
 }
 
-/// Identifies one unbroken run of a node's write history. A node picks a new random incarnation at its first start,
-/// after an unclean shutdown and after a restore, so that it never reuses a dot for a write that it may have forgotten.
+/// A writer ID: identifies one unbroken stretch of a node's write history. A node picks a new random incarnation at its
+/// first start, after an unclean shutdown and after a restore, so that it never reuses a dot for a write that it may
+/// have forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// Identifies a node's store from its creation until it is wiped. It is random, and 0 means unknown. Unlike the
-/// incarnation it survives crashes, so peers can check that a fenced node has come back with a new, empty store.
+/// Identifies a node's store from its creation until it is wiped. It is random, and 0 means unknown. Unlike the writer
+/// ID ([`Incarnation`]) it survives crashes, so peers can check that a node that was excluded for being down too long
+/// has come back with a new, empty store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct StoreId(pub u64);
 
 /// Uniquely identifies one mutation within a partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// The incarnation of the node that created the mutation.
+    /// The writer ID of the node that created the mutation. A node takes a new one whenever it may have lost writes.
     pub incarnation: Incarnation,
-    /// The mutation's sequence number for that incarnation and partition. It starts at 1 and has no gaps.
+    /// The mutation's sequence number among those of one writer in one partition. It starts at 1 and has no gaps.
     pub counter: u64,
 }
 

@@ -15,11 +15,11 @@ use super::op::Key;
 use super::path::{Component, Path};
 use super::row::{Generation, Put, Row, tally_is_live};
 
-/// The estimated sizes that [`Delta::bytes`] adds up.
+/// The estimated encoded size of a mutation without its effects. [`Delta::bytes`] adds it up with the two sizes below.
 const MUTATION_BYTES: usize = 24;
 const EFFECT_BYTES: usize = 48;
 const DOT_BYTES: usize = 12;
-/// The allowance in [`members_bytes`] for effects that accompany the members, such as starting a TTL generation.
+/// The allowance in [`members_bytes`] for effects that accompany the set members, such as a write of the key's expiry.
 const OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The change that a mutation makes to one row.
@@ -34,7 +34,8 @@ pub struct Effect {
 }
 
 impl Effect {
-    /// Returns the effect that resets a counter row, or `None` if the row contributes nothing to the sum.
+    /// Returns the effect that removes all increments that a counter row now holds, or `None` if the row contributes
+    /// nothing to the counter's value.
     pub(crate) fn reset(path: &Path, row: &Row) -> Option<Self> {
         let put = match row {
             Row::Counter { tally: Some(tally), floor } if tally_is_live(&Some(*tally), floor) => {
@@ -63,42 +64,45 @@ pub struct Delta {
     pub key: Key,
     /// The operation ID that deduplicates retries of the request.
     pub op_id: Option<OpId>,
-    /// True if replicas must store the operation ID for the whole `op_id_window`, not just while a frontend may retry.
+    /// True if replicas must store the operation ID for the whole deduplication window (setting `op_id_window`), not
+    /// just for as long as the server that received the request may retry it.
     pub remember: bool,
     /// The coordinator's HLC time when it built the delta.
     pub made: Hlc,
-    /// The expiry that the write assumed. Set if the coordinator wrote without reading other replicas, so they can
-    /// check it.
+    /// The coordinator's assumption about the key's expiry. Set if the coordinator wrote without reading other
+    /// replicas, so that they can check the assumption.
     pub basis: Option<Basis>,
     /// The mutations, in the order of their dots.
     pub mutations: Vec<Mutation>,
 }
 
-/// The expiry basis of a write: the coordinator's knowledge of the TTL generation that the write joins. Replicas
-/// compare it with their own state to detect a misplaced write.
+/// The coordinator's knowledge of the expiry that a write will share. Replicas compare it with their own state to
+/// detect a write that was put in the wrong TTL generation (the part of a key's history that shares one expiry).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Basis {
-    /// The timestamp of the TTL generation's expiry row, or `None` if the coordinator knew of none.
+    /// The timestamp of the stored expiry that the write will share, or `None` if the coordinator knew of none.
     pub deadline: Option<Stamp>,
-    /// The anchor: the live entry whose TTL generation the write joins. Set only if that generation expires.
+    /// The anchor: the live entry of the key whose expiry the new write adopts. Set only if that entry expires.
     pub beside: Option<Box<Entry>>,
-    /// For an increment: the dot counter of the previous increment in the running total that it extends.
+    /// For an increment that extends the coordinator's running total (its sum of its own increments to the counter):
+    /// the dot counter of the previous increment in that total. Otherwise `None`.
     pub added: Option<u64>,
 }
 
-/// A reference to one live entry of a key.
+/// A reference to one live entry of a key, such as its string value, one add of a set member or one write of a field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
     /// The row that holds the entry.
     pub path: Path,
-    /// The entry's TTL generation.
+    /// The entry's TTL generation: the part of the key's history with which it expires.
     pub life: Generation,
     /// The mutation that wrote the entry.
     pub dot: Dot,
 }
 
 impl Entry {
-    /// Returns true if `held` is this entry, or is a later running total of the same counter row and so includes it.
+    /// Returns true if `held` is this entry or includes it. For a counter, a later version of the same node's sum of
+    /// increments includes the earlier ones.
     pub fn is_in(&self, held: &Entry) -> bool {
         let counts = matches!(self.path.component, Component::Counter | Component::FieldCounter);
         let dot = held.dot == self.dot || counts && held.dot.counter > self.dot.counter;
@@ -107,7 +111,8 @@ impl Entry {
 }
 
 impl Mutation {
-    /// Returns true if the mutation adds an increment to a running total. Retracting an increment does not count.
+    /// Returns true if the mutation adds an increment to a tally (one node's sum of its own increments to a counter).
+    /// Retracting an increment does not count.
     pub fn adds_to_a_tally(&self) -> bool {
         self.effects.iter().any(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))
     }
@@ -132,7 +137,8 @@ impl Delta {
         effects.any(|effect| matches!(effect.put, Some(Put::Register { .. })))
     }
 
-    /// Returns true if the delta writes into a TTL generation whose expiry other nodes may have set concurrently.
+    /// Returns true if the delta's entries take an expiry that other nodes may have set concurrently: they belong to
+    /// the key's initial TTL generation (expiry period), or to one whose expiry this delta also writes.
     pub fn shares_life(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
         self.life()
@@ -157,15 +163,16 @@ impl Delta {
         self.mutations.iter().any(|one| one.effects.iter().any(counts))
     }
 
-    /// Returns the TTL generation that the delta's entries join. If the delta relocates them, this is the final
-    /// generation.
+    /// Returns the TTL generation (the part of the key's history that shares one expiry) of the delta's entries. If the
+    /// delta moves them to another generation, this is the final one. Returns `None` if the delta holds only removals,
+    /// expiry changes and values that bring their own expiry.
     pub fn life(&self) -> Option<Generation> {
         let effects = self.mutations.iter().rev().flat_map(|one| one.effects.iter().rev());
         effects.into_iter().find_map(|effect| effect.put.as_ref()?.joined(&effect.path))
     }
 
-    /// Filters the key's `rows`, dropping the entries that this delta wrote and running totals that contain only this
-    /// delta.
+    /// Returns the key's `rows` without this delta's writes: drops the entries that the delta wrote, and each node's
+    /// sum of increments that contains only this delta's increment.
     pub fn left_out(&self, rows: impl IntoIterator<Item = (Path, Row)>) -> impl Iterator<Item = (Path, Row)> {
         let dots: Vec<Dot> = self.mutations.iter().map(|mutation| mutation.dot).collect();
         rows.into_iter().filter_map(move |(path, row)| match row {
@@ -212,7 +219,8 @@ pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
 pub struct Applied {
     /// The new row, or `None` if no entry remains.
     pub row: Option<Row>,
-    /// The row's timestamp if it is later than the write's, meaning that the write lost to one it had not observed.
+    /// The row's timestamp if it is later than that of the applied write, which then lost to a write that it had not
+    /// observed.
     pub newer: Option<Stamp>,
 }
 

@@ -30,14 +30,14 @@ pub struct Object {
 #[derive(Clone, Copy)]
 struct RetryState {
     amount: Decimal,
-    /// True if the increment's own row exists and the increment has not been removed.
+    /// True if the increment is stored in its own row, under its operation ID, and has not been removed.
     is_live: bool,
-    /// The number of running totals that include the increment.
+    /// The number of nodes whose sum of their own increments also includes this increment.
     tallied: i64,
 }
 
 impl RetryState {
-    /// See [`Object::times`].
+    /// Returns how many times the increment must be added to the per-node sums. See [`Object::times`].
     fn times(self) -> i64 {
         i64::from(self.is_live) - self.tallied
     }
@@ -53,21 +53,23 @@ impl Object {
         Self { rows: rows.into_iter().collect() }
     }
 
-    /// Moves every expiry that has passed by the GC watermark back to the present, so that later evaluation needs only
-    /// the wall clock. The modified rows must not be stored or replicated.
+    /// Sets to the present every expiry that the wall clock has not reached but garbage collection has already passed
+    /// (the watermark in `as_of`), so that later evaluation needs only the wall clock. The modified rows must not be
+    /// stored or replicated.
     pub fn end_by(&mut self, as_of: AsOf) {
         if as_of.is_behind() {
             self.rows.values_mut().for_each(|row| row.end_by(as_of));
         }
     }
 
-    /// Returns the rows of one component, ordered by member.
+    /// Returns the rows of one kind, such as the set members, ordered by [`Path::member`].
     pub fn of(&self, component: Component) -> impl Iterator<Item = (&Path, &Row)> {
         let from = Path::new(component, Bytes::new());
         self.rows.range(from..).take_while(move |(path, _)| path.component == component)
     }
 
-    /// Returns each TTL generation that has an expiry row, with its expiry. `None` means that the expiry was cleared.
+    /// Returns each TTL generation (a part of the key's history that shares one expiry) that has a stored expiry row,
+    /// with that expiry in Unix milliseconds. `None` means that the expiry was cleared.
     pub fn deadlines(&self) -> impl Iterator<Item = (Generation, Option<u64>)> + '_ {
         self.of(Component::Deadline).filter_map(|(path, row)| match row {
             Row::Deadline(deadline) => Some((path.life()?, deadline.at_ms)),
@@ -75,18 +77,21 @@ impl Object {
         })
     }
 
-    /// Returns true if any expiry row is in the future.
+    /// Returns true if any of the key's expiry rows holds a time later than `wall_ms`.
     pub fn will_end(&self, wall_ms: u64) -> bool {
         self.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms > wall_ms))
     }
 
-    /// Returns the latest TTL generation that never expires, if there is one.
+    /// Returns the latest TTL generation (a part of the key's history that shares one expiry) that never expires, if
+    /// there is one.
     pub fn endless_life(&self) -> Option<Generation> {
         let persisted = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(life, _)| life).max();
         persisted.or_else(|| (!self.rows.contains_key(&Path::deadline(Generation(0)))).then_some(Generation(0)))
     }
 
-    /// Returns the expiry of a TTL generation. `born_with` is the expiry that the generation started with, if known.
+    /// Returns the Unix millisecond at which the entries of TTL generation `life` (a part of the key's history) expire,
+    /// or `None` if they never do. `born_with` is the expiry that the generation started with, if known; a later change
+    /// of the expiry overrides it.
     pub fn deadline_of(&self, life: Generation, born_with: Option<u64>) -> Option<u64> {
         match self.rows.get(&Path::deadline(life)) {
             Some(Row::Deadline(deadline)) => deadline.at_ms,
@@ -100,12 +105,13 @@ impl Object {
         }
     }
 
-    /// Returns true if a TTL generation has not expired. `born_with` is as in [`Object::deadline_of`].
+    /// Returns true if TTL generation `life` (a part of the key's history that shares one expiry) has not expired at
+    /// `wall_ms`. `born_with` is the expiry that the generation started with, if known.
     pub fn is_alive(&self, life: Generation, born_with: Option<u64>, wall_ms: u64) -> bool {
         self.deadline_of(life, born_with).is_none_or(|at_ms| at_ms > wall_ms)
     }
 
-    /// Returns the live register of the string or of a hash field.
+    /// Returns the live last-writer-wins value of the hash field `field`, or of the key's string if `field` is `None`.
     pub fn register(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<&Register> {
         let shows = |register: &&Register| {
             register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
@@ -131,7 +137,7 @@ impl Object {
         })
     }
 
-    /// Returns the counter rows of the string or of a hash field, live or not.
+    /// Returns the counter rows, live or not, of the hash field `field`, or of the key's string if `field` is `None`.
     fn counters(&self, field: Option<&[u8]>) -> impl Iterator<Item = (&Path, &Row)> {
         let (component, prefix) = match field {
             None => (Component::Counter, Vec::new()),
@@ -143,7 +149,8 @@ impl Object {
             .take_while(move |(path, _)| path.component == component && path.member.starts_with(&prefix))
     }
 
-    /// Returns the live running totals of the string or of a hash field, with their reset baselines.
+    /// Returns each node's live sum of its own increments, with the part of that sum that a delete or overwrite has
+    /// removed. `field` selects a hash field, or the key's string if it is `None`.
     pub fn tallies(
         &self,
         field: Option<&[u8]>,
@@ -159,7 +166,7 @@ impl Object {
         })
     }
 
-    /// Returns the unexpired retried increments of the string or of a hash field.
+    /// Returns the unexpired retried increments of the hash field `field`, or of the key's string if `field` is `None`.
     fn retries(&self, field: Option<&[u8]>, wall_ms: u64) -> impl Iterator<Item = (&Path, &Retried)> {
         let (component, prefix) = match field {
             None => (Component::Retry, Vec::new()),
@@ -175,8 +182,9 @@ impl Object {
             })
     }
 
-    /// Returns how many times a retried increment must be added to its TTL generation's running totals to count exactly
-    /// once (or not at all, if it was removed). The result is negative if the totals include it too often.
+    /// Returns how many times a retried increment must be added to the counter's per-node sums to count exactly once
+    /// (or not at all, if it was removed). Only sums that expire together with the increment are considered. The result
+    /// is negative if the sums include the increment too often.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
         self.retry_state(path, retried).times()
     }
@@ -198,8 +206,9 @@ impl Object {
         retry_state
     }
 
-    /// Groups the retried increments of the string or of a hash field by operation ID. Attempts that observed different
-    /// values are stored in different TTL generations, but still count as one increment.
+    /// Groups the retried increments of the hash field `field` (or of the key's string, if `None`) by operation ID.
+    /// Attempts that observed different values are stored in different TTL generations (expiry periods of the key), but
+    /// still count as one increment.
     fn repeated(&self, field: Option<&[u8]>, wall_ms: u64) -> BTreeMap<OpId, RetryState> {
         let mut all = BTreeMap::new();
         for (path, retried) in self.retries(field, wall_ms) {
@@ -212,8 +221,8 @@ impl Object {
         all
     }
 
-    /// Returns the operation ID and path of each retried increment that may be counted twice: it is added on top of
-    /// running totals, and none of them is known to include it.
+    /// Returns the operation ID and path of each retried increment that may be counted twice: it is added on top of the
+    /// nodes' sums of their own increments, and none of those sums is known to include it.
     pub fn counted_beside(&self) -> Vec<(OpId, Path)> {
         let rows = [Component::Retry, Component::FieldRetry].into_iter().flat_map(|component| self.of(component));
         let fields: BTreeSet<Option<Bytes>> = rows.map(|(path, _)| path.field()).collect();
@@ -235,8 +244,9 @@ impl Object {
         beside
     }
 
-    /// Returns the TTL generation whose running total includes the increment with dot `tally`. Returns `None` if no
-    /// total does, or if several could.
+    /// Returns the TTL generation (expiry period of the key) in which a node's sum of its own increments includes the
+    /// increment with dot `tally`. Returns `None` if no sum does, or if several could. `field` selects a hash field, or
+    /// the key's string if it is `None`.
     pub fn life_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Generation> {
         let mut holding = self.tallies(field, 0).filter(|(_, held, floor)| {
             held.is_some_and(|held| held.dot.incarnation == tally.incarnation)
@@ -246,7 +256,8 @@ impl Object {
         life.filter(|_| holding.next().is_none())
     }
 
-    /// Records that the retried increment at `path` was also added to a running total by the mutation `tally`.
+    /// Records that the retried increment at `path` was also added to a node's sum of its own increments, by the
+    /// mutation with dot `tally`, so that it is not counted twice.
     pub fn tallied(&mut self, path: &Path, tally: Dot) {
         let Some(Row::Retried(Retried { amount, .. })) = self.rows.get(path) else { return };
         let (field, amount) = (path.field(), *amount);
@@ -262,7 +273,8 @@ impl Object {
         }
     }
 
-    /// Returns the sum of the live increments of the string or of a hash field, or `None` if there are none.
+    /// Returns the sum of the live increments of the hash field `field` (or of the key's string, if `None`). Returns
+    /// `None` if there are none.
     pub fn count(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<Decimal> {
         let mut sum = None;
         for (_, tally, floor) in self.tallies(field, wall_ms) {
@@ -280,8 +292,8 @@ impl Object {
         sum
     }
 
-    /// Returns the value of the string or of a hash field: the register's text, or its number plus the live increments.
-    /// A register that is not a number hides concurrent increments.
+    /// Returns the value of the hash field `field`, or of the key's string if `field` is `None`: the last written text,
+    /// or its number plus the live increments. Text that is not a number hides concurrent increments.
     pub fn text(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<Bytes> {
         let register = self.register(field, wall_ms).and_then(|register| register.payload.clone());
         let Some(count) = self.count(field, wall_ms) else { return register };
@@ -294,8 +306,8 @@ impl Object {
         }
     }
 
-    /// Returns the string or a hash field as a number, or 0 if it is absent. If `integer` is set, it must be a 64-bit
-    /// integer.
+    /// Returns the hash field `field` (or the key's string, if `None`) as a number, or 0 if it is absent. If `integer`
+    /// is set, the value must be a 64-bit integer.
     pub fn number(&self, field: Option<&[u8]>, integer: bool, wall_ms: u64) -> Result<Decimal, NotANumber> {
         let count = self.count(field, wall_ms);
         let base = match self.register(field, wall_ms).and_then(|register| register.payload.as_ref()) {
@@ -351,8 +363,8 @@ impl Object {
         self.of(Component::Flag).any(|(_, row)| self.row_is_visible(row, wall_ms))
     }
 
-    /// Returns true if the row has a live entry. Always false for counter rows, whose TTL generation is in their path;
-    /// use [`Object::path_is_visible`] for those.
+    /// Returns true if the row has a live entry. Always false for counter rows, because their expiry can be found only
+    /// through their path; use [`Object::path_is_visible`] for those.
     pub fn row_is_visible(&self, row: &Row, wall_ms: u64) -> bool {
         match row {
             Row::Births(births) => births.iter().any(|birth| self.is_alive(birth.life, None, wall_ms)),
@@ -365,7 +377,7 @@ impl Object {
         }
     }
 
-    /// Returns true if the row at `path`, of any component, has a live entry.
+    /// Returns true if the row at `path` has a live entry. Works for every kind of row, counters included.
     pub fn path_is_visible(&self, path: &Path, row: &Row, wall_ms: u64) -> bool {
         match row {
             Row::Counter { tally, floor } => {

@@ -38,8 +38,8 @@ pub enum SetExpiry {
     At(u64),
 }
 
-/// A precondition of [`Op::Set`]. It is best effort: the coordinator evaluates it on its pre-read, so two concurrent
-/// coordinators may both find that it holds.
+/// A precondition of [`Op::Set`]. It is best effort: the coordinator evaluates it on a read before it writes, so two
+/// concurrent coordinators may both find that it holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Condition {
     /// Write unconditionally.
@@ -133,11 +133,12 @@ pub enum Op {
         /// The bytes to append.
         value: Bytes,
     },
-    /// Adds to the counter. Returns the new total as the coordinator sees it.
+    /// Adds to the key's counter. Returns the counter's new value as the coordinator sees it.
     Increment {
         /// The amount to add, which may be negative.
         by: Decimal,
-        /// Require an integer total and return [`Reply::Integer`] instead of [`Reply::Decimal`].
+        /// If true, the counter's value must be an integer, and the reply is [`Reply::Integer`] instead of
+        /// [`Reply::Decimal`].
         integer: bool,
     },
 
@@ -156,7 +157,7 @@ pub enum Op {
     SetMembers,
     /// Returns one page of members, in the order of their hashes, as [`Reply::MemberPage`].
     SetPage {
-        /// The cursor: 0 for the first page, then `next` of the previous page.
+        /// The cursor: 0 for the first page, then the `next` field of the previous [`Reply::MemberPage`].
         from: u64,
         /// The page size, clamped to between 1 and 10,000.
         limit: u32,
@@ -197,9 +198,9 @@ pub enum Op {
     HashAll,
     /// Returns one page of fields and values as [`Reply::PairPage`].
     HashPage {
-        /// The cursor, as in [`Op::SetPage`].
+        /// The cursor: 0 for the first page, then the `next` field of the previous [`Reply::PairPage`].
         from: u64,
-        /// The page size, as in [`Op::SetPage`].
+        /// The page size, clamped to between 1 and 10,000.
         limit: u32,
     },
     /// Removes fields. Returns [`Reply::Integer`]: the number of fields that were present.
@@ -209,13 +210,14 @@ pub enum Op {
     },
     /// Returns the number of fields as [`Reply::Integer`].
     HashLength,
-    /// Adds to the counter in a field. Returns the new total as the coordinator sees it.
+    /// Adds to the counter in a hash field. Returns the field's new value as the coordinator sees it.
     HashIncrement {
         /// The field to increment.
         field: Bytes,
         /// The amount to add, which may be negative.
         by: Decimal,
-        /// Require an integer total and return [`Reply::Integer`] instead of [`Reply::Decimal`].
+        /// If true, the field's value must be an integer, and the reply is [`Reply::Integer`] instead of
+        /// [`Reply::Decimal`].
         integer: bool,
     },
 
@@ -236,23 +238,23 @@ pub enum Op {
     FlagGet,
     /// Sets the flag; enabling wins over a concurrent disabling. Returns the previous state as [`Reply::Bool`].
     FlagSet {
-        /// The new state.
+        /// True to enable the flag, false to disable it.
         on: bool,
     },
 
     // The steps of deleting a key that is too large to delete in one message.
     /// Removes the members that [`Op::SetPage`] would return, and returns them as [`Reply::MemberPage`].
     SetPageRemove {
-        /// The cursor, as in [`Op::SetPage`].
+        /// The cursor: 0 for the first page, then the `next` field of the previous [`Reply::MemberPage`].
         from: u64,
-        /// The page size, as in [`Op::SetPage`].
+        /// The page size, clamped to between 1 and 10,000.
         limit: u32,
     },
     /// Removes the fields that [`Op::HashPage`] would return, and returns them as [`Reply::PairPage`].
     HashPageRemove {
-        /// The cursor, as in [`Op::SetPage`].
+        /// The cursor: 0 for the first page, then the `next` field of the previous [`Reply::PairPage`].
         from: u64,
-        /// The page size, as in [`Op::SetPage`].
+        /// The page size, clamped to between 1 and 10,000.
         limit: u32,
     },
     /// Removes all of the key except set members and hash fields. Returns [`Reply::Bool`]: true if a value was removed.
@@ -319,7 +321,7 @@ impl Op {
     }
 }
 
-/// A request as a frontend submits it to the coordinator.
+/// A request as a frontend (the RESP, QUIC or HTTP server) submits it to the coordinator.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The key to operate on.
@@ -330,18 +332,19 @@ pub struct Request {
     pub consistency: Consistency,
     /// Microseconds left until the client stops waiting. Each hop subtracts the time that it used.
     pub timeout_us: u64,
-    /// For writes: the operation ID that deduplicates retries. The frontend generates one if the client gave none.
+    /// For writes: the operation ID that deduplicates retries. The node that receives the request generates one if the
+    /// client gave none.
     pub op_id: Option<OpId>,
     /// True if this is the first attempt: the sender knows that `op_id` was never sent before, and will not resend it
     /// after a reply. If false, the coordinator first asks the owners for an earlier attempt, and records the ID even
     /// if the operation changes nothing.
     pub fresh: bool,
-    /// True if the client chose `op_id`, which replicas then store for the whole `op_id_window`. An ID generated by a
-    /// frontend is kept only briefly, because no client can retry with it.
+    /// True if the client chose the operation ID, which replicas then store for the whole deduplication window (setting
+    /// `op_id_window`). An ID generated by a node is kept only briefly, because no client can retry with it.
     pub remember: bool,
-    /// True if no attempt with this `op_id` sets `fresh`. The first owner then adds an increment to its own running
-    /// total, exactly once. If false, an increment that is not `fresh` is stored in a separate row for as long as it
-    /// counts.
+    /// True if every send of this operation ID looks alike: none claims, with `fresh`, to be the first. The partition's
+    /// first owner then adds an increment to its sum of its own increments, exactly once. If false, an increment that
+    /// may be a retry is stored in a separate row for as long as it counts toward the value.
     pub alike: bool,
     /// Allows mixed types: the write neither fails with `WrongType` nor replaces values of other types. Import uses
     /// this to restore a key that concurrent writes left holding several types.
@@ -349,7 +352,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Creates a first attempt with the default consistency and a timeout of two seconds.
+    /// Creates a request that is marked as never sent before, with the default consistency and a timeout of two
+    /// seconds.
     pub fn new(key: Key, op: Op) -> Self {
         Self {
             key,
@@ -378,7 +382,7 @@ pub enum Reply {
     Value(Option<Bytes>),
     /// The result of `SET` with `GET`.
     Old {
-        /// False if the condition did not hold.
+        /// False if the `NX` or `XX` condition did not hold, so that nothing was written.
         written: bool,
         /// The previous value.
         value: Option<Bytes>,
@@ -387,7 +391,7 @@ pub enum Reply {
     Values(Vec<Option<Bytes>>),
     /// Set members.
     Members(Vec<Bytes>),
-    /// One result for each member tested.
+    /// For each member that [`Op::SetContains`] tested, in the same order: true if it is in the set.
     Bools(Vec<bool>),
     /// Hash fields with their values.
     Pairs(Vec<(Bytes, Bytes)>),
@@ -480,9 +484,9 @@ pub enum RequestError {
     /// The request or its reply covers too much of a collection at once. The request was not applied.
     #[error("{}: use smaller batches or page through the collection (SSCAN, HSCAN); to replace a large collection, delete it first", at_once(*.entries, *.bytes))]
     CollectionTooLarge {
-        /// The limit on entries, or 0 if none applies.
+        /// The limit on set members or hash fields per request, or 0 if none applies.
         entries: u64,
-        /// The limit on bytes, or 0 if none applies.
+        /// The limit on the bytes of the request or its reply, or 0 if none applies.
         bytes: u64,
     },
     /// The sibling context is damaged or belongs to another key.
@@ -496,7 +500,7 @@ pub enum RequestError {
         "the operation id is older than the window of {window_ms} ms (or was generated by a clock that is ahead), so a duplicate cannot be detected"
     )]
     OpIdExpired {
-        /// The length of the window (`op_id_window`) in milliseconds.
+        /// The time for which operation IDs are remembered (setting `op_id_window`), in milliseconds.
         window_ms: u64,
     },
     /// Too few replicas are reachable. The coordinator detected this before it wrote anything.
@@ -529,7 +533,7 @@ pub enum RequestError {
     StoreFailed {
         /// The node's name.
         node: String,
-        /// The storage error.
+        /// The text of the storage engine's error.
         cause: String,
         /// True if a write was in progress, whose outcome is then unknown.
         mutation: bool,
@@ -539,7 +543,7 @@ pub enum RequestError {
         "the coordinator's clock is more than {bound_ms} ms ahead of the replicas' clocks; correct its system time"
     )]
     ClockAhead {
-        /// The tolerated difference (`clock_ahead_max`) in milliseconds.
+        /// How far a coordinator's clock may be ahead of a replica's (setting `clock_ahead_max`), in milliseconds.
         bound_ms: u64,
     },
     /// The connection to the coordinator broke before its reply arrived.
@@ -561,7 +565,7 @@ pub enum RequestError {
     OutOfService {
         /// The node's name.
         node: String,
-        /// The reason.
+        /// The reason why the node is out of service.
         why: String,
     },
     /// An unexpected condition, such as a bug, a peer of another version or a partly applied command.
@@ -740,7 +744,7 @@ pub struct ScanRequest {
     pub partition: Partition,
     /// The scan resumes after this key hash; `None` starts at the beginning.
     pub after: Option<u64>,
-    /// The approximate number of keys. Keys with equal hashes are never split across two pages.
+    /// The approximate number of keys in the page. Keys with equal hashes are never split across two pages.
     pub limit: u32,
     /// Microseconds left until the client stops waiting.
     pub timeout_us: u64,
@@ -754,7 +758,7 @@ pub struct ScanRequest {
 pub struct ScanPage {
     /// The keys with their types.
     pub keys: Vec<(Key, Kind)>,
-    /// The `after` cursor for the next page, or `None` at the end of the partition.
+    /// The value of [`ScanRequest::after`] for the next page, or `None` at the end of the partition.
     pub next: Option<u64>,
 }
 

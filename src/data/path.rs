@@ -24,25 +24,30 @@ use super::row::Generation;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Component {
-    /// The string's last-writer-wins register. Member: empty.
+    /// The row of the string's last-writer-wins value. [`Path::member`] is empty.
     Register = 1,
-    /// The expiry of one TTL generation, if set after the generation began. Member: generation.
+    /// The expiry of one TTL generation (a part of the key's history that expires together), if it was set after the
+    /// generation began. [`Path::member`] is the generation.
     Deadline = 2,
-    /// One incarnation's running total of increments. Member: TTL generation, incarnation.
+    /// One writer's sum of its own increments to the string. [`Path::member`] is the TTL generation (the key's expiry
+    /// period), then the writer's incarnation.
     Counter = 3,
-    /// A retried increment. Member: TTL generation, operation ID.
+    /// An increment to the string that may be a retry. [`Path::member`] is the TTL generation (the key's expiry
+    /// period), then the operation ID.
     Retry = 4,
-    /// The flag. Member: empty.
+    /// The row of the key's boolean flag. [`Path::member`] is empty.
     Flag = 5,
-    /// One sibling. Member: its dot.
+    /// One value of a multi-value register. [`Path::member`] is the value's dot.
     Sibling = 6,
-    /// A hash field's register. Member: the field.
+    /// A hash field's last-writer-wins value. [`Path::member`] is the field name.
     Field = 7,
-    /// A hash field's running total. Member: field length u32, field, TTL generation, incarnation.
+    /// One writer's sum of its own increments to a hash field. [`Path::member`] is the field's length as a `u32`, the
+    /// field, the TTL generation (the key's expiry period) and the writer's incarnation.
     FieldCounter = 8,
-    /// A hash field's retried increment. Member: field length u32, field, TTL generation, operation ID.
+    /// An increment to a hash field that may be a retry. [`Path::member`] is the field's length as a `u32`, the field,
+    /// the TTL generation (the key's expiry period) and the operation ID.
     FieldRetry = 9,
-    /// A set member. Member: the member itself.
+    /// A set member. [`Path::member`] is the member itself.
     Member = 10,
 }
 
@@ -77,7 +82,8 @@ impl Component {
 pub struct Path {
     /// The kind of row.
     pub component: Component,
-    /// Distinguishes the rows of one component. See [`Component`] for its layout.
+    /// Distinguishes the rows of one kind within a key: for example, the set member or the field name. See
+    /// [`Component`] for its layout.
     pub member: Bytes,
 }
 
@@ -87,17 +93,20 @@ impl Path {
         Self { component, member: member.into() }
     }
 
-    /// Returns the path of a TTL generation's expiry row.
+    /// Returns the path of the row that holds the expiry of TTL generation `life`: a part of the key's history whose
+    /// entries expire together.
     pub fn deadline(life: Generation) -> Self {
         Self::new(Component::Deadline, life.0.to_be_bytes().to_vec())
     }
 
-    /// Returns the path of `incarnation`'s running total in a TTL generation, for the string or for a hash `field`.
+    /// Returns the path of the sum of the increments that the writer `incarnation` made in TTL generation `life` (an
+    /// expiry period of the key). `field` selects a hash field, or the key's string if it is `None`.
     pub fn tally(field: Option<&[u8]>, life: Generation, incarnation: Incarnation) -> Self {
         Self::counted(field, life, &incarnation.0.to_be_bytes(), Component::Counter, Component::FieldCounter)
     }
 
-    /// Returns the path of a retried increment in a TTL generation, for the string or for a hash `field`.
+    /// Returns the path of a retried increment in TTL generation `life` (an expiry period of the key). `field` selects
+    /// a hash field, or the key's string if it is `None`.
     pub fn retry(field: Option<&[u8]>, life: Generation, op_id: OpId) -> Self {
         Self::counted(field, life, &op_id.0, Component::Retry, Component::FieldRetry)
     }
@@ -121,7 +130,8 @@ impl Path {
         Self::new(if field.is_some() { in_field } else { plain }, member)
     }
 
-    /// Returns the TTL generation if this is the path of an expiry, a running total or a retried increment.
+    /// Returns the TTL generation (the part of the key's history that shares one expiry) that the path names. Only the
+    /// paths of expiry rows and of rows with increments name one.
     pub fn life(&self) -> Option<Generation> {
         let rest = match self.component {
             Component::Deadline | Component::Counter | Component::Retry => &self.member[..],
@@ -147,8 +157,8 @@ impl Path {
         (self.component, self.name_hash(), &self.member)
     }
 
-    /// Returns the row's cursor position in a scan of its set or hash. Positions are below 2^53, so that clients that
-    /// store numbers as doubles keep them exact.
+    /// Returns the row's cursor position in a scan of its set or hash, or `None` if the row belongs to neither.
+    /// Positions are below 2^53, so that clients that store numbers as doubles keep them exact.
     pub fn place(&self) -> Option<u64> {
         self.name_hash().map(|hash| hash >> PLACE_SHIFT)
     }
@@ -171,12 +181,14 @@ pub fn place_order(name: &[u8]) -> u64 {
     xxh3_64(name)
 }
 
-/// The number of low bits of a name hash that a cursor position leaves out.
+/// The number of low bits that are dropped from the hash of a set member or field name to give its scan cursor
+/// position.
 const PLACE_SHIFT: u32 = 11;
-/// The number of distinct cursor positions in a collection.
+/// The number of distinct cursor positions in a scan of a set or hash.
 pub const PLACES: u64 = 1 << (64 - PLACE_SHIFT);
 
-/// Returns the smallest name hash, as on-disk bytes, at cursor position `place`. `None` if `place` is out of range.
+/// Returns the smallest hash of a set member or field name, as on-disk bytes, that has scan cursor position `place`.
+/// `None` if `place` is out of range.
 pub fn place_start(place: u64) -> Option<[u8; 8]> {
     (place < PLACES).then(|| (place << PLACE_SHIFT).to_be_bytes())
 }

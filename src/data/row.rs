@@ -37,10 +37,10 @@ pub struct Register {
     pub dot: Dot,
     /// The timestamp that orders concurrent writes.
     pub stamp: Stamp,
-    /// The TTL generation that the value belongs to.
+    /// The value's TTL generation: the part of the key's history with which it expires.
     pub life: Generation,
-    /// The expiry, in Unix milliseconds, with which this write started its TTL generation. Generation 0 starts without
-    /// one.
+    /// The expiry in Unix milliseconds, if this write started a new TTL generation (expiry period of the key) with one.
+    /// Generation 0, that of keys that never had an expiry, starts without one.
     pub deadline_ms: Option<u64>,
     /// The value, or `None` for a tombstone.
     pub payload: Option<Bytes>,
@@ -64,9 +64,9 @@ impl Register {
 pub struct AddTag {
     /// The mutation that made the add.
     pub dot: Dot,
-    /// The TTL generation that the add belongs to.
+    /// The add's TTL generation: the part of the key's history with which it expires.
     pub life: Generation,
-    /// The dots of the earlier tags that this add superseded.
+    /// The dots of the earlier adds of the same member or flag that this add superseded.
     pub removes: Vec<Dot>,
 }
 
@@ -78,41 +78,41 @@ pub use AddTag as Birth;
 pub struct Sibling {
     /// The mutation that wrote the value.
     pub dot: Dot,
-    /// The TTL generation that the value belongs to.
+    /// The value's TTL generation: the part of the key's history with which it expires.
     pub life: Generation,
     /// The value.
     pub payload: Bytes,
 }
 
-/// One incarnation's running total of increments to a counter.
+/// A running total: the sum of the increments that one writer (incarnation of a node) has made to a counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tally {
-    /// The last mutation that changed the total.
+    /// The last mutation that changed this writer's sum of increments.
     pub dot: Dot,
-    /// The incarnation's dot counter just before the first increment in this total.
+    /// Where this sum of increments starts: the writer's dot counter just before the first increment that it includes.
     pub run: u64,
-    /// The sum of the increments after `run`.
+    /// The sum of this writer's increments whose dot counters are above [`Tally::run`].
     pub total: Decimal,
-    /// The dot counter of the last increment; any later mutations only retracted increments. A reset baseline that
-    /// reaches this counter removes the whole tally.
+    /// The dot counter of the last increment in the sum; any later mutations only retracted increments. A delete or
+    /// overwrite that covers this dot counter removes the whole sum.
     pub added: u64,
 }
 
 impl Tally {
-    /// Returns true if the tally consists solely of its incarnation's mutation number `counter`.
+    /// Returns true if this sum of increments consists solely of its writer's mutation with dot counter `counter`.
     pub fn holds_only(&self, counter: u64) -> bool {
         self.run + 1 == counter && self.dot.counter == counter
     }
 }
 
-/// A reset baseline: the part of a [`Tally`] that a delete or overwrite has removed.
+/// A reset baseline: the part of one writer's sum of increments ([`Tally`]) that a delete or overwrite has removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResetBaseline {
     /// The mutation that made the removal.
     pub dot: Dot,
-    /// The removal covers the tally's increments up to and including this dot counter.
+    /// The delete or overwrite covers the writer's increments up to and including this dot counter.
     pub upto: u64,
-    /// The tally's total at `upto`, which is subtracted from later totals.
+    /// The writer's sum of increments at the last removed one. It is subtracted from later values of that sum.
     pub total: Decimal,
 }
 
@@ -122,18 +122,19 @@ pub use ResetBaseline as Floor;
 /// An increment that may have been sent before. Its row is keyed by operation ID, so all its attempts merge into one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Retried {
-    /// The dots that coordinators gave to its attempts, sorted.
+    /// The dots that coordinators gave to the attempts of this increment, sorted.
     pub dots: Vec<Dot>,
     /// The amount of the increment.
     pub amount: Decimal,
-    /// The dots with which attempts also added it to a [`Tally`], sorted. Usually empty. Readers subtract these
-    /// duplicates.
+    /// The dots with which other attempts also added this increment to a node's sum of its own increments ([`Tally`]),
+    /// sorted. Usually empty. Readers subtract these duplicates.
     pub tallies: Vec<Dot>,
     /// True once a delete or overwrite has removed the increment.
     pub removed: bool,
 }
 
-/// The expiry of one TTL generation, as a last-writer-wins value.
+/// The expiry of one TTL generation (a part of a key's history whose entries expire together), as a last-writer-wins
+/// value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deadline {
     /// The mutation that set the expiry.
@@ -151,20 +152,20 @@ pub enum Row {
     Register(Register),
     /// The writes of a hash field that no later write has superseded. Sorted by dot and never empty.
     Field(Vec<Register>),
-    /// The add tags of a set member or a flag. Sorted by dot and never empty.
+    /// The adds of a set member, or the enablings of a flag, that have not been removed. Sorted by dot and never empty.
     Births(Vec<AddTag>),
     /// One value of a multi-value register.
     Sibling(Sibling),
-    /// One incarnation's share of a counter. At least one of the two fields is set.
+    /// One writer's (incarnation's) share of a counter. At least one of the two fields is set.
     Counter {
-        /// The running total.
+        /// The sum of the writer's own increments.
         tally: Option<Tally>,
-        /// The removed part of the total.
+        /// The part of the writer's sum of increments that a delete or overwrite has removed.
         floor: Option<ResetBaseline>,
     },
-    /// An increment that is stored under its operation ID.
+    /// An increment that may be a retry, stored under its operation ID so that all its attempts count once.
     Retried(Retried),
-    /// The expiry of a TTL generation.
+    /// The expiry of one TTL generation: a part of the key's history whose entries expire together.
     Deadline(Deadline),
 }
 
@@ -175,9 +176,9 @@ pub enum Put {
     Register {
         /// The last-writer-wins timestamp.
         stamp: Stamp,
-        /// The TTL generation.
+        /// The value's TTL generation: the part of the key's history with which it expires.
         life: Generation,
-        /// The expiry in Unix milliseconds, if the write starts a TTL generation that expires.
+        /// The expiry in Unix milliseconds, if the value brings its own instead of sharing the key's current one.
         deadline_ms: Option<u64>,
         /// The value, or `None` for a tombstone.
         payload: Option<Bytes>,
@@ -186,37 +187,39 @@ pub enum Put {
     Field {
         /// The last-writer-wins timestamp.
         stamp: Stamp,
-        /// The TTL generation.
+        /// The field value's TTL generation: the part of the key's history with which it expires.
         life: Generation,
         /// The value.
         payload: Bytes,
     },
     /// Adds a set member or enables a flag.
     Birth {
-        /// The TTL generation.
+        /// The TTL generation of the member or flag: the part of the key's history with which it expires.
         life: Generation,
     },
     /// Adds a [`Sibling`].
     Sibling {
-        /// The TTL generation.
+        /// The sibling's TTL generation: the part of the key's history with which it expires.
         life: Generation,
         /// The value.
         payload: Bytes,
     },
-    /// Replaces the writer's running total.
+    /// Replaces the writer's running total: the sum of its own increments to the counter.
     Tally {
-        /// See [`Tally::run`].
+        /// Where the sum of increments starts: the writer's dot counter just before the first increment that it
+        /// includes.
         run: u64,
-        /// The new total.
+        /// The new sum of the writer's own increments to the counter.
         total: Decimal,
-        /// `None` if this mutation is an increment. If it retracts one, the new [`Tally::added`].
+        /// `None` if this mutation is an increment. If it retracts one, the dot counter of the last increment that
+        /// remains in the writer's sum.
         added: Option<u64>,
     },
-    /// Raises the reset baseline of a running total.
+    /// Removes one writer's increments up to a given one, for a delete or overwrite of the counter.
     Floor {
         /// The dot counter of the last increment removed.
         upto: u64,
-        /// The running total at `upto`.
+        /// The writer's sum of increments at the last removed one. It is subtracted from later values of that sum.
         total: Decimal,
     },
     /// Records an attempt of a [`Retried`] increment.
@@ -229,14 +232,15 @@ pub enum Put {
         /// The amount of the increment.
         amount: Decimal,
     },
-    /// Records that another attempt of a [`Retried`] increment was added to a running total.
+    /// Records that another attempt of a [`Retried`] increment was added to a node's sum of its own increments, so that
+    /// readers do not count it twice.
     RetriedTallied {
         /// The amount of the increment.
         amount: Decimal,
-        /// The mutation that added it to the running total.
+        /// The mutation that added the increment to a node's sum of its own increments.
         tally: Dot,
     },
-    /// Sets or clears the expiry of a TTL generation.
+    /// Sets or clears the expiry of one TTL generation: a part of the key's history whose entries expire together.
     Deadline {
         /// The last-writer-wins timestamp.
         stamp: Stamp,
@@ -259,8 +263,8 @@ impl Put {
         }
     }
 
-    /// Returns the TTL generation whose expiry the new entry shares. Returns `None` for a value that brings its own
-    /// expiry, and for removals and expiry rows.
+    /// Returns the TTL generation (expiry period of the key) whose expiry the new entry at `path` shares. Returns
+    /// `None` for a value that brings its own expiry, and for removals and expiry rows.
     pub fn joined(&self, path: &Path) -> Option<Generation> {
         match self {
             Put::Register { life, deadline_ms: None, payload: Some(_), .. } => Some(*life),
@@ -272,8 +276,8 @@ impl Put {
 }
 
 impl Row {
-    /// Moves this row's expiry back to the present if it has passed by the GC watermark. See
-    /// [`Object::end_by`](super::object::Object::end_by).
+    /// Sets this row's expiry to the present if the wall clock has not reached it but garbage collection has already
+    /// passed it (the watermark in `as_of`). See [`Object::end_by`](super::object::Object::end_by).
     pub fn end_by(&mut self, as_of: AsOf) {
         let (stamp, at_ms) = match self {
             Self::Register(register) => (register.stamp, &mut register.deadline_ms),
@@ -396,8 +400,8 @@ impl Row {
         }
     }
 
-    /// Returns the row without the entries written by `dots`, or `None` if no entry remains. Tallies, retried
-    /// increments and expiry rows cannot be removed by dot and are returned unchanged.
+    /// Returns the row without the entries written by `dots`, or `None` if no entry remains. Rows that hold increments
+    /// or an expiry cannot be removed by dot and are returned unchanged.
     pub fn without(self, dots: &[Dot]) -> Option<Row> {
         match self {
             Row::Register(register) => (!dots.contains(&register.dot)).then_some(Row::Register(register)),
@@ -414,9 +418,9 @@ impl Row {
         }
     }
 
-    /// Applies the merge rule in one direction. Given another replica's row `other` and its causal context `seen`,
-    /// keeps the entries that the replica also holds or has not seen. It has superseded, removed or garbage-collected
-    /// the rest.
+    /// Does one direction of a merge. Given another replica's row `other` and its causal context `seen`, keeps the
+    /// entries that the replica also holds or has not seen. That replica has superseded, removed or garbage-collected
+    /// the rest. Returns `None` if no entry remains.
     pub fn not_gone(self, other: Option<&Row>, seen: impl Fn(Dot) -> bool) -> Option<Row> {
         match self {
             Row::Counter { tally, floor } => {
@@ -489,8 +493,8 @@ impl Row {
     }
 }
 
-/// Returns the value of a counter row: the total, minus the reset baseline if that belongs to the same run of
-/// increments.
+/// Returns the value of a counter row: the writer's sum of increments `tally`, minus the part `floor` that a delete or
+/// overwrite removed. `floor` is ignored if the sum was started anew after that removal.
 pub fn tally_value(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> Decimal {
     match (tally, floor) {
         (Some(tally), Some(floor)) if floor.upto >= tally.dot.counter => Decimal::ZERO,
@@ -500,13 +504,15 @@ pub fn tally_value(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> Deci
     }
 }
 
-/// Returns true if a counter row contains an increment that has not been removed.
+/// Returns true if the writer's sum of increments `tally` contains an increment beyond `floor`, the part that a delete
+/// or overwrite removed.
 pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> bool {
     tally.is_some_and(|tally| floor.is_none_or(|floor| floor.upto < tally.added))
 }
 
-/// Returns the state, in a counter row, of the increment with dot counter `counter`. A retracted increment, and the
-/// mutation that retracted it, are both reported as [`Holds::Nothing`].
+/// Returns the state of the increment with dot counter `counter`, given its writer's sum of increments `tally` and the
+/// removed part `floor`. A retracted increment, and the mutation that retracted it, are both reported as
+/// [`Holds::Nothing`].
 pub fn tally_holds(tally: &Option<Tally>, floor: &Option<ResetBaseline>, counter: u64) -> Holds {
     if floor.is_some_and(|floor| floor.upto >= counter) {
         Holds::Removed
@@ -522,9 +528,9 @@ pub fn tally_holds(tally: &Option<Tally>, floor: &Option<ResetBaseline>, counter
 pub enum Holds {
     /// The row does not include the increment.
     Nothing,
-    /// The running total includes the increment.
+    /// The writer's sum of increments includes the increment, and it still counts.
     Live,
-    /// The reset baseline covers the increment.
+    /// A delete or overwrite has removed the increment.
     Removed,
 }
 

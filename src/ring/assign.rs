@@ -19,7 +19,8 @@ pub(super) struct Preferences<'a> {
     pub members: usize,
     /// For each partition, its candidate members, nearest first.
     pub walks: &'a [Vec<u16>],
-    /// Entry `p * members + m` is the distance from partition `p` to member `m`.
+    /// Entry `p * members + m` is the distance on the hash ring from partition `p` to member `m`, divided by its
+    /// weight.
     pub distances: &'a [u64],
     /// The zone of each member.
     pub zones: &'a [u16],
@@ -28,7 +29,8 @@ pub(super) struct Preferences<'a> {
     pub caps: &'a [usize],
 }
 
-/// Returns the owners of each partition, nearest first. Caps are exceeded only if the zone constraints force it.
+/// Returns the owners of each partition, nearest on the hash ring first. A member exceeds its limit on partitions
+/// (`caps`) only if the zone constraints force it.
 pub(super) fn assign(input: &Preferences<'_>) -> Vec<Vec<u16>> {
     let mut matching = Matching {
         input,
@@ -55,13 +57,14 @@ struct Matching<'a> {
     owners: Vec<Vec<u16>>,
     /// For each member, the partitions that it holds, as `(distance, partition)`.
     kept: Vec<BTreeSet<(u64, usize)>>,
-    /// Entry `p * members + m` is true if member `m` has rejected partition `p`. A rejection is final.
+    /// Entry `p * members + m` is true if member `m` has rejected partition `p` because it was full. A rejection is
+    /// final.
     refused: Vec<bool>,
 }
 
 impl Matching<'_> {
-    /// Runs proposals until no partition is rejected. This terminates because a partition never returns to a member
-    /// that rejected it.
+    /// Lets each partition propose to its nearest members, and each overfull member reject its farthest partition,
+    /// until no partition is rejected. This terminates because a partition never returns to a member that rejected it.
     fn settle(&mut self) {
         let mut asking: Vec<usize> = (0..self.owners.len()).rev().collect();
         let mut picked = Vec::new();
@@ -88,7 +91,7 @@ impl Matching<'_> {
     }
 
     /// Finds owners for partitions that still have too few because all their other candidates were full. This happens
-    /// only when caps are tight.
+    /// only when the members' limits on partitions are tight.
     fn complete(&mut self) {
         for partition in 0..self.owners.len() {
             while self.owners[partition].len() < self.input.spread.owners {

@@ -7,7 +7,7 @@
 //! The algorithm is water-filling: shares rise in proportion to the weights until all slots are used, and a share that
 //! reaches a limit stays there. It uses only integers, so that every machine gets the same result.
 
-/// The fixed-point scale of shares: one partition equals this many units.
+/// The fixed-point scale of a member's fair share of the partitions: one partition equals this many units.
 pub(super) const UNIT: u64 = 1 << 16;
 
 /// The allowed distribution of one partition's `owners` over the zones.
@@ -24,8 +24,8 @@ pub(super) struct Spread {
 }
 
 impl Spread {
-    /// `zones` gives each member's zone, below `zone_count`. With fewer members than `replicas`, all members are
-    /// owners.
+    /// Computes how a partition's owners spread over the zones. `zones` gives each member's zone, below `zone_count`.
+    /// With fewer members than `replicas`, all members are owners.
     pub fn new(zones: &[u16], zone_count: usize, replicas: usize) -> Self {
         let mut sizes = vec![0_usize; zone_count];
         for zone in zones {
@@ -40,7 +40,8 @@ impl Spread {
         Self { owners, low, high, extra }
     }
 
-    /// Fills `picked` with the first members of `walk` that satisfy this distribution.
+    /// Fills `picked` with the first candidates in `walk` that satisfy this distribution of owners over zones. `zones`
+    /// gives each member's zone.
     pub fn pick(&self, walk: impl IntoIterator<Item = u16>, zones: &[u16], picked: &mut Vec<u16>) {
         picked.clear();
         let mut counts = vec![0; self.low.len()];
@@ -61,8 +62,8 @@ impl Spread {
         }
     }
 
-    /// Returns true if `owners` still satisfies this distribution when `coming` replaces `going`, or is added if
-    /// `going` is `None`.
+    /// Returns true if `owners` still satisfies this distribution over zones when `coming` replaces `going`, or is
+    /// added if `going` is `None`. `zones` gives each member's zone.
     pub fn allows(&self, owners: &[u16], going: Option<u16>, coming: u16, zones: &[u16]) -> bool {
         let mut counts = vec![0; self.low.len()];
         for owner in owners.iter().filter(|owner| Some(**owner) != going).chain([&coming]) {
@@ -73,7 +74,8 @@ impl Spread {
     }
 }
 
-/// Returns each member's fair share in [`UNIT`]s. Apart from rounding, the shares sum to `partitions * spread.owners`.
+/// Returns the number of partitions that each member should own, in [`UNIT`]s. Apart from rounding, these shares sum to
+/// `partitions * spread.owners`.
 pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions: u16) -> Vec<u64> {
     let mut by_zone: Vec<Vec<u32>> = vec![Vec::new(); spread.low.len()];
     for (weight, zone) in weights.iter().zip(zones) {
@@ -100,17 +102,19 @@ pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions
     weights.iter().zip(zones).map(share).collect()
 }
 
-/// The fixed-point scale of the water level, which is measured in partitions per unit of weight.
+/// The fixed-point scale of the water-filling level: the number of partitions that a member gets per unit of weight.
 const FINE: u128 = 1 << 40;
 const ROUND: u128 = FINE / UNIT as u128;
 
-/// Returns the total share of members with these weights at water level `level`.
+/// Returns the total share of the partitions for members with these weights, if each gets `level` per unit of weight
+/// but at most all partitions. `level` and the result are scaled by [`FINE`].
 fn filled(weights: &[u32], level: u128, partitions: u16) -> u128 {
     let full = u128::from(partitions) * FINE;
     weights.iter().map(|weight| full.min(level * u128::from(*weight))).sum()
 }
 
-/// Binary-searches for the lowest water level that is `enough`. At the upper bound every member owns all partitions.
+/// Binary-searches for the lowest level (partitions per unit of weight, scaled by [`FINE`]) that is `enough`. At the
+/// upper bound every member owns all partitions.
 fn lowest(partitions: u16, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0, u128::from(partitions) * FINE);
     while low < high {

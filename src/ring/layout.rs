@@ -36,7 +36,7 @@ pub struct Layout {
 /// One node of a [`Layout`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// The ID derived from `name`.
+    /// The node's ID, which is a hash of its name.
     pub id: NodeId,
     /// The node's unique name, which its certificate must match.
     pub name: String,

@@ -13,13 +13,16 @@ use super::layout::{Layout, Member};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
-/// The cluster version of a cluster without a stored record. Nodes of the first release support only this version.
+/// The cluster (protocol) version until an operator finalizes an upgrade. Nodes of the first release support only this
+/// version.
 pub(crate) const FIRST_VERSION: u16 = 5;
-/// The newest cluster version that this program supports. Version 6 adds the record and layout changes.
+/// The newest cluster (protocol) version that this program supports. Version 6 adds layout changes and the agreed
+/// cluster record that tracks them.
 pub(crate) const LATEST_VERSION: u16 = 6;
 
-/// A step of a layout change. A phase ends when every member that is not evicted has finished it, so the members are at
-/// most one phase apart. In adjacent phases, every write reaches the owners that the other phase reads.
+/// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
+/// the members are at most one phase apart. In adjacent phases, every write reaches the owners that the other phase
+/// reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Phase {
     /// The new owners copy their partitions. Requests still depend on the old owners alone.
@@ -28,7 +31,7 @@ pub(crate) enum Phase {
     Dual,
     /// The new owners fetch every write that was acknowledged before [`Phase::Dual`].
     CatchUp,
-    /// Reads go to the new owners. Writes still go to both sets.
+    /// Reads go to the new owners. Writes still go to both the old and the new owners.
     Switch,
     /// Requests depend on the new owners alone. The old owners still accept writes from members in the previous phase.
     Drain,
@@ -62,29 +65,30 @@ pub(crate) struct Change {
     pub other: Layout,
 }
 
-/// The state on which the members agree.
+/// The cluster record: the protocol version, layout and layout-change progress on which the members agree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The placement hash of the cluster's first layout. Nodes with different origins refuse each other.
     pub origin: u64,
-    /// 0 for the record that the configuration file implies, which is never stored.
+    /// The record's revision number, which rises with every operator command and every phase of a layout change. 0 for
+    /// the record that the configuration file implies, which is never stored.
     pub epoch: u64,
-    /// The latest epoch that every member is known to have reached. A message from an earlier epoch comes from a node
-    /// that lost its record, and is ignored.
+    /// The latest epoch (revision of this record) that every member is known to have reached. A message from an earlier
+    /// epoch comes from a node that lost its record, and is ignored.
     pub settled: u64,
-    /// The cluster version. Nodes send and store only the forms that this version allows.
+    /// The cluster's protocol version. Nodes send and store only the formats that this version allows.
     pub version: u16,
     /// The layout that serves reads, and that clients see.
     pub layout: Layout,
     pub change: Option<Change>,
-    /// Members that were declared dead. No phase waits for them, and their messages are ignored.
+    /// Members that were declared dead. No phase of a layout change waits for them, and their messages are ignored.
     pub evicted: BTreeSet<NodeId>,
-    /// The epoch in which each member joined, unless it belongs to the first layout. It distinguishes a member from an
-    /// earlier one of the same name.
+    /// The epoch (revision of this record) in which each member joined, unless it belongs to the first layout. It
+    /// distinguishes a member from an earlier one of the same name.
     pub joined: BTreeMap<NodeId, u64>,
 }
 
-/// An operator's request for a new record.
+/// An operator's request to change the cluster's layout or protocol version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Raises the cluster version to [`LATEST_VERSION`].
@@ -159,7 +163,7 @@ impl Record {
         self.change.as_ref().map(|change| change.phase)
     }
 
-    /// Returns true if no change is in progress and no evicted member waits to be removed.
+    /// Returns true if no layout change is in progress and no member that was declared dead waits to be removed.
     pub(crate) fn is_stable(&self) -> bool {
         self.change.is_none() && self.evicted.is_empty()
     }
@@ -172,13 +176,14 @@ impl Record {
         }
     }
 
-    /// Returns the members of both layouts, each once, evicted ones included.
+    /// Returns the members of the layout and, during a change, those of the other (old or new) layout. Each appears
+    /// once, and members that were declared dead are included.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         let others = self.change.iter().flat_map(|change| &change.other.members);
         self.layout.members.iter().chain(others.filter(|member| self.layout.member(member.id).is_none()))
     }
 
-    /// Returns the members that are not evicted. Each phase waits for all of them.
+    /// Returns the members that are not evicted (declared dead). Each phase of a layout change waits for all of them.
     pub(crate) fn active(&self) -> impl Iterator<Item = &Member> {
         self.members().filter(|member| !self.evicted.contains(&member.id))
     }
@@ -187,7 +192,8 @@ impl Record {
         self.active().any(|member| member.id == node)
     }
 
-    /// Returns the members that vote on the next record.
+    /// Returns the members that vote on the next cluster record: those of the layout that serves reads, unless they
+    /// were declared dead.
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.layout.members.iter().map(|member| member.id).filter(|node| !self.evicted.contains(node))
     }
@@ -244,7 +250,8 @@ impl Record {
         next
     }
 
-    /// An abort drains towards the old layout. It evicts the joining nodes that are down, so that it cannot wait for
+    /// Returns the record that aborts the change to layout `version`. The change jumps to [`Phase::Drain`] and keeps
+    /// the old layout. Joining nodes that are down are evicted (declared dead), so that the abort does not wait for
     /// them.
     fn after_abort(&self, version: u64, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let mut next = self.successor();
@@ -275,8 +282,8 @@ impl Record {
         }
     }
 
-    /// Counts the partitions of `node` in which the evicted owners form a quorum. They may have acknowledged a write
-    /// that no other node has.
+    /// Counts the partitions of `node` in which the evicted (declared dead) owners form a quorum. Those owners may have
+    /// acknowledged a write that no other node has.
     fn partitions_at_risk(&self, node: NodeId) -> u32 {
         let at_risk = |layout: &Layout| {
             let view = View::new(Arc::new(layout.clone()));
@@ -287,8 +294,9 @@ impl Record {
         at_risk(&self.layout)
     }
 
-    /// Returns the record that follows once every active member has finished this epoch, or `None` if the cluster is
-    /// stable.
+    /// Returns the record that follows once every member that is not evicted (declared dead) has finished the current
+    /// phase: the next phase, the end of the change, or the start of one that removes the evicted members. Returns
+    /// `None` if there is nothing to do.
     pub(crate) fn advanced(&self) -> Option<Self> {
         let Some(Change { phase, other }) = &self.change else {
             return (!self.evicted.is_empty()).then(|| self.starting(self.layout_without_evicted()));

@@ -21,8 +21,8 @@ use super::fair::{Spread, UNIT, shares};
 use super::layout::{Layout, MEMBERS_MAX};
 use crate::data::id::{NodeId, Partition, hash64};
 
-/// The number of tokens per member. Fewer tokens give uneven loads, so the load bound moves more partitions; many more
-/// bring no further benefit.
+/// The number of tokens (virtual nodes) per member on the hash ring. Fewer tokens give uneven loads, so the limit on
+/// partitions per member moves more of them; many more bring no further benefit.
 const TOKENS: u32 = 256;
 
 /// The owners and fallback nodes of every partition. It depends only on the layout.
@@ -116,8 +116,8 @@ fn balance_first_owners(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], 
     owners.into_iter().zip(firsts).map(lead).collect()
 }
 
-/// Builds a preference list: the owners, then the other members, ordered by how many members of their zone precede them
-/// and then by `walk`.
+/// Builds a partition's preference list: the owners, then the other members, ordered by how many members of their zone
+/// precede them and then by their order in `walk` (all members, nearest on the hash ring first).
 fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     let zone = |member: u16| usize::from(zones[usize::from(member)]);
     let mut counts = vec![0_usize; zones.iter().max().map_or(0, |zone| usize::from(*zone) + 1)];

@@ -16,17 +16,20 @@ use super::record::{Phase, Record};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
-/// The lookup data of one record, shared by all views of it.
+/// The lookup data of one cluster record (the agreed layout and the state of its change), shared by all views of it.
 #[derive(Debug)]
 pub(super) struct Epoch {
     number: u64,
     settled: u64,
     evicted: Vec<NodeId>,
-    /// The phase of the change in progress, and the placement of its other layout.
+    /// The phase of the layout change in progress, and the placement of whichever of its two layouts does not serve
+    /// reads.
     change: Option<(Phase, View)>,
-    /// The members that only the other layout lists.
+    /// During a layout change, the members that only the layout that does not serve reads lists: joining or departing
+    /// nodes.
     pub extra_members: Vec<Member>,
-    /// The zones that only the other layout uses. Their numbers follow those of the read layout's zones.
+    /// During a layout change, the zones that only the layout that does not serve reads uses. Their numbers follow
+    /// those of the read layout's zones.
     extra_zones: Vec<String>,
 }
 
@@ -42,7 +45,8 @@ impl Epoch {
 }
 
 impl View {
-    /// Builds the view of a record, with every member down. This builds one or two placement tables, which is slow.
+    /// Builds the view of a cluster record (the agreed layout and the state of its change), with every member down.
+    /// This builds one or two placement tables, which is slow.
     pub(crate) fn of_record(record: &Record) -> Self {
         let view = Self::new(Arc::new(record.layout.clone()));
         let change = record.change.as_ref().map(|change| (change.phase, Self::new(Arc::new(change.other.clone()))));
@@ -64,12 +68,13 @@ impl View {
         self.members().map(|member| member.id).fold(self.clone(), copy)
     }
 
-    /// Returns the epoch of the cluster record.
+    /// Returns the epoch: the revision number of the cluster record, which rises with every operator command and every
+    /// phase of a layout change.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.number
     }
 
-    /// Returns the latest epoch that every member is known to have reached.
+    /// Returns the latest epoch (revision of the cluster record) that every member is known to have reached.
     pub(crate) fn settled(&self) -> u64 {
         self.epoch.settled
     }
@@ -79,12 +84,12 @@ impl View {
         self.epoch.change.as_ref().map(|(phase, _)| *phase)
     }
 
-    /// Returns true if a layout change is in progress, or is about to remove an evicted member.
+    /// Returns true if a layout change is in progress, or one is about to remove a member that was declared dead.
     pub(crate) fn is_changing(&self) -> bool {
         self.epoch.change.is_some() || !self.epoch.evicted.is_empty()
     }
 
-    /// Returns the members of both layouts.
+    /// Returns the members of the layout and, during a change, the joining or departing ones that it does not list.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> + '_ {
         self.layout.members.iter().chain(&self.epoch.extra_members)
     }
@@ -93,7 +98,7 @@ impl View {
         self.epoch.evicted.contains(&node)
     }
 
-    /// Returns true if `node` is a member and is not evicted.
+    /// Returns true if `node` is a member and is not evicted (declared dead by an operator).
     pub(crate) fn is_active(&self, node: NodeId) -> bool {
         self.member(node).is_some() && !self.is_evicted(node)
     }
@@ -105,7 +110,8 @@ impl View {
         self.is_active(node) && (is_in_between || !self.epoch.extra_members.iter().any(|member| member.id == node))
     }
 
-    /// Returns the partition's owners in the layout that does not serve reads. Some may be owners in both layouts.
+    /// Returns the partition's co-owners: during a layout change, its owners in whichever of the old and new layouts
+    /// does not serve reads. Some may be owners in both. Empty outside a change and in its last phase.
     pub(crate) fn co_owners(&self, partition: Partition) -> &[NodeId] {
         match &self.epoch.change {
             Some((phase, other)) if *phase != Phase::Release => other.owner_ids(partition),
@@ -113,12 +119,14 @@ impl View {
         }
     }
 
-    /// Returns true if a write must satisfy its consistency level among the co-owners too.
+    /// Returns true if, in this phase of a layout change, a write must satisfy its consistency level among both the old
+    /// and the new owners.
     pub(crate) fn counts_co_owners(&self) -> bool {
         matches!(self.phase(), Some(Phase::Dual | Phase::CatchUp | Phase::Switch))
     }
 
-    /// Returns the partition's owners, followed by the co-owners that are not among them.
+    /// Returns the nodes that accept the partition's writes: its owners, followed during a layout change by those that
+    /// own it only in the other (old or new) layout.
     pub(crate) fn holders(&self, partition: Partition) -> impl Iterator<Item = NodeId> + Clone + '_ {
         let others = self.co_owners(partition).iter().copied().filter(move |node| !self.is_owner(partition, *node));
         self.owners(partition).chain(others)
@@ -128,12 +136,14 @@ impl View {
         self.is_owner(partition, node) || self.co_owners(partition).contains(&node)
     }
 
-    /// Returns the holders whose acknowledgements count toward a write's consistency level.
+    /// Returns the nodes whose acknowledgements count toward a write's consistency level: the partition's owners or, in
+    /// the middle phases of a layout change, both its old and its new owners.
     pub(crate) fn write_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> + Clone + '_ {
         self.holders(partition).take(if self.counts_co_owners() { usize::MAX } else { self.owner_count() })
     }
 
-    /// Returns the number of the zone that the other layout gives a co-owner, in the numbering of [`View::zone_of`].
+    /// Returns the number of `node`'s zone in the layout that does not serve reads during a change, in the numbering of
+    /// [`View::zone_of`]. Returns `u16::MAX` if there is no change or that layout does not list `node`.
     pub(crate) fn co_owner_zone(&self, node: NodeId) -> u16 {
         let Some((_, other)) = &self.epoch.change else { return u16::MAX };
         let mut zones = self.zone_names().iter().chain(&self.epoch.extra_zones);

@@ -16,9 +16,10 @@ pub struct View {
     pub layout: Arc<Layout>,
     lookup: Arc<Lookup>,
     pub(super) epoch: Arc<Epoch>,
-    /// `up[i]` is the liveness of `layout.members[i]`. The members of a change's other layout follow.
+    /// `up[i]` is the liveness of `layout.members[i]`. During a layout change, the joining or departing members that
+    /// `layout` does not list follow.
     up: Vec<bool>,
-    /// Each member's store ID, or 0 if it is unknown.
+    /// The ID of each member's data directory, which changes when it is wiped, or 0 if it is unknown.
     stores: Vec<StoreId>,
 }
 
@@ -108,7 +109,8 @@ impl View {
         self.owner_ids(partition).contains(&node)
     }
 
-    /// Returns the partition's fallback nodes, which are all members other than its owners, in order of preference.
+    /// Returns the partition's fallback nodes, in order of preference: all members other than its owners. During a
+    /// layout change, both its old and its new owners are left out.
     pub fn stand_ins(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         let preference = self.lookup.table.preference(partition);
         let owners = self.owner_count().min(preference.len());

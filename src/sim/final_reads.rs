@@ -23,7 +23,7 @@ use crate::node::coordinator::plan;
 
 /// A member that the workload never adds to any set.
 const ABSENT_MEMBER: &[u8] = b"nobody";
-/// A value that expires within this many milliseconds of a read may be reported either way.
+/// A value that expires within this many milliseconds of a read may be reported as present or as absent.
 const SLACK_MS: u64 = 1_000;
 /// Keys per scan page. It is small, so that scans need several pages.
 const PAGE_KEYS: u32 = 3;

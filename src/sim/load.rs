@@ -54,7 +54,8 @@ pub fn consistency(random: &mut Random, replicas: u8, zones: usize) -> Consisten
     }
 }
 
-/// Draws a key of one of these kinds and an operation for it. For a sibling write, also returns the values that it
+/// Draws a random key and an operation for it. `kinds` lists the allowed first letters of the key, which select its
+/// data type, and `keys` is the number of keys per letter. For a sibling write, also returns the values that it
 /// replaces. `number` makes written values unique.
 pub fn draw(
     random: &mut Random,

@@ -61,9 +61,10 @@ const REPAIRED_WITHIN_US: u64 = 60_000_000;
 pub struct SimOptions {
     /// Length of the fault phase, in microseconds of simulated time. Some plans triple it.
     pub hurt_us: u64,
-    /// Simulated time after healing within which all replicas must converge.
+    /// Simulated time, from the end of all faults, within which all replicas must converge.
     pub level_within_us: u64,
-    /// Simulated time after healing within which all hints must be delivered, logs trimmed and garbage collected.
+    /// Simulated time, from the end of all faults, within which all hints must be delivered, logs trimmed and garbage
+    /// collected.
     pub idle_within_us: u64,
     /// Which events to keep as readable trace lines.
     pub lines: Lines,
@@ -105,7 +106,7 @@ pub struct Verdict {
     pub coverage: BTreeMap<String, u64>,
     pub events: u64,
     pub simulated_us: u64,
-    /// Simulated time from healing until all replicas had converged.
+    /// Simulated time from the end of all faults until all replicas had converged.
     pub level_after_us: u64,
     pub lines: Vec<String>,
 }

@@ -25,7 +25,7 @@ pub type GlobalDot = (Partition, Dot);
 struct Holding {
     owner: bool,
     hints_for: BTreeSet<NodeId>,
-    /// The number of the first commit that contained the operation, or `None` if the node has since lost it.
+    /// The number of the node's first commit that contained the operation, or `None` if the node has since lost it.
     commit: Option<u64>,
     /// True if the operation was fsynced before the node lost it, for example in a wipe.
     was_durable: bool,
@@ -60,20 +60,24 @@ pub struct Oracle {
     made: BTreeMap<GlobalDot, (usize, Hlc)>,
     /// The key and rows that each dot changed, according to the node that allocated it.
     changed_rows: BTreeMap<GlobalDot, (Key, Vec<Path>)>,
-    /// The GC watermark that each node has promised for each partition, according to its disk.
+    /// The GC watermark that each node has promised for each partition, according to its disk: the node may create no
+    /// more writes with an earlier timestamp.
     promised: BTreeMap<(usize, Partition), Hlc>,
-    /// The (node, partition) pairs whose checkpoint says that a full sync left rows outside the causal context.
+    /// The (node, partition) pairs whose stored state says that a full sync left rows with dots outside the causal
+    /// context.
     unsure: BTreeSet<(usize, Partition)>,
     /// The partitions whose leftover full-sync rows the most recent commit finished adding to the causal context.
     pub sure: Vec<Partition>,
     /// The join of the causal contexts that came with the full-sync pages each node received.
     sync_contexts: BTreeMap<(usize, Partition), Context>,
-    /// For each counter row, the dot counters of the last mutation that wrote its total and of the last that added to
-    /// it.
+    /// For each counter row (one writer's sum of its own increments), the dot counters of the last mutation that wrote
+    /// the sum and of the last that added to it.
     totals: BTreeMap<RowId, (u64, u64)>,
-    /// For each counter row, the highest dot counter that any node has reset.
+    /// For each counter row, the highest dot counter up to which any node's delete or overwrite has removed its
+    /// increments.
     floors: BTreeMap<RowId, u64>,
-    /// The counter rows that a node stores as completely reset, each with the dot counter of the total's last mutation.
+    /// The counter rows in which, on a node's disk, a delete or overwrite has removed every increment. Each comes with
+    /// the dot counter of the last mutation of the row's sum.
     reset_totals: BTreeMap<(usize, RowId), u64>,
     /// The timestamp of each write to a register or hash field.
     stamps: BTreeMap<GlobalDot, Stamp>,
@@ -83,8 +87,9 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Records a batch that `node` committed under `incarnation`. Returns an error if the batch violates an invariant,
-    /// such as using one dot for two operations or writing below a promised GC watermark.
+    /// Records a batch that `node` committed under the writer ID `incarnation`, with an fsync if `synced`. Returns an
+    /// error if the batch violates an invariant, such as using one dot for two operations, or timestamping a write
+    /// below the time that the node promised to garbage collection.
     pub fn committed(
         &mut self,
         node: usize,
@@ -154,8 +159,9 @@ impl Oracle {
         check_dots_match_log(&allocated, batch)
     }
 
-    /// Records a write of a counter's running total. Fails if it starts a new total although the previous one was not
-    /// completely reset.
+    /// Records a write of one writer's sum of increments, in row `place`. The sum starts after dot counter `run`, and
+    /// `last` holds the dot counters of its last mutation and its last increment. Fails if the write starts a new sum
+    /// although not all increments of the previous one were removed.
     fn counts(&mut self, place: RowId, run: u64, last: (u64, u64)) -> Result<(), String> {
         let Some((before, added)) = self.totals.insert(place.clone(), last) else { return Ok(()) };
         let removed = self.floors.get(&place).copied().unwrap_or(0);
@@ -216,8 +222,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Returns true if this commit allocated the dot. Fails if its timestamp is not later than the node's promised GC
-    /// watermark.
+    /// Returns true if this commit of `node` allocated the dot `at`. Fails if the write's timestamp `made` is not later
+    /// than the time below which the node has promised to create no writes (its GC watermark).
     fn mints(&mut self, node: usize, incarnation: Incarnation, at: GlobalDot, made: Hlc) -> Result<bool, String> {
         if at.1.incarnation != incarnation || self.made.contains_key(&at) {
             return Ok(false);
@@ -261,13 +267,14 @@ impl Oracle {
         }
     }
 
-    /// Returns the GC watermark that a node has promised for a partition, according to its disk.
+    /// Returns the GC watermark that a node has promised for a partition, according to its disk: the node may create no
+    /// more writes with an earlier timestamp.
     pub fn promised(&self, node: usize, partition: Partition) -> Hlc {
         self.promised.get(&(node, partition)).copied().unwrap_or(Hlc(0))
     }
 
-    /// Returns true if the node's checkpoint says that the dots of all its rows in this partition are in its causal
-    /// context.
+    /// Returns true if the node's stored state says that the dots of all its rows in this partition are in its causal
+    /// context. An unfinished full sync can leave rows for which that is not so.
     pub fn is_sure(&self, node: usize, partition: Partition) -> bool {
         !self.unsure.contains(&(node, partition))
     }
@@ -293,7 +300,8 @@ impl Oracle {
             .map(|((_, dot), (node, _))| (*dot, *node))
     }
 
-    /// Reloads a node's promises and sync state from its disk after the disk lost data.
+    /// Reloads, after a node's disk lost data, the garbage-collection promises and full-sync state that the disk now
+    /// holds.
     pub fn reads_anew(&mut self, node: usize, disk: &dyn Storage, partitions: u16) -> Result<(), StoreError> {
         for partition in (0..partitions).map(Partition) {
             let state = inspect(disk, partition)?;
@@ -329,7 +337,7 @@ impl Oracle {
     }
 
     /// Returns the highest timestamp of an operation's writes. Returns `None` if it is unknown, which happens when a
-    /// re-timestamped write is overwritten before any commit contains its row.
+    /// write that was repeated with a later timestamp is overwritten before any commit contains its row.
     pub fn stamp(&self, op_id: OpId) -> Option<Stamp> {
         let mut dots: Vec<GlobalDot> = self.minted(op_id).map(|(dot, _)| dot).collect();
         dots.sort_unstable_by_key(|(_, dot)| dot.counter);

@@ -103,7 +103,7 @@ pub enum Aim {
     LostSources,
     /// Counters are incremented, retried, deleted and expired over a slow and lossy network.
     Retries,
-    /// Members exceed the maximum downtime, one after another.
+    /// Members, one after another, stay down long enough to be excluded from the cluster (fenced).
     Absences,
     /// All nodes stall repeatedly at about the same time, as on one overloaded machine, and clients retry on other
     /// nodes.
@@ -114,11 +114,13 @@ pub enum Aim {
     Deadlines,
     /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
     Limiters,
-    /// Clean splits and bridges, in which sloppy requests must keep succeeding.
+    /// Two-way network partitions, some with one node that reaches both sides. Requests with a sloppy quorum must keep
+    /// succeeding.
     Partitions,
     /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
     LostCopies,
-    /// Chains of layout changes, with rival operators, aborts and evictions, under all other faults.
+    /// Chains of layout changes, with competing operators, aborts and evictions of dead members, under all other
+    /// faults.
     Moves,
 }
 
@@ -205,14 +207,14 @@ pub struct Plan {
     pub partitions: u16,
     /// Number of zones. Members are assigned to them round-robin.
     pub zones: usize,
-    /// Maximum number of lanes among which a node divides its partitions.
+    /// Maximum number of lanes (tasks that each run one shard) among which a node divides its partitions.
     pub lanes_max: u16,
     pub clients: usize,
     /// The kinds of key that clients use, as the letters defined in `sim::load`.
     pub kinds: &'static [u8],
     /// Number of keys of each kind.
     pub keys: u64,
-    /// Maximum number of entries that a single request may delete.
+    /// Maximum number of set members or hash fields that a single request may delete.
     pub entries_max: usize,
     /// Maximum pause of a client between two operations, in microseconds.
     pub rest_us: u64,
@@ -233,7 +235,8 @@ pub struct Plan {
     pub op_id_window_ms: u64,
     /// How long garbage collection waits for in-flight messages. It exceeds the longest network delay.
     pub settle_us: u64,
-    /// Maximum downtime before a member is fenced, in microseconds. 0 disables fencing.
+    /// Maximum downtime before a member is fenced (excluded until its disk is wiped), in microseconds. 0 disables
+    /// fencing.
     pub horizon_us: u64,
     /// Rate, in parts per million, at which a node crashes between committing a batch and sending its messages.
     pub crash_at_turn_ppm: u32,
@@ -503,8 +506,9 @@ impl Plan {
         }
     }
 
-    /// The plan's nodes are the machines from which the operator builds layouts (`world::operator`). A change waits for
-    /// every member, so most runs keep only some of their faults.
+    /// Turns the plan into a test of layout changes. Its nodes are the machines from which the simulated operator
+    /// builds layouts (`world::operator`). A change waits for every member, so most runs keep only some of their
+    /// faults.
     fn of_moves(mut self, draw: &mut Random) -> Self {
         let (nodes, kept_ppm) = (draw.between(4, 6) as usize, *draw.pick(&[0, 200_000, 400_000, 1_000_000]));
         self.faults.retain(|_| draw.chance(kept_ppm));

@@ -91,7 +91,7 @@ pub struct Summary {
     pub seeds: u64,
     pub events: u64,
     pub simulated_us: u64,
-    /// The longest time that the replicas took to converge after healing.
+    /// The longest time that the replicas took to converge after the end of all faults.
     pub level_after_max_us: u64,
     pub coverage: BTreeMap<String, u64>,
     pub faults: BTreeMap<&'static str, FaultCount>,

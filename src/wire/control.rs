@@ -16,7 +16,7 @@ pub(crate) struct Ballot {
     pub proposer: NodeId,
 }
 
-/// A voter's Paxos state for the epoch that follows its record.
+/// A voter's Paxos state in the vote on the next cluster record (the agreed layout and protocol version).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vote {
     /// The voter accepts no proposal with a lower ballot.
@@ -25,24 +25,28 @@ pub(crate) struct Vote {
     pub accepted: Option<(Ballot, Record)>,
 }
 
-/// A message between the control planes of two nodes.
+/// A message with which two nodes agree on the cluster's layout and protocol version, or report the progress of a
+/// change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ControlMessage {
-    /// The epoch of the sender's record. A receiver with a later record sends that record back.
+    /// The revision number of the sender's cluster record (the agreed layout and protocol version). A receiver with a
+    /// later record sends that record back.
     pub epoch: u64,
     pub body: ControlBody,
 }
 
-/// The content of a [`ControlMessage`]. Votes concern the epoch after the sender's.
+/// The content of a [`ControlMessage`]. Votes concern the cluster record that follows the sender's current one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum ControlBody {
-    /// The sender's progress. `done` is true if it has finished the current phase.
+    /// The sender's progress. `done` is true if it has finished the current phase of the layout change.
     Report { done: bool },
-    /// The sender's record, which was decided.
+    /// The sender's cluster record (layout and protocol version), which the members have already agreed on.
     Record(Box<Record>),
-    /// Asks for the receiver's vote and version. `nonce` identifies the question.
+    /// Asks for the receiver's Paxos vote and the newest cluster version that it supports. `nonce` identifies the
+    /// question.
     Survey { nonce: u64 },
-    /// The answer to a survey. `version` is the newest cluster version that the sender supports.
+    /// The answer to a [`ControlBody::Survey`], with its `nonce` and the sender's Paxos vote. `version` is the newest
+    /// cluster version that the sender supports.
     Surveyed { nonce: u64, version: u16, vote: Box<Vote> },
     /// Paxos, first round: asks for a promise.
     Prepare { ballot: Ballot },
@@ -68,7 +72,8 @@ pub(crate) enum HandoverBody {
     Ask {
         /// True if the receiver must fsync before it replies.
         durable: bool,
-        /// If set, the reply includes a page of operation IDs, starting with this one.
+        /// If set, the reply includes a page of the operation IDs that the receiver stores for deduplicating retries,
+        /// starting with this one.
         operations_from: Option<OpId>,
     },
     State(Box<HandoverState>),
@@ -77,16 +82,18 @@ pub(crate) enum HandoverBody {
 /// The state of a partition that anti-entropy does not transfer, together with the causal context.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct HandoverState {
-    /// The causal context.
+    /// The sender's causal context for the partition.
     pub seen: Context,
-    /// The GC watermark that the sender has promised.
+    /// The GC watermark that the sender has promised: it creates no more writes in the partition with an earlier
+    /// timestamp.
     pub promised: Hlc,
-    /// The GC watermark that all members have agreed on.
+    /// The GC watermark that all members have agreed on: no new write in the partition can have an earlier timestamp.
     pub agreed: Hlc,
-    /// The newest timestamp of a garbage-collected register.
+    /// The newest timestamp of a last-writer-wins value that the sender has garbage-collected.
     pub dropped: Hlc,
-    /// Stored operation IDs, each with its dot and with true if a counter's running total contains the operation.
+    /// One page of the stored operation IDs. Each comes with its dot, and with true if it is an increment that a node's
+    /// sum of its own increments contains.
     pub operations: Vec<(OpId, Dot, bool)>,
-    /// The first operation ID of the next page, if there is one.
+    /// The first operation ID of the next page of stored operation IDs, if there is one.
     pub next_operation: Option<OpId>,
 }

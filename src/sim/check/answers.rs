@@ -41,7 +41,7 @@ struct Newer {
 }
 
 impl Facts {
-    /// Reads the disk state that the replies to these inputs must reflect. Call it before the batch runs.
+    /// Reads the disk state that the replies to these inputs must reflect. Call it before the shard processes them.
     pub fn gather(disk: &dyn Storage, inputs: &[Input]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
         for input in inputs {
@@ -76,7 +76,7 @@ impl Facts {
         Ok(facts)
     }
 
-    /// Checks the batch's replies against the recorded state. Call it after the commit.
+    /// Checks the replies in `out` against the disk state that was recorded before the batch. Call it after the commit.
     pub fn judge(&self, disk: &dyn Storage, out: &Outbox) -> Result<(), String> {
         let unread = |error: StoreError| format!("cannot read a working disk: {error}");
         for (to, _, PeerMessage { partition, body }) in &out.sends {
@@ -144,7 +144,7 @@ fn dots_above(disk: &dyn Storage, row: &[u8], stamp: Stamp) -> Result<Vec<Dot>, 
     })
 }
 
-/// Records which process of each node first used each ticket.
+/// Records which process of each node first used each ticket (the ID that matches a reply to its request).
 #[derive(Default)]
 pub struct Tickets(BTreeMap<(usize, Ticket), u64>);
 

@@ -18,7 +18,8 @@ const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
 const NOTICE_US: u64 = 10_000;
 
-/// Checks an error that node `at` returns for an attempt that it admitted at `admitted_us`.
+/// Checks an error that node `at` returns for a request that it started to handle at `admitted_us`. Fails if the node
+/// could reach enough nodes for a sloppy quorum.
 pub(crate) fn check(
     world: &World,
     at: usize,

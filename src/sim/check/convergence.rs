@@ -86,7 +86,7 @@ pub(super) fn essence(rows: &BTreeMap<Bytes, Bytes>, wall_ms: u64) -> BTreeMap<K
     objects.into_iter().map(|(key, object)| (key, essence(object))).filter(|(_, rows)| !rows.is_empty()).collect()
 }
 
-/// If log entries are kept at least this long, even a delayed pull finds them.
+/// If replication log entries are kept at least this long, even a delayed anti-entropy pull finds them.
 const KEPT_LONG_US: u64 = 1_000_000;
 
 /// Faults after which a node may lack writes that it had reported as applied.
@@ -120,7 +120,8 @@ pub fn idle(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that one shard of a node has no background work left.
+/// Checks that one shard of node `at` has no background work left. `may_lack` is true if some node may have lost data
+/// or the layout changed, which excuses full syncs.
 fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<(), String> {
     let (view, node, status) = (world.placement(), &world.nodes[at], shard.status());
     // Log entries above a gap in the causal context are kept, because a late hint may fill the gap.

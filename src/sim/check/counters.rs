@@ -88,8 +88,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks counters that are set to 0: increments that certainly preceded a reset are gone, and increments after the
-/// last reset count.
+/// Checks counters that the workload sets to 0: increments that certainly preceded such a write are gone, and
+/// increments after the last one count.
 fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     let mut counted: BTreeMap<(Key, Option<bytes::Bytes>), Counted<'_>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b't').chain(world.history.mutations(b'u')) {

@@ -16,7 +16,7 @@ use super::{Look, Objects, must_have_seen};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, SetExpiry};
 
-/// A value that expires within this many milliseconds of an observation may be reported either way.
+/// A value that expires within this many milliseconds of a checked read may be reported as present or as absent.
 const SLACK_MS: u64 = 1_000;
 
 type Stories<'a> = BTreeMap<&'a Key, Vec<&'a Call>>;
@@ -47,7 +47,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the history allows this value, or its absence, for a string with expiry times.
+/// Checks that the writes in `story` allow the observation `look` to see this value, or no value, in a string with
+/// expiry times.
 pub(super) fn may_be(look: &Look, story: &[&Call], value: Option<&Bytes>) -> Result<(), String> {
     let Some(value) = value else { return may_be_gone(look, story) };
     let is_writer = |call: &&&Call| matches!(call.op(), Op::Set { value: written, .. } if written == value);
@@ -57,7 +58,8 @@ pub(super) fn may_be(look: &Look, story: &[&Call], value: Option<&Bytes>) -> Res
     }
 }
 
-/// Checks that the history allows this member in a set that the workload also overwrites with strings.
+/// Checks that the writes in `story` allow the observation `look` to see this member in a set that the workload also
+/// overwrites with strings.
 pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Result<(), String> {
     let met = || story.iter().filter(|call| look.may_meet(call));
     let adds = |call: &&&Call| matches!(call.op(), Op::SetAdd { members } if members.contains(member));

@@ -26,7 +26,9 @@ use crate::sim::world::World;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
 
-/// Checks rules 1 to 3 when node `at` starts collecting with these bounds. `since_us` is when its GC round started.
+/// Checks that it is safe for node `at` to start collecting garbage within the bounds `cut` (rules 1 to 3 of this
+/// module): no older write can still appear, and every owner has applied the existing ones. `since_us` is when its GC
+/// round started.
 pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since_us: u64) -> Result<(), String> {
     let ghost = &world.ghost;
     let forgot = |node: usize| ghost.forgot_since(node, since_us);
@@ -81,8 +83,8 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     Ok(())
 }
 
-/// Fails if the batch reuses a key's TTL generation 0 while another owner still holds an entry whose removal this node
-/// has applied.
+/// Fails if the batch reuses a key's TTL generation 0 (its initial expiry period) by clearing that expiry, while
+/// another owner still holds an entry of that generation whose removal node `at` has applied.
 pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batch) -> Result<(), String> {
     for op in batch {
         let Op::Put { space: Space::Log, key, value } = op else { continue };

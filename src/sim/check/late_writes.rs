@@ -7,7 +7,8 @@
 use super::super::plan::Kind;
 use super::super::world::World;
 
-/// Covers clock drift during a run, and rounding to milliseconds.
+/// The tolerance for a write that is created after its request's deadline. It covers clock drift during a run, and
+/// rounding to milliseconds.
 const DRIFT_US: u64 = 30_000;
 
 pub(crate) fn check(world: &World) -> Result<(), String> {

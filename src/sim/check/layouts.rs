@@ -30,7 +30,8 @@ use crate::storage::{Batch, Op, Space};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use crate::wire::message::{Answer, Body, PeerMessage, Role};
 
-/// Checks rules 1, 3, 4 and 7 for a record that a node has stored.
+/// Checks a cluster record that a node has stored (rules 1, 3, 4 and 7 of this module): it agrees with the other nodes'
+/// record of that epoch, and no upgrade or phase of a layout change ended too early.
 pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
     if let Some(known) = moves.epochs.get(&record.epoch) {
@@ -66,7 +67,8 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
     }
 }
 
-/// Checks rule 4. `view` is the placement of the catch-up phase, which began at `since_us`.
+/// Checks that the new owners have every acknowledged write and its operation ID when reads move to them (rule 4).
+/// `view` is the placement of the catch-up phase, which began at `since_us`.
 fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
     let is_due = |call: &&Call| {
         call.end == End::Acked
@@ -117,7 +119,8 @@ fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks rule 2 after a call of a node's control plane.
+/// Checks that node `at` has stored each Paxos vote in `sends` durably, and has not fallen behind a vote that it sent
+/// earlier (rule 2).
 pub(crate) fn votes(
     world: &World,
     at: usize,
@@ -147,8 +150,10 @@ pub(crate) fn votes(
     }
 }
 
-/// Checks rules 5 and 6 for a successful reply of node `at` to an attempt that it admitted at `admitted_us`. `settled`
-/// is the lowest epoch that all other nodes then admitted.
+/// Checks a successful reply of node `at` to a request that it started to handle at `admitted_us` (rules 5 and 6):
+/// during a layout change a strict write reached its level in both layouts, and a node with an outdated layout got no
+/// acknowledgement from others. `settled` is the lowest epoch (revision of the cluster record) from which all other
+/// nodes then accepted requests.
 pub(crate) fn reply(
     world: &World,
     at: usize,
@@ -194,7 +199,8 @@ pub(crate) fn reply(
     Ok(())
 }
 
-/// Checks rule 6 for a message that the shard of node `at` has admitted. The shard is in `epoch`.
+/// Checks that a message that node `at` has accepted comes from a member that is not evicted (rule 6). `epoch` is the
+/// revision of the cluster record that the receiving shard has.
 pub(crate) fn admitted(world: &World, at: usize, epoch: u64, from: NodeId) -> Result<(), String> {
     match &world.moves {
         Some(moves) if !moves.epochs[&epoch].record.is_active(from) => {
@@ -204,7 +210,8 @@ pub(crate) fn admitted(world: &World, at: usize, epoch: u64, from: NodeId) -> Re
     }
 }
 
-/// Checks rule 7 after node `at` has deleted its copy of a partition in `epoch`. `seen` was the copy's causal context.
+/// Checks that node `at` deleted its copy of a partition only after the remaining owners had fsynced the copy's writes
+/// (rule 7). `seen` was the copy's causal context, and `epoch` the node's revision of the cluster record.
 pub(crate) fn released(
     world: &World,
     at: usize,
@@ -227,7 +234,7 @@ pub(crate) fn released(
     Ok(())
 }
 
-/// Checks rule 7 for the hints that a batch of node `at` has deleted.
+/// Checks that node `at` has passed on or applied every hint that `batch` deletes (rule 7).
 pub(crate) fn hints_deleted(world: &World, at: usize, batch: &Batch) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
     for op in batch {
@@ -244,7 +251,9 @@ pub(crate) fn hints_deleted(world: &World, at: usize, batch: &Batch) -> Result<(
     Ok(())
 }
 
-/// Checks rule 8 for a message that node `at` is sending.
+/// Checks a message that node `at` is sending (rule 8). The node must not let garbage collection proceed while it has a
+/// copy of a partition that it no longer owns, nor add to its sum of increments one that the previous first owner may
+/// have counted.
 pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &PeerMessage) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
     let me = world.nodes[at].id;
@@ -273,7 +282,8 @@ pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &P
     }
 }
 
-/// Checks rule 9.
+/// Checks that after the faults the layout change has ended, every node has the last cluster record, and no node keeps
+/// a partition that it does not own (rule 9).
 pub(crate) fn ended(world: &World) -> Result<(), String> {
     let Some(latest) = world.moves.as_ref().map(|moves| moves.latest()) else { return Ok(()) };
     if !latest.record.is_stable() {

@@ -80,7 +80,8 @@ impl<'a> Look<'a> {
         Self { world, read: Some(read) }
     }
 
-    /// Returns true if this observation must reflect the write, or a later write that replaced it.
+    /// Returns true if this observation (a client's read, or the final state) must reflect the write `call`, or a later
+    /// write that replaced it.
     pub fn must_meet(&self, call: &Call) -> bool {
         match self.read {
             Some(read) => meets(self.world, read, call),
@@ -88,7 +89,8 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// Returns true if the write started early enough for this observation to reflect it.
+    /// Returns true if the write `call` started early enough for this observation (a client's read, or the final state)
+    /// to reflect it.
     pub fn may_meet(&self, call: &Call) -> bool {
         self.read.is_none_or(|read| call.begun_us <= read.ended_us)
     }

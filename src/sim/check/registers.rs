@@ -56,7 +56,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the history allows this value, or its absence, at this observation.
+/// Checks that the writes in `story` allow the observation `look` to see this value, or no value. `is_field` is true
+/// for a hash field and false for a string.
 pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Option<&Bytes>) -> Result<(), String> {
     let world = look.world;
     let met = || story.iter().filter(|(call, _)| look.may_meet(call));

@@ -63,7 +63,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the history allows the member's presence, or its absence, at this observation.
+/// Checks that the additions and removals in `story` allow the observation `look` to see the member as present or, if
+/// `present` is false, as absent.
 pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Result<(), String> {
     let met =
         |calls: &[&'a Call]| -> Vec<&'a Call> { calls.iter().copied().filter(|call| look.may_meet(call)).collect() };

@@ -36,7 +36,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the history allows these siblings at this observation.
+/// Checks that the writes in `story` allow the observation `look` to see exactly the siblings `values`.
 pub(super) fn may_be(look: &Look, story: &[(&Call, &Bytes)], values: &[Bytes]) -> Result<(), String> {
     let held: BTreeSet<&Bytes> = values.iter().collect();
     let met = || story.iter().filter(|(call, _)| look.may_meet(call));

@@ -11,17 +11,18 @@ use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
 use crate::sim::load;
 
-/// The timeout of the final requests that are sent after healing.
+/// The timeout of the final requests, which are sent after all faults have ended.
 const FINAL_TIMEOUT_US: u64 = 500_000;
 
-/// One attempt of a call, as its first node saw it.
+/// One attempt of a client operation, as the node that received it from the client saw it.
 pub(super) struct Attempt {
     admitted_us: u64,
     /// The time after which the attempt must have no effect.
     deadline_us: u64,
-    /// The epoch of the shard that admitted the attempt.
+    /// The epoch (revision of the cluster record) of the shard that accepted the attempt.
     epoch: u64,
-    /// The lowest epoch that all other nodes then accepted messages from.
+    /// The lowest epoch (revision of the cluster record) from which all other nodes accepted requests when the attempt
+    /// started.
     settled: u64,
 }
 
@@ -43,14 +44,16 @@ impl World {
         tickets
     }
 
-    /// Records the epoch in which the batch that admitted these attempts has ended.
+    /// Records `epoch` for the attempts with these tickets: the revision of the cluster record that their shard had at
+    /// the end of the batch that accepted them.
     pub(super) fn note_epoch(&mut self, tickets: &[u64], epoch: u64) {
         for ticket in tickets {
             self.attempts.entry(*ticket).and_modify(|attempt| attempt.epoch = epoch);
         }
     }
 
-    /// Returns the epoch of each attempt that node `at` has admitted and not answered.
+    /// Returns, for each client request that node `at` has accepted and not answered, the epoch (revision of the
+    /// cluster record) in which it started.
     pub(crate) fn epochs_in_flight(&self, at: usize) -> impl Iterator<Item = u64> {
         self.nodes[at].pending_requests.keys().filter_map(|ticket| Some(self.attempts.get(ticket)?.epoch))
     }

@@ -22,25 +22,26 @@ use crate::wire::message::PeerMessage;
 
 /// The state of a run whose layout changes.
 pub(crate) struct Moves {
-    /// Every decided record, by epoch.
+    /// Every cluster record (layout and state of its change) that the nodes have agreed on, by revision number.
     pub epochs: BTreeMap<u64, Decided>,
-    /// The latest vote that each node has sent, with its epoch and time.
+    /// The latest Paxos vote that each node has sent, as (revision of the node's cluster record, vote, simulated time).
     pub votes: BTreeMap<usize, (u64, Vote, u64)>,
-    /// The highest epoch that each node has ever stored.
+    /// The highest epoch (revision of the cluster record) that each node has ever stored.
     pub reached: BTreeMap<usize, u64>,
-    /// The nodes that still run the first release, which has no control plane.
+    /// The nodes that still run the first release, which cannot take part in layout changes.
     pub old_release: BTreeSet<usize>,
-    /// The nodes whose configuration lists the first layout. The others fetch the record when they start empty.
+    /// The nodes whose configuration lists the first layout. The others fetch the latest cluster record when they start
+    /// empty.
     pub configured: BTreeSet<usize>,
-    /// For each node that is slow to learn the record, the times until which it receives no control messages and no
-    /// handover messages.
+    /// For each node that is slow to learn the cluster record, two simulated times: until the first it receives no
+    /// messages about the record, and until the second none about moving partitions.
     pub deaf_until_us: BTreeMap<usize, (u64, u64)>,
     /// The hints that each node has sent to an owner, by their last dot.
     pub hints_sent: BTreeSet<(usize, Partition, Dot)>,
     pub random: Random,
 }
 
-/// A record, with the time at which a node first stored it.
+/// An agreed cluster record, with the simulated time at which a node first stored it.
 pub(crate) struct Decided {
     pub record: Record,
     pub view: View,
@@ -52,22 +53,23 @@ impl Moves {
         self.epochs.values().next_back().expect("epoch 0 is always there")
     }
 
-    /// Returns the record that was the latest at a simulated time.
+    /// Returns the cluster record that was the latest at a simulated time.
     pub(crate) fn at(&self, at_us: u64) -> &Decided {
         self.epochs.values().rev().find(|decided| decided.at_us <= at_us).expect("epoch 0 begins at time 0")
     }
 }
 
-/// A message of protocol version 6.
+/// A message that only layout changes use, and that protocol version 6 added.
 #[derive(Clone, Debug)]
 pub(super) enum NewMessage {
     Control(ControlMessage),
-    /// A handover message, with the sender's epoch.
+    /// A message about a partition that is changing owners, with the revision of the sender's cluster record.
     Handover(u64, HandoverMessage),
 }
 
 impl World {
-    /// Loads the record of a node that is starting, and starts its control plane.
+    /// Loads the cluster record of a node that is starting, and starts its control plane (which agrees on layout
+    /// changes).
     pub(super) fn start_control(&mut self, at: usize) {
         let Some(moves) = self.moves.as_mut().filter(|moves| !moves.old_release.contains(&at)) else { return };
         let node = &mut self.nodes[at];
@@ -143,7 +145,7 @@ impl World {
         }
     }
 
-    /// Checks a record that a node has stored, and passes it to the node's lanes if it is new to them.
+    /// Checks a cluster record that node `at` has stored, and passes it to the node's shards if it is new to them.
     fn install(&mut self, at: usize, record: &Record) {
         if let Err(message) = layouts::record(self, record) {
             return self.violate("layouts", message);
@@ -167,7 +169,7 @@ impl World {
         }
     }
 
-    /// Sends a message of protocol version 6 over the same unreliable network as all others.
+    /// Sends a message about a layout change over the same unreliable network as all other messages.
     pub(super) fn send_new(&mut self, from: usize, to: NodeId, message: NewMessage) {
         let Some(to) = self.number_of(to) else { return };
         if self.cut[from][to] > self.now_us || self.net.chance(self.weather.loss_ppm) {
@@ -205,8 +207,8 @@ impl World {
         }
     }
 
-    /// Returns true if the shard of node `at` accepts a message that `from` sent in `epoch`. Otherwise the node's
-    /// control plane contacts the sender, which brings one of them up to date.
+    /// Returns true if the shard of node `at` accepts a message that `from` sent under revision `epoch` of the cluster
+    /// record. Otherwise the node contacts the sender, which brings the one with the older record up to date.
     pub(super) fn admits(&mut self, at: usize, from: NodeId, epoch: u64, message: &PeerMessage) -> bool {
         let Some(shard) = self.nodes[at].shard(message.partition) else { return false };
         if !shard.admits(from, epoch, Some(&message.body)) {
@@ -220,8 +222,9 @@ impl World {
         true
     }
 
-    /// Suspends the ordering guarantees for the requests in flight if node `at` is evicted or has lost its record. Such
-    /// a node can still answer alone, by its old layout. The checkers treat this like the loss of two disks.
+    /// Suspends the ordering guarantees for the requests in flight if node `at` was declared dead or has lost its
+    /// cluster record. Such a node can still answer alone, by its old layout. The checkers treat this like the loss of
+    /// two disks.
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
         if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
@@ -240,7 +243,7 @@ impl World {
         self.placement().epoch() <= 1
     }
 
-    /// Returns the lowest number of owners in the layout with this version and in its neighbours.
+    /// Returns the lowest number of owners per partition in the layouts numbered `version - 1` to `version + 1`.
     pub(crate) fn fewest_owners_around(&self, version: u64) -> u8 {
         let records = self.moves.iter().flat_map(|moves| moves.epochs.values()).map(|decided| &decided.record);
         let layouts = records.flat_map(|record| [&record.layout, record.target()]);
@@ -248,12 +251,12 @@ impl World {
         near.map(|layout| layout.replicas.min(layout.members.len() as u8)).min().unwrap_or(self.plan.replicas)
     }
 
-    /// Returns the placement of the latest record, without liveness.
+    /// Returns the placement of the latest agreed layout, without liveness.
     pub(crate) fn placement(&self) -> &View {
         self.moves.as_ref().map_or(&self.base, |moves| &moves.latest().view)
     }
 
-    /// Returns the nodes that are active members according to the latest record.
+    /// Returns the nodes that are members, and not declared dead, according to the latest cluster record.
     pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.placement().is_active(self.nodes[*node].id)).collect()
     }

@@ -15,7 +15,7 @@ pub(super) enum Event {
         process: u64,
         from: usize,
         store: StoreId,
-        /// The epoch of the sending shard.
+        /// The revision of the cluster record that the sending shard had.
         epoch: u64,
         message: PeerMessage,
     },

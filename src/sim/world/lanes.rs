@@ -12,7 +12,7 @@ use crate::wire::control::HandoverMessage;
 
 pub struct Lane {
     pub shard: Shard,
-    /// The incarnation under which this lane allocates dots: the node's, until the lane detects data loss.
+    /// The writer ID under which this shard allocates dots: the node's, until the shard detects data loss.
     pub(super) incarnation: Incarnation,
     pub(super) inbox: VecDeque<Input>,
     pub(super) handovers: Vec<(NodeId, HandoverMessage)>,
@@ -55,7 +55,8 @@ impl Node {
         self.shards().map(Shard::status)
     }
 
-    /// Returns true if any lane of this node has fenced the given store of the given member.
+    /// Returns true if any shard of this node has fenced the member's data directory `store`: excluded it because the
+    /// member was down too long.
     pub fn has_fenced(&self, member: NodeId, store: StoreId) -> bool {
         self.shards().any(|shard| shard.has_fenced(member, store))
     }

@@ -58,21 +58,22 @@ const INPUTS_MAX: usize = 32;
 /// How late a reply may be after its request's deadline, to allow for the delay before a batch runs.
 const SLACK_US: u64 = 20_000;
 
-/// One simulated node: its disk, its clocks, its view of the cluster and, while it runs, its lanes.
+/// One simulated node: its disk, its clocks, its view of the cluster and, while it runs, its shards.
 pub struct Node {
     pub id: NodeId,
     pub disk: SimDisk,
     /// The store ID of the disk. It changes when the disk is wiped.
     pub store: StoreId,
-    /// The node's lanes. Empty while its process is not running.
+    /// The node's lanes, each of which runs one shard. Empty while the node's process is not running.
     lanes: Vec<Lane>,
-    /// The control plane, while the process runs in a scenario with layout changes.
+    /// The control plane, which agrees on layout changes. Set only while the process runs in a scenario that has them.
     pub(crate) control: Option<Control>,
-    /// The placement of the node's record, without liveness.
+    /// The placement of the layout that this node has stored, without liveness.
     pub(crate) placement: View,
-    /// The incarnation (writer ID) with which the node's lanes start.
+    /// The incarnation (writer ID) with which the node's shards start.
     incarnation: Incarnation,
-    /// True if a lane found that the disk lost some of its own writes, so the incarnation must not be resumed.
+    /// True if a shard found that the disk lost some of the node's own writes, so the node must not reuse its writer ID
+    /// after a restart.
     lost_own_writes: bool,
     /// True if the disk records a clean shutdown.
     clean: bool,

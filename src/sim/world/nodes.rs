@@ -122,7 +122,7 @@ impl World {
         self.after(wait, Event::Turn { node: at, lane, process });
     }
 
-    /// Runs one batch of a lane as the host does: handle inputs, commit, then send.
+    /// Runs one batch of shard number `lane` on node `at`, as a real node does: handle inputs, commit, then send.
     pub(super) fn turn(&mut self, at: usize, lane: usize) {
         if self.nodes[at].paused_until > self.now_us {
             return;
@@ -358,7 +358,7 @@ impl World {
         self.after(down_us, Event::Start { node: at });
     }
 
-    /// Adds the counters of a node's lanes to the coverage.
+    /// Adds the event counters of a node's shards to the run's coverage statistics.
     pub(super) fn collect_counts(&mut self, at: usize) {
         for status in self.nodes[at].statuses() {
             for (name, count) in status.stats.iter() {

@@ -78,8 +78,9 @@ impl World {
         }
     }
 
-    /// Empties a member's disk, and delays the record's return. If its configuration lists the first layout, the node
-    /// works by that layout for a while and then has old copies.
+    /// Empties a member's disk, and delays the messages that would give it the cluster record again. If its
+    /// configuration lists the first layout, the node works by that layout for a while, and so stores partitions that
+    /// it no longer owns.
     fn lose_record(&mut self, at: usize) {
         if !self.nodes.iter().all(|node| node.is_running()) || !self.may_lose_disk() {
             return;
@@ -103,7 +104,8 @@ impl World {
         self.wipe(at);
     }
 
-    /// Sometimes makes a node lose its power or its disk right after it has voted, while the proposer is cut off.
+    /// Sometimes makes a node lose its power or its disk right after it has cast a Paxos vote, while the proposer is
+    /// cut off.
     pub(super) fn disturb_vote(&mut self, voter: usize, proposer: usize) {
         let Some(moves) = self.moves.as_mut().filter(|_| !self.healed) else { return };
         if !moves.random.chance(5_000) || !self.nodes.iter().all(|node| node.is_running()) {
@@ -118,14 +120,16 @@ impl World {
         }
     }
 
-    /// Returns true if the record would survive the loss of one disk: at least two members have the latest one.
+    /// Returns true if the latest cluster record would survive the loss of one disk: at least two members have it, or
+    /// the layout never changes in this run.
     pub(super) fn may_lose_disk(&self) -> bool {
         let is_current = |node: &usize| self.nodes[*node].placement.epoch() == self.placement().epoch();
         self.moves.is_none() || self.members().into_iter().filter(is_current).count() > 1
     }
 
-    /// Returns true if no vote is in progress. An old copy of a disk could otherwise vote a second time, which no node
-    /// can prevent; `docs/design/membership.md` lists this limit.
+    /// Returns true if a disk may be restored from a backup, which requires that no Paxos vote is in progress. An old
+    /// copy of a disk could otherwise vote a second time, which no node can prevent; `docs/design/membership.md` lists
+    /// this limit.
     pub(super) fn may_restore_disk(&self) -> bool {
         let is_idle = |node: &super::Node| {
             let has_voted = node.control.as_ref().is_some_and(|control| control.state().vote.promised.is_some());

@@ -52,7 +52,8 @@ impl World {
         }
     }
 
-    /// Returns the causal context of each partition that a lane stores and may delete in its next batch.
+    /// Returns the causal context of each partition that shard number `lane` of node `at` stores but no longer owns,
+    /// and so may delete in its next batch.
     pub(super) fn old_copies(&self, at: usize, lane: usize) -> Vec<(Partition, Context)> {
         let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
         let partitions = (0..self.plan.partitions).map(Partition).filter(|_| self.moves.is_some());
@@ -61,7 +62,8 @@ impl World {
             .collect()
     }
 
-    /// Checks each of the `old_copies` that the lane's batch has deleted.
+    /// Checks that each of `old_copies` (partitions that the node no longer owns, with their causal contexts) that the
+    /// shard's batch has deleted was safe to delete.
     pub(super) fn check_releases(&mut self, at: usize, lane: usize, old_copies: Vec<(Partition, Context)>) {
         for (partition, seen) in old_copies {
             let shard = &self.nodes[at].lanes[lane].shard;
