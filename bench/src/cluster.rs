@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tidewater::admin::ClusterStatus;
 use tidewater::cli::connect;
-use tidewater::devcluster::{ClusterSpec, LocalCluster};
+use tidewater::devcluster::process::ReadyFile;
+use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::wire::status::ScrubStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::{sleep, timeout};
@@ -20,6 +21,7 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 pub const NODES: u16 = 3;
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
+const JOINER_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Parameters of a local cluster.
 #[derive(Clone, Copy, Debug)]
@@ -104,13 +106,10 @@ impl Cluster {
                 seeds[at] = Namespaces::move_addresses(&seeds[at], first);
             }
             if wanted.allow_faults {
-                let settings = fs::read_to_string(&node.config)?;
-                fs::write(&node.config, format!("allow_faults = true\n{settings}"))?;
+                allow_faults(node)?;
             }
             let namespace = apart.then(|| Namespaces::name(at));
-            let (config, store, log) = (node.config.clone(), node.store.clone(), node.log.clone());
-            let (name, resp) = (node.name.clone(), node.resp.clone());
-            nodes.push(Node { name, resp, config, store, log, namespace, child: None });
+            nodes.push(Node::new(node, namespace));
         }
         // Dropping is harmless: `LocalCluster` stops only the nodes it started itself.
         drop(local);
@@ -137,6 +136,32 @@ impl Cluster {
     pub fn keep(&mut self) -> PathBuf {
         self.folder.disable_cleanup(true);
         self.folder.path().to_owned()
+    }
+
+    /// The cluster's directory, as `tidewater dev --data` names it.
+    pub fn data(&self) -> PathBuf {
+        self.folder.path().join("data")
+    }
+
+    /// Starts `count` nodes that accept fault commands, and waits until they are ready to join.
+    pub async fn start_joiners(&mut self, count: usize) -> Outcome<()> {
+        let first = self.nodes.len();
+        let mut resizer = Resizer::open(&self.data())?;
+        for _ in 0..count {
+            let node = resizer.create_node()?;
+            allow_faults(&node)?;
+            self.nodes.push(Node::new(&node, None));
+        }
+        drop(resizer);
+        (first..self.nodes.len()).try_for_each(|at| self.spawn(at))?;
+        let began = Instant::now();
+        while let Some(node) = self.nodes[first..].iter().find(|node| ReadyFile::read(&node.store).is_none()) {
+            if began.elapsed() > JOINER_START_TIMEOUT {
+                return Err(format!("{} did not start:\n{}", node.name, node.last_words()).into());
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
     }
 
     pub fn spawn(&mut self, at: usize) -> Outcome<()> {
@@ -253,7 +278,16 @@ impl Cluster {
     }
 }
 
+fn allow_faults(node: &LocalNode) -> io::Result<()> {
+    fs::write(&node.config, format!("allow_faults = true\n{}", fs::read_to_string(&node.config)?))
+}
+
 impl Node {
+    fn new(node: &LocalNode, namespace: Option<String>) -> Self {
+        let (config, store, log) = (node.config.clone(), node.store.clone(), node.log.clone());
+        Self { name: node.name.clone(), resp: node.resp.clone(), config, store, log, namespace, child: None }
+    }
+
     /// Starts the process, unless it is already running.
     fn spawn(&mut self, program: &Path) -> Outcome<()> {
         if let Some(child) = &mut self.child

@@ -26,6 +26,9 @@ pub struct Results {
     #[serde(default)]
     pub by_health: Vec<HealthFigures>,
     pub faults: Vec<FaultSpan>,
+    /// The layout changes that finished, in order.
+    #[serde(default)]
+    pub changes: Vec<LayoutChange>,
     pub staleness: Vec<Staleness>,
     pub check: Check,
     pub healings: Vec<Healing>,
@@ -178,6 +181,28 @@ pub struct FaultSpan {
     pub to_s: Option<f64>,
     /// The fault in scenario syntax, such as "partition n1 | n2,n3".
     pub text: String,
+}
+
+/// The cost of one `add` or `remove`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LayoutChange {
+    /// The change in scenario syntax, such as "add n4,n5".
+    pub text: String,
+    pub from_s: f64,
+    /// The time from the start of the change until the cluster was stable.
+    pub took_s: f64,
+    /// The partition copies that got a new owner, and the fewest that give a balanced layout.
+    pub copies_moved: u32,
+    pub copies_min: f64,
+    /// The bytes of all anti-entropy pages that the nodes received during the change: rows, log entries and page headers.
+    /// Writes that are replicated directly do not count.
+    pub bytes_moved: u64,
+    /// The size of the rows of `copies_min` average partitions, encoded as in those pages. It is estimated from a sample
+    /// of the keys.
+    pub bytes_min: u64,
+    /// The requests that were due during the change.
+    pub latency: Latency,
+    pub errors: u64,
 }
 
 /// Stale reads, grouped by the age of the key's newest acknowledged write.

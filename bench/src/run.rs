@@ -17,6 +17,7 @@ use crate::check::ledger::Ledger;
 use crate::cluster::{Cluster, Outcome};
 use crate::faults::injector::{Injector, NodeInjector};
 use crate::faults::player::{Player, StatusSample, look, until_level};
+use crate::faults::resize::Resizes;
 use crate::faults::schedule::{Fault, Schedule};
 use crate::load::history::History;
 use crate::load::keys::Distribution;
@@ -27,7 +28,7 @@ use crate::load::workload::{Kind, Workload};
 use crate::load::world::World;
 use crate::machine::{Meter, made};
 use crate::report::{State, Verdict};
-use crate::results::{Cost, FORMAT, Health, Made, Results, Setting, Slice, Staleness};
+use crate::results::{Cost, FORMAT, Health, LayoutChange, Made, Results, Setting, Slice, Staleness};
 use crate::system_under_test::{SystemUnderTest, subject};
 use crate::{Cpu, unless};
 
@@ -99,6 +100,14 @@ impl Injection {
         match self {
             Self::Nodes(injector) => injector.local().map(Cluster::pids).unwrap_or_default(),
             Self::None => Vec::new(),
+        }
+    }
+
+    /// Returns the finished layout changes, without their latency.
+    fn changes(&self) -> &[LayoutChange] {
+        match self {
+            Self::Nodes(injector) => injector.resizes.as_ref().map_or(&[], |resizes| &resizes.finished),
+            Self::None => &[],
         }
     }
 
@@ -198,8 +207,11 @@ async fn prepare(args: &RunArgs, words: &[String], progress: &mpsc::Sender<Progr
     }
     if subject.client.is_some() {
         plan.schedule.check(&subject.nodes, subject.local.is_some())?;
+        plan.schedule.check_replicas(subject.nodes.len(), subject.replicas)?;
+        // The guarantees of the run are those of the cluster at its largest.
+        subject.nodes.extend(plan.schedule.added().cloned());
     }
-    let injection = match (&subject.client, subject.local.take()) {
+    let mut injection = match (&subject.client, subject.local.take()) {
         (Some(client), local) => Injection::Nodes(Box::new(NodeInjector::new(client.clone(), local, duration))),
         (None, _) => Injection::None,
     };
@@ -216,6 +228,11 @@ async fn prepare(args: &RunArgs, words: &[String], progress: &mpsc::Sender<Progr
         Some(false)
     };
     let world = Arc::new(world(&plan, &subject, promised == Some(true)));
+    if let Injection::Nodes(injector) = &mut injection
+        && let Some(local) = injector.local().filter(|_| world.resizes)
+    {
+        injector.resizes = Some(Resizes::prepare(local, world.clone(), subject.door.clone()).await?);
+    }
     let (sample_sender, looks) = watch::channel(None);
     let poller = subject.client.clone().map(|client| tokio::spawn(look(client, world.clone(), sample_sender)));
     let mut player = Player::new(injection, plan.schedule.clone(), world.clone(), looks);
@@ -274,8 +291,13 @@ impl Ready {
         let cut_short = match &measured.failed {
             Some(failed) => failed.clone(),
             None if *interrupted.borrow() => "it was interrupted".into(),
-            None => String::new(),
+            None => self.skipped_change().unwrap_or_default(),
         };
+        let changes = self.player.surgeon.changes().iter().enumerate().map(|(at, change)| {
+            let (latency, errors) = sum.of_change(at);
+            LayoutChange { latency, errors, ..change.clone() }
+        });
+        let changes = changes.collect();
         let (write_level, read_level) = self.subject.levels.clone();
         let level = |kind: Kind| if kind.is_read() { read_level.clone() } else { write_level.clone() };
         let buckets = sum.tally.staleness();
@@ -288,6 +310,7 @@ impl Ready {
             operations: sum.operations(level),
             by_health: sum.by_health(),
             faults: self.player.played.spans.clone(),
+            changes,
             staleness: vec![Staleness { write_level: write_level.clone(), read_level: read_level.clone(), buckets }],
             check: sum.tally.check.clone(),
             healings: self.player.played.healings.clone(),
@@ -296,6 +319,13 @@ impl Ready {
         };
         self.report_leftovers(&results, progress);
         results
+    }
+
+    /// Describes the first layout change of the scenario that did not take place.
+    fn skipped_change(&self) -> Option<String> {
+        let mut planned = self.plan.schedule.faults.iter().filter(|fault| fault.action.resizes());
+        let skipped = planned.nth(self.player.surgeon.changes().len())?;
+        Some(format!("'{}' did not take place before the load ended; use a longer --duration", skipped.text))
     }
 
     /// Time allowed for convergence after the load.
@@ -528,6 +558,7 @@ fn world(plan: &Plan, subject: &SystemUnderTest, intersecting: bool) -> World {
         pace: OnceLock::new(),
         workers: args.connections as usize,
         members: subject.nodes.clone(),
+        resizes: plan.schedule.resizes(),
         intersecting,
         majority_while: if subject.is_tidewater {
             let deletes = plan.workload.kinds().any(|kind| kind == Kind::Delete);

@@ -57,6 +57,21 @@ fn a_node_is_killed_and_nothing_is_lost() {
 }
 
 #[test]
+fn layout_changes_are_measured_and_lose_nothing() {
+    for (port, nodes, change) in [("22220", "3", "add n4"), ("22240", "4", "remove n1")] {
+        let fault = format!("at 1s {change}");
+        let words = ["--nodes", nodes, "--duration", "4s", "--rate", "200", "--delete-share", "0.1", "--fault", &fault];
+        let results = run(port, &words, 0);
+        let check = &results.check;
+        assert_eq!((check.keys_read_at_end, check.lost, check.resurrected), (300, 0, 0), "{check:?}");
+        let [measured] = &results.changes[..] else { panic!("{:?}", results.changes) };
+        assert!(measured.text == change && measured.took_s > 0.0, "{measured:?}");
+        assert!(measured.bytes_min > 0 && measured.bytes_moved > 0, "{measured:?}");
+        assert!((0.8..1.3).contains(&(f64::from(measured.copies_moved) / measured.copies_min)), "{measured:?}");
+    }
+}
+
+#[test]
 fn counters_over_resp_in_an_open_loop() {
     let words = ["--duration", "3s", "--protocol", "resp", "--workload", "counter", "--rate", "200"];
     let results = run("22120", &words, 0);

@@ -14,6 +14,7 @@ use tidewater::wire::fault::{FAULT_MAX_MS, FaultOrder, NetworkFault};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::resize::Resizes;
 use super::schedule::{Action, Effect, Fault, Schedule};
 use crate::cluster::{Cluster, Outcome};
 
@@ -82,12 +83,17 @@ pub struct NodeInjector {
     away: BTreeSet<String>,
     /// Killed remote nodes. They have lost their earlier fault commands.
     killed: BTreeMap<String, Killed>,
+    /// Carries out `add` and `remove`. `None` if the scenario has neither.
+    pub resizes: Option<Resizes>,
+    /// Nodes that have left the cluster and receive no further commands.
+    removed: BTreeSet<String>,
 }
 
 impl NodeInjector {
     pub fn new(client: Client, local: Option<Cluster>, duration: Duration) -> Self {
         let client = client.within(Duration::from_secs(3));
-        Self { client, local, duration, network: Vec::new(), away: BTreeSet::new(), killed: BTreeMap::new() }
+        let (away, removed, killed) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        Self { client, local, duration, network: Vec::new(), away, killed, resizes: None, removed }
     }
 
     /// Checks that every node named in the schedule accepts fault commands. Local nodes always do.
@@ -120,7 +126,7 @@ impl NodeInjector {
     }
 
     fn ids(&self, names: &[String]) -> Outcome<Vec<NodeId>> {
-        names.iter().map(|name| self.id(name)).collect()
+        names.iter().filter(|name| !self.removed.contains(*name)).map(|name| self.id(name)).collect()
     }
 
     /// Returns the command that each node needs for a network fault.
@@ -143,6 +149,7 @@ impl NodeInjector {
             }
             _ => {}
         }
+        orders.retain(|(node, peers, _)| !self.removed.contains(node) && !peers.is_empty());
         Ok(orders)
     }
 
@@ -237,6 +244,10 @@ impl NodeInjector {
         Ok(())
     }
 
+    fn resizes(&mut self) -> Outcome<(&mut Resizes, &mut Cluster)> {
+        Ok(self.resizes.as_mut().zip(self.local.as_mut()).ok_or("only a local cluster can be resized")?)
+    }
+
     /// Sends commands that end a fault. See [`Injector::end`] for `is_due`.
     async fn send_heal(&mut self, orders: Vec<(String, FaultOrder)>, is_due: bool) -> Outcome<()> {
         try_each(orders, async |(node, order)| {
@@ -307,11 +318,18 @@ impl Injector for NodeInjector {
                 }
                 self.start(nodes).await?;
             }
+            Action::Add { .. } | Action::Remove { .. } => {
+                let (resizes, local) = self.resizes()?;
+                resizes.begin(fault, local).await?;
+            }
         }
         Ok(fault.action.has_no_length(self.local.is_some()))
     }
 
     fn is_over(&self, fault: &Fault) -> Outcome<bool> {
+        if fault.action.resizes() {
+            return Ok(self.resizes.as_ref().is_none_or(Resizes::is_over));
+        }
         for node in fault.nodes() {
             match self.killed.get(node) {
                 Some(killed) if killed.back.is_finished() => {}
@@ -361,6 +379,13 @@ impl Injector for NodeInjector {
                 self.reapply_faults(nodes).await?;
             }
             Action::Restart { .. } => {}
+            Action::Add { nodes } | Action::Remove { nodes } => {
+                let (resizes, local) = self.resizes()?;
+                resizes.end(fault, local).await?;
+                if matches!(fault.action, Action::Remove { .. }) {
+                    self.removed.extend(nodes.iter().cloned());
+                }
+            }
         }
         Ok(())
     }
@@ -438,7 +463,7 @@ fn command_duration_ms(fault: &Fault, duration: Duration) -> u64 {
 }
 
 /// Returns the index of the named node in the local cluster.
-fn index_of(local: &Cluster, node: &str) -> Outcome<usize> {
+pub(super) fn index_of(local: &Cluster, node: &str) -> Outcome<usize> {
     let found = local.nodes.iter().position(|known| known.name == node);
     found.ok_or_else(|| format!("there is no node {node}").into())
 }

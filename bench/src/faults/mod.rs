@@ -4,12 +4,14 @@
 //!   schedule    parses a scenario into timed faults (pure); `lexer` splits its lines
 //!   scenarios   the built-in scenarios
 //!   injector    applies a fault, by signalling local processes or by sending commands to nodes
+//!   resize      adds and removes local nodes, and measures the data that moves
 //!   player      starts and ends each fault on time, and measures how long convergence takes
 //! ```
 
 pub mod injector;
 mod lexer;
 pub mod player;
+pub mod resize;
 pub mod scenarios;
 pub mod schedule;
 

@@ -155,8 +155,10 @@ impl<S: Injector> Player<S> {
     /// Ends all active faults. A failure does not stop the others from being ended; all errors are returned together.
     pub async fn heal(&mut self) -> Outcome<()> {
         let mut active: Vec<usize> = self.active.iter().map(|(at, _)| *at).collect();
-        // Bring stopped nodes back first, so that they receive the commands that end the other faults.
-        active.sort_by_key(|at| !self.schedule.faults[*at].action.silences());
+        // Bring stopped nodes back first, so that they receive the commands that end the other faults. A layout change
+        // comes last, because it cannot finish during a fault.
+        let action = |at: &usize| &self.schedule.faults[*at].action;
+        active.sort_by_key(|at| (action(at).resizes(), !action(at).silences()));
         try_each(active, async |at| self.end(at, false).await).await
     }
 
@@ -180,11 +182,10 @@ impl<S: Injector> Player<S> {
         }
     }
 
-    /// Returns true if the fault at index `at` would stop a node that is still down.
+    /// Returns true if the fault at index `at` must wait for a node that is still down, or for a layout change.
     fn is_awaited(&self, at: usize) -> bool {
         let fault = &self.schedule.faults[at];
-        let stops = |awaited: &usize| self.schedule.faults[*awaited].nodes().any(|node| fault.stops(node));
-        self.awaited.iter().any(stops)
+        self.awaited.iter().any(|awaited| fault.waits_for(&self.schedule.faults[*awaited]))
     }
 
     fn describe_error(&self, at: usize, time: Duration, error: &dyn std::error::Error) -> String {

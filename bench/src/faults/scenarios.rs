@@ -3,7 +3,7 @@
 use std::fs;
 
 /// Name and text of each built-in scenario.
-pub const SHIPPED: [(&str, &str); 8] = [
+pub const SHIPPED: [(&str, &str); 9] = [
     ("canonical", include_str!("../../scenarios/canonical.txt")),
     ("clocks", include_str!("../../scenarios/clocks.txt")),
     ("counters", include_str!("../../scenarios/counters.txt")),
@@ -11,6 +11,7 @@ pub const SHIPPED: [(&str, &str); 8] = [
     ("halves", include_str!("../../scenarios/halves.txt")),
     ("lossy", include_str!("../../scenarios/lossy.txt")),
     ("pauses", include_str!("../../scenarios/pauses.txt")),
+    ("resize", include_str!("../../scenarios/resize.txt")),
     ("wipe", include_str!("../../scenarios/wipe.txt")),
 ];
 
@@ -44,7 +45,8 @@ mod tests {
         for (name, text) in SHIPPED {
             let schedule = parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
             schedule.check(&nodes, true).unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert!(schedule.faults.iter().all(|fault| fault.lasts.is_some()), "{name}: a fault without an end");
+            let ends = schedule.faults.iter().all(|fault| fault.lasts.is_some() || fault.action.resizes());
+            assert!(ends, "{name}: a fault without an end");
             assert!(!schedule.faults.is_empty() && heading(text).len() > 10, "{name}");
         }
     }

@@ -10,7 +10,8 @@ use super::lexer::Tokens;
 /// Maximum number of faults in a scenario.
 const FAULTS_MAX: usize = 1_000;
 const REORDER_BY: Duration = Duration::from_millis(20);
-const ACTIONS: &str = "partition, cut, delay, loss, duplicate, reorder, pause, kill, wipe, restart or clock";
+const ACTIONS: &str =
+    "partition, cut, delay, loss, duplicate, reorder, pause, kill, wipe, restart, clock, add or remove";
 
 /// The action that a fault performs.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,6 +42,14 @@ pub enum Action {
         nodes: Vec<String>,
         offset_ms: i64,
     },
+    /// Starts new nodes and makes them members, in one layout change.
+    Add {
+        nodes: Vec<String>,
+    },
+    /// Takes members out in one layout change, and then stops them.
+    Remove {
+        nodes: Vec<String>,
+    },
 }
 
 impl Action {
@@ -49,11 +58,16 @@ impl Action {
         matches!(self, Self::Pause { .. } | Self::Kill { .. } | Self::Wipe { .. })
     }
 
-    /// Returns true if the fault ends when its nodes come back instead of at a set time. `is_ours` is true for a local
-    /// cluster, whose nodes the benchmark restarts itself.
+    /// Returns true if the action is a layout change.
+    pub fn resizes(&self) -> bool {
+        matches!(self, Self::Add { .. } | Self::Remove { .. })
+    }
+
+    /// Returns true if the fault ends when its nodes come back or its layout change is complete, instead of at a set time.
+    /// `is_ours` is true for a local cluster, whose nodes the benchmark restarts itself.
     pub fn has_no_length(&self, is_ours: bool) -> bool {
         match self {
-            Self::Restart { .. } => true,
+            Self::Restart { .. } | Self::Add { .. } | Self::Remove { .. } => true,
             Self::Kill { .. } | Self::Wipe { .. } => !is_ours,
             _ => false,
         }
@@ -88,6 +102,13 @@ impl Fault {
         self.is_of_processes() && self.nodes().any(|known| known == node)
     }
 
+    /// Returns true if this fault must not begin until `earlier`, which has no set duration, has ended.
+    pub fn waits_for(&self, earlier: &Fault) -> bool {
+        let is_resized = |node: &String| earlier.action.resizes() && self.nodes().any(|own| own == node);
+        self.action.resizes() && earlier.action.resizes()
+            || earlier.nodes().any(|node| self.stops(node) || is_resized(node))
+    }
+
     fn is_of_processes(&self) -> bool {
         !matches!(self.action, Action::Network { .. } | Action::OneWay { .. })
     }
@@ -100,6 +121,8 @@ impl Fault {
             | Action::Kill { nodes }
             | Action::Wipe { nodes }
             | Action::Restart { nodes }
+            | Action::Add { nodes }
+            | Action::Remove { nodes }
             | Action::Clock { nodes, .. } => (&[], &[nodes]),
         };
         first.iter().flatten().chain(second.iter().flat_map(|nodes| nodes.iter())).collect::<Vec<_>>().into_iter()
@@ -133,8 +156,37 @@ impl Schedule {
         left
     }
 
-    /// Checks that every node is in `known` and that no node has two process faults at once. See
-    /// [`Action::has_no_length`] for `is_ours`.
+    /// Returns true if the scenario changes the layout.
+    pub fn resizes(&self) -> bool {
+        self.faults.iter().any(|fault| fault.action.resizes())
+    }
+
+    /// Returns the names of the nodes that the scenario adds.
+    pub fn added(&self) -> impl Iterator<Item = &String> {
+        self.faults.iter().filter(|fault| matches!(fault.action, Action::Add { .. })).flat_map(Fault::nodes)
+    }
+
+    /// Checks that a cluster of `members` nodes always keeps at least `replicas` of them. The checker's guarantees depend
+    /// on a fixed replica count.
+    pub fn check_replicas(&self, mut members: usize, replicas: u8) -> Result<(), String> {
+        for fault in &self.faults {
+            match &fault.action {
+                Action::Add { nodes } => members += nodes.len(),
+                Action::Remove { nodes } => members = members.saturating_sub(nodes.len()),
+                _ => {}
+            }
+            if members < usize::from(replicas) {
+                return Err(format!(
+                    "'{}' leaves fewer nodes than the {replicas} replicas; lower --replicas",
+                    fault.text
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that every node is a member when a fault names it, and that no node has two process faults at once. `known`
+    /// lists the members at the start. See [`Action::has_no_length`] for `is_ours`.
     pub fn check(&self, known: &[String], is_ours: bool) -> Result<(), String> {
         for (at, fault) in self.faults.iter().enumerate().filter(|(_, fault)| fault.is_of_processes()) {
             for later in &self.faults[at + 1..] {
@@ -148,9 +200,25 @@ impl Schedule {
                 }
             }
         }
+        let (mut known, mut created) = (known.to_vec(), known.len());
         for fault in &self.faults {
+            if fault.action.resizes() && !is_ours {
+                return Err(format!("'{}': the benchmark can resize only a cluster that it starts itself", fault.text));
+            }
+            if let Action::Add { nodes } = &fault.action {
+                for node in nodes {
+                    created += 1;
+                    if *node != format!("n{created}") {
+                        return Err(format!("'{}': the next new node is called n{created}, not {node}", fault.text));
+                    }
+                    known.push(node.clone());
+                }
+            }
             if let Some(node) = fault.nodes().find(|node| !known.contains(node)) {
                 return Err(format!("'{}': there is no node {node}; there are {}", fault.text, known.join(", ")));
+            }
+            if let Action::Remove { nodes } = &fault.action {
+                known.retain(|node| !nodes.contains(node));
             }
         }
         Ok(())
@@ -244,13 +312,15 @@ fn fault(mut words: Tokens) -> Result<Fault, ScheduleError> {
             let effect = Effect::Delay { delay: Duration::ZERO, jitter: REORDER_BY };
             Action::Network { sides: words.sides()?, effect }
         }
-        Some(verb @ ("pause" | "kill" | "wipe" | "restart")) => {
+        Some(verb @ ("pause" | "kill" | "wipe" | "restart" | "add" | "remove")) => {
             words.next();
             let nodes = words.nodes()?;
             match verb {
                 "pause" => Action::Pause { nodes },
                 "kill" => Action::Kill { nodes },
                 "wipe" => Action::Wipe { nodes },
+                "add" => Action::Add { nodes },
+                "remove" => Action::Remove { nodes },
                 _ => Action::Restart { nodes },
             }
         }
@@ -265,6 +335,9 @@ fn fault(mut words: Tokens) -> Result<Fault, ScheduleError> {
     let lasts = match words.peek() {
         Some("for") if matches!(action, Action::Restart { .. }) => {
             return Err(words.here("a restart has no duration; use `kill n1 for 20s` to keep a node down"));
+        }
+        Some("for") if action.resizes() => {
+            return Err(words.here("a layout change has no duration; it lasts until the cluster is stable"));
         }
         Some("for") => {
             words.next();
@@ -350,6 +423,28 @@ mod tests {
     }
 
     #[test]
+    fn layout_changes_decide_which_nodes_exist() {
+        let check = |text: &str, is_ours| {
+            let schedule = parse(text).expect(text);
+            schedule.check(&names(&["n1", "n2", "n3"]), is_ours).and_then(|()| schedule.check_replicas(3, 3))
+        };
+        assert_eq!(check("at 1s add n4,n5\nat 2s remove n1,n4\nat 3s add n6\nat 4s kill n6 for 1s", true), Ok(()));
+        for (text, is_ours, expected) in [
+            ("at 1s add n5", true, "is called n4, not n5"),
+            ("at 1s kill n4 for 1s\nat 9s add n4", true, "there is no node n4"),
+            ("at 1s add n4\nat 2s remove n1\nat 3s pause n1 for 1s", true, "there are n2, n3, n4"),
+            ("at 1s remove n1", true, "fewer nodes than the 3 replicas"),
+            ("at 1s add n4", false, "only a cluster that it starts itself"),
+        ] {
+            let error = check(text, is_ours).expect_err(text);
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+        let waits = |line| one(line).waits_for(&one("at 0s add n4"));
+        let later = ["at 1s remove n1", "at 1s cut n1 -> n4", "at 1s kill n1", "at 1s cut n1 -> n2"];
+        assert_eq!(later.map(waits), [true, true, false, false]);
+    }
+
+    #[test]
     fn remote_kills_lose_their_duration() {
         let text = "at 1s kill n1 for 20s\nat 30s wipe n2\nat 60s pause n3 for 5s";
         let mut schedule = parse(text).expect("a scenario");
@@ -384,6 +479,7 @@ mod tests {
             ("at 10s clock n1 1h", (1, 17), "as +1h"),
             ("at 10s clock n1 +2days", (1, 17), "up to a day"),
             ("at 10s restart n1 for 5s", (1, 19), "kill n1 for 20s"),
+            ("at 10s add n4 for 5s", (1, 15), "until the cluster is stable"),
             ("at 10weeks kill n1", (1, 4), "longer than a week"),
             ("with --title 'a", (1, 1), "not closed"),
         ] {

@@ -10,11 +10,13 @@ use crate::results::Health;
 pub struct History {
     /// Each state with its start time in microseconds. Never empty; the first state starts at 0.
     states: RwLock<Vec<(u64, Health)>>,
+    /// The time span of each layout change. A running change ends at `u64::MAX`.
+    changes: RwLock<Vec<Range<u64>>>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        Self { states: RwLock::new(vec![(0, Health::Calm)]) }
+        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes: RwLock::default() }
     }
 }
 
@@ -25,6 +27,28 @@ impl History {
         if states.last().is_none_or(|(_, last)| *last != health) {
             states.push((now_us, health));
         }
+    }
+
+    pub fn begin_change(&self, now_us: u64) {
+        self.changes.write().unwrap_or_else(PoisonError::into_inner).push(now_us..u64::MAX);
+    }
+
+    pub fn end_change(&self, now_us: u64) {
+        if let Some(change) = self.changes.write().unwrap_or_else(PoisonError::into_inner).last_mut() {
+            change.end = now_us;
+        }
+    }
+
+    /// Returns the index of each layout change that overlaps `time`, with the overlap.
+    pub fn changes_within(&self, time: Range<u64>) -> Vec<(usize, Range<u64>)> {
+        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let parts = changes.iter().map(|change| time.start.max(change.start)..time.end.min(change.end));
+        parts.enumerate().filter(|(_, part)| !part.is_empty()).collect()
+    }
+
+    /// Returns the index of the layout change that was running at `at_us`.
+    pub fn change_at(&self, at_us: u64) -> Option<usize> {
+        self.changes.read().unwrap_or_else(PoisonError::into_inner).iter().rposition(|change| change.contains(&at_us))
     }
 
     pub fn now(&self) -> Health {
@@ -76,5 +100,15 @@ mod tests {
         assert_eq!(history.within(12..25), [(Hurt, 12..20), (Healing, 20..25)]);
         assert_eq!(history.within(40..50), [(Calm, 40..50)]);
         assert_eq!(history.within(50..50), []);
+    }
+
+    #[test]
+    fn times_map_to_the_layout_change_at_that_time() {
+        let history = History::default();
+        history.begin_change(10);
+        history.end_change(20);
+        history.begin_change(30);
+        assert_eq!([9, 10, 20, 99].map(|at_us| history.change_at(at_us)), [None, Some(0), None, Some(1)]);
+        assert_eq!(history.changes_within(15..40), [(0, 15..20), (1, 30..40)]);
     }
 }

@@ -192,7 +192,9 @@ impl LoadThread {
                 Connector::Native { options, consistency, clients } => match self.connect(&options, clients).await {
                     Ok(clients) => {
                         let client = |number| &clients[client_of(number, self.place.1, clients.len())];
-                        self.run_workers(|number| Native::new(client(number), consistency)).await;
+                        let world = self.world.clone();
+                        let target = |number| Native::new(client(number), consistency).numbering(&world.members);
+                        self.run_workers(target).await;
                     }
                     Err(error) => {
                         let _ = self.done_sender.send(Err(error.to_string())).await;

@@ -81,7 +81,7 @@ struct PerKind {
     receipts: [[u64; PARTS]; PARTS],
 }
 
-/// Statistics for the requests that were due in one cluster state.
+/// Statistics for the requests that were due in one cluster state, or during one layout change.
 struct PerHealth {
     histogram: Histogram<u64>,
     errors: u64,
@@ -101,6 +101,7 @@ pub struct Recorder {
     pub tally: Tally,
     kinds: Vec<Option<Box<PerKind>>>,
     by_health: [PerHealth; Health::ALL.len()],
+    by_change: Vec<PerHealth>,
 }
 
 impl Default for Recorder {
@@ -111,6 +112,7 @@ impl Default for Recorder {
             tally: Tally::default(),
             kinds: Kind::ALL.iter().map(|_| None).collect(),
             by_health: Default::default(),
+            by_change: Vec::new(),
         }
     }
 }
@@ -143,9 +145,30 @@ impl Recorder {
         }
     }
 
+    fn change(&mut self, change: usize) -> &mut PerHealth {
+        self.by_change.resize_with(self.by_change.len().max(change + 1), PerHealth::default);
+        &mut self.by_change[change]
+    }
+
+    /// Also counts a successful request for the layout change with this index.
+    pub fn done_in_change(&mut self, change: usize, took_us: u64) {
+        self.change(change).histogram.saturating_record(took_us.max(1));
+    }
+
+    pub fn failed_in_change(&mut self, change: usize, times: u64) {
+        self.change(change).errors += times;
+    }
+
+    /// Returns the latency and the number of errors of the requests that were due during a layout change.
+    pub fn of_change(&self, change: usize) -> (Latency, u64) {
+        self.by_change.get(change).map(|one| (latency(&one.histogram), one.errors)).unwrap_or_default()
+    }
+
     pub fn add(&mut self, other: &Self) {
         self.tally.add(&other.tally);
-        for (mine, other) in self.by_health.iter_mut().zip(&other.by_health) {
+        self.by_change.resize_with(self.by_change.len().max(other.by_change.len()), PerHealth::default);
+        let changes = self.by_change.iter_mut().zip(&other.by_change);
+        for (mine, other) in self.by_health.iter_mut().zip(&other.by_health).chain(changes) {
             mine.histogram.add(&other.histogram).expect("the same bounds");
             mine.errors += other.errors;
         }

@@ -138,6 +138,9 @@ impl<T: Target> Worker<T> {
                 times => self.recorder().failed(kind, health, "not started in time", times),
             }
         }
+        for (change, time) in self.world.health.changes_within(from_us..until_us.saturating_sub(LAST_US)) {
+            self.recorder().failed_in_change(change, pace.count(&numbers, &time));
+        }
     }
 
     /// Runs one operation or one pipeline. Returns false if any request failed.
@@ -195,6 +198,11 @@ impl<T: Target> Worker<T> {
         let took_us = now_us.saturating_sub(intended_us);
         let is_due = intended_us >= measured_from;
         let health = self.world.health.at(intended_us);
+        match self.world.resizes.then(|| self.world.health.change_at(intended_us)).flatten() {
+            Some(change) if told.is_ok() => recorder.done_in_change(change, took_us),
+            Some(change) => recorder.failed_in_change(change, 1),
+            None => {}
+        }
         match told {
             Ok(()) if is_due => recorder.done(kind, health, took_us, receipt),
             Ok(()) => recorder.second.answered(took_us),
@@ -364,8 +372,11 @@ impl<T: Target> Worker<T> {
     }
 
     /// Records the outcome of the write at index `at` in the ledger, or checks the reply if it is a read.
-    fn process_reply(&mut self, at: usize, answer: Answer, now_us: u64) -> Result<Response, Refusal> {
+    fn process_reply(&mut self, at: usize, mut answer: Answer, now_us: u64) -> Result<Response, Refusal> {
         let world = self.world.clone();
+        if let Some(receipt) = &mut answer.receipt {
+            receipt.owner_nodes = world.owners_of(receipt);
+        }
         let (pending, call) = (&self.pending[at], &self.calls[at]);
         let end = answer.end(now_us, world.owners_unseen(pending.began_us));
         let done_once = answer.sent_once && now_us < pending.began_us + DONE_ONCE_US;

@@ -13,6 +13,7 @@ use super::pace::{Pace, Rate};
 use super::workload::Workload;
 use crate::check::ledger::Ledger;
 use crate::results::Health;
+use crate::target::ReceiptSummary;
 
 /// The run's parameters, clock and checker ledger, shared by all workers.
 pub struct World {
@@ -29,8 +30,10 @@ pub struct World {
     /// The open-loop schedule. The loop is closed until this is set.
     pub pace: OnceLock<Pace>,
     pub workers: usize,
-    /// Member names in layout order. Empty if the layout is unknown.
+    /// Member names in layout order, followed by the nodes that the scenario adds. Empty if the layout is unknown.
     pub members: Vec<String>,
+    /// True if the scenario changes the layout.
+    pub resizes: bool,
     /// Read and write quorums intersect, unless a receipt shows a fallback node.
     pub intersecting: bool,
     /// The worst cluster state in which a write acknowledged without a receipt is certain to be on a majority of its
@@ -105,6 +108,18 @@ impl World {
         if self.majority_while.is_some_and(|worst| self.health.worst_since(began_us) <= worst) { u64::MAX } else { 0 }
     }
 
+    /// Returns the owner bit set to use for a write with this receipt; see [`World::owners_unseen`] for the special values.
+    ///
+    /// If the layout changes, node names prove nothing: a majority of the new owners holds every write of a majority of the
+    /// old owners, even if the two have no node in common.
+    pub fn owners_of(&self, receipt: &ReceiptSummary) -> u64 {
+        match self.resizes {
+            false => receipt.owner_nodes,
+            true if self.majority_while.is_some() && receipt.stand_ins == 0 => u64::MAX,
+            true => 0,
+        }
+    }
+
     pub fn length(&self, random: &mut SmallRng) -> u32 {
         let (least, most) = self.sizes;
         if least == most { least } else { random.random_range(least..=most) }
@@ -126,6 +141,7 @@ impl World {
             pace: OnceLock::new(),
             workers: 1,
             members: Vec::new(),
+            resizes: false,
             intersecting: true,
             majority_while: Some(Health::Hurt),
             measured_from_us: AtomicU64::new(0),
@@ -135,5 +151,27 @@ impl World {
             looked_at: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::register::{End, Register, Wrong};
+
+    #[test]
+    fn a_write_to_new_owners_must_replace_a_write_to_the_old_ones() {
+        let verdict = |resizes, stand_ins| {
+            let world = World { resizes, ..World::sample(Workload::named("mix", None, 0.0).expect("known"), 1) };
+            let mut register = Register::default();
+            for nodes in [0b00011, 0b11000] {
+                let receipt = ReceiptSummary { stand_ins, nodes, owner_nodes: nodes, ..ReceiptSummary::default() };
+                let end = End::Acknowledged { at_us: 1, stand_ins: false, nodes, owners: world.owners_of(&receipt) };
+                let sequence = register.begin(false).expect("no write is in flight");
+                register.end(sequence, false, end);
+            }
+            register.judge_last(Some(1))
+        };
+        assert_eq!([verdict(true, 0), verdict(true, 1), verdict(false, 0)], [Some(Wrong::Lost), None, None]);
     }
 }

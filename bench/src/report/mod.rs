@@ -6,6 +6,7 @@
 //! - `summary`: the terminal summary at the end of a run
 //! - `live`: the progress display during a run
 
+mod changes;
 mod compare;
 mod facts;
 mod figures;

@@ -2,6 +2,7 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+use super::changes;
 use super::facts::{self, Fact};
 use super::figures::{self, Figure};
 use super::format;
@@ -39,6 +40,7 @@ pub fn page(results: &[Results], labels: &[String]) -> String {
                         }
                     }
                     section { h2 { "Summary" } (numbers(results, labels)) }
+                    (layout_changes(results, labels))
                     @for (name, figure, table, nothing) in parts(results, labels) { (part(name, figure, table, nothing)) }
                     section {
                         h2 { "Replicas per reply" }
@@ -300,6 +302,22 @@ fn staleness(results: &[Results], labels: &[String]) -> Markup {
         }
     }
     table_of_runs(labels, &["levels", "state", "reads", "stale", "share"], 2, rows)
+}
+
+fn layout_changes(results: &[Results], labels: &[String]) -> Markup {
+    let mut rows = Vec::new();
+    for (at, run) in results.iter().enumerate() {
+        rows.extend(run.changes.iter().map(|change| with_run(labels, at, changes::cells(run, change).into())));
+    }
+    html! {
+        @if !rows.is_empty() {
+            section {
+                h2 { "Layout changes" }
+                (table_of_runs(labels, &changes::HEADS, 1, rows))
+                p class="note" { (changes::NOTE) }
+            }
+        }
+    }
 }
 
 fn healings(results: &[Results], labels: &[String]) -> Markup {

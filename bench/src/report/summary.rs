@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::verdict::Verdict;
-use super::{facts, format};
+use super::{changes, facts, format};
 use crate::results::{Health, Latency, Results, Setting};
 
 /// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
@@ -17,6 +17,7 @@ pub fn summary(results: &Results) -> String {
     throughput(&mut text, results);
     latency(&mut text, results);
     staleness(&mut text, results);
+    layout_changes(&mut text, results);
     healing(&mut text, results);
     cost(&mut text, results);
     text
@@ -159,6 +160,17 @@ fn staleness(text: &mut String, results: &Results) {
         line(text, if at == 0 { "stale" } else { "" }, &value);
     }
     left(text, results.staleness.len());
+}
+
+fn layout_changes(text: &mut String, results: &Results) {
+    for change in results.changes.iter().take(LINES_MOST) {
+        let [name, took, bytes, copies, rate, p99, errors] = changes::cells(results, change);
+        line(text, "layout", &format!("{name}: took {took}; errors: {errors}"));
+        line(text, "", &format!("moved {bytes} at {rate}"));
+        line(text, "", &format!("partition copies: {copies}"));
+        line(text, "", &format!("p99 {p99}"));
+    }
+    left(text, results.changes.len());
 }
 
 fn healing(text: &mut String, results: &Results) {

@@ -17,7 +17,7 @@ pub struct Native {
     client: Client,
     read_all: Client,
     partitions: u16,
-    /// Member IDs in layout order.
+    /// The node for each bit of a receipt's node sets.
     members: Vec<NodeId>,
 }
 
@@ -28,6 +28,11 @@ impl Native {
         let members = layout.members.iter().map(|member| member.id).collect();
         let partitions = layout.partitions.max(1);
         Self { client: client.with(consistency), read_all: client.with(all), partitions, members }
+    }
+
+    /// Numbers the nodes in receipts by their place in `names`, instead of their place in the present layout.
+    pub fn numbering(self, names: &[String]) -> Self {
+        Self { members: names.iter().map(|name| NodeId::from_name(name)).collect(), ..self }
     }
 
     async fn ask_one(&self, call: &Call) -> Answer {

@@ -14,6 +14,9 @@ use crate::net::tls::Identity;
 use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
+/// The time that a survey waits for the remaining seeds after all members have answered.
+const SEED_GRACE: Duration = Duration::from_millis(50);
+
 /// The reason why a node gave no usable answer.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub(crate) enum AskError {
@@ -101,6 +104,8 @@ impl Nodes {
             }
             replies.insert(address, reply);
         }
+        // A node logs a warning if a handshake is abandoned, so a seed that is merely slower gets time to finish.
+        drop(tokio::time::timeout(SEED_GRACE, tasks.join_all()).await);
         match &self.record {
             Some(record) if replies.values().any(Result::is_ok) => Ok(Survey { record: record.clone(), replies }),
             _ if replies.values().any(|reply| matches!(reply, Err(AskError::FirstRelease))) => {

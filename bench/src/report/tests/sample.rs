@@ -52,6 +52,7 @@ pub fn outage(title: &str, seconds: u64, slower: f64) -> Results {
         made: made(),
         setting: setting(title, seconds as f64),
         cut_short: String::new(),
+        changes: Vec::new(),
         slices,
         operations: operations.into(),
         by_health: [
