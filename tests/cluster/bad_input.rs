@@ -409,15 +409,15 @@ async fn port_in_use_error_names_the_setting() {
 }
 
 /// A small tmpfs, unmounted on drop.
-struct SmallDisk {
-    folder: TempDir,
+pub struct SmallDisk {
+    pub folder: TempDir,
 }
 
 impl SmallDisk {
     const MIB: u64 = 160;
 
     /// Returns `None` if this machine does not permit mounting.
-    fn mount() -> Option<Self> {
+    pub fn mount() -> Option<Self> {
         let folder = tempfile::tempdir().expect("a folder");
         let size = format!("size={}m", Self::MIB);
         let mounted =
@@ -434,7 +434,7 @@ impl SmallDisk {
     }
 
     /// Writes a ballast file until only `left` bytes are free.
-    fn fill(&self, left: u64) {
+    pub fn fill(&self, left: u64) {
         use std::io::Write as _;
         let mut file = std::fs::File::options().create(true).append(true).open(self.ballast()).expect("opened");
         // Fill quickly, so that the disk becomes full between two of n3's periodic free-space checks.
@@ -459,7 +459,7 @@ impl SmallDisk {
         self.folder.path().join("ballast")
     }
 
-    fn empty(&self) {
+    pub fn empty(&self) {
         std::fs::remove_file(self.ballast()).expect("it is ours");
     }
 }

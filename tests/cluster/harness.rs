@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tidewater::admin::ClusterStatus;
 use tidewater::admin::certificates;
 use tidewater::devcluster::process::Signal;
-use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
+use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::net::tls::Identity;
 use tidewater::{Client, ClientOptions};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -112,14 +112,34 @@ impl Cluster {
         Self::open(nodes, 1, false, TestLock::Alone { _guard: TEST_LOCK.write().await })
     }
 
+    /// Starts a cluster that can grow to ten nodes, with fault injection enabled. It has only 32 partitions, so that its
+    /// layout changes are quick. No other test runs meanwhile if `is_alone` is set.
+    pub async fn start_resizable(nodes: u16, is_alone: bool) -> Self {
+        let lock = match is_alone {
+            true => TestLock::Alone { _guard: TEST_LOCK.write().await },
+            false => TestLock::Shared { _guard: TEST_LOCK.read().await },
+        };
+        let mut cluster = Self::open_with_ports(nodes, 10, 1, true, lock);
+        for number in 1..=nodes {
+            cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 32\n");
+        }
+        cluster.start_all().await;
+        cluster
+    }
+
     fn open(nodes: u16, zones: u16, allow_faults: bool, lock: TestLock) -> Self {
+        Self::open_with_ports(nodes, nodes, zones, allow_faults, lock)
+    }
+
+    /// Creates a cluster of `nodes` nodes, with enough ports for `nodes_max`.
+    fn open_with_ports(nodes: u16, nodes_max: u16, zones: u16, allow_faults: bool, lock: TestLock) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let first = free_ports(nodes);
+        let first = free_ports(nodes_max);
         let spec = ClusterSpec {
             nodes: Some(nodes),
             resp_port: Some(first),
             quic_port: Some(first),
-            http_port: Some(first + nodes),
+            http_port: Some(first + nodes_max),
             zones: Some(zones),
             allow_faults,
             ..ClusterSpec::default()
@@ -138,7 +158,29 @@ impl Cluster {
     }
 
     pub fn node(&self, number: u16) -> &LocalNode {
-        &self.local.nodes()[usize::from(number) - 1]
+        self.local.nodes().iter().find(|node| node.number == number).unwrap_or_else(|| panic!("no n{number}"))
+    }
+
+    /// Replaces `old` with `new` throughout a node's `node.toml`.
+    pub fn edit_settings(&self, number: u16, old: &str, new: &str) {
+        let config = &self.node(number).config;
+        let text = std::fs::read_to_string(config).expect("the node has settings");
+        assert!(text.contains(old), "no {old:?} in\n{text}");
+        std::fs::write(config, text.replace(old, new)).expect("the file is writable");
+    }
+
+    /// Creates the files of a node that is to join, without starting it, and returns its number.
+    pub fn make_joiner(&mut self) -> u16 {
+        let node = Resizer::open(&self.local.data).and_then(|mut resizer| resizer.create_node()).expect("created");
+        self.local.poll();
+        node.number
+    }
+
+    /// Starts a node that waits to be added, and returns its QUIC address.
+    pub async fn start_joiner(&mut self) -> String {
+        let number = self.make_joiner();
+        self.restart(number).await;
+        self.node(number).quic.clone()
     }
 
     pub fn pid(&self, number: u16) -> u32 {
@@ -256,17 +298,33 @@ impl Cluster {
 
     /// Runs `tidewater` with the given arguments against this cluster.
     pub async fn run<A: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = A>) -> Output {
+        output_of(&mut self.command(words)).await
+    }
+
+    /// Runs a command line that may wait for a layout change. The line is split at spaces.
+    pub async fn operate(&self, line: &str) -> Output {
+        output_within(Duration::from_secs(150), self.command(line.split(' ')).env("TIDEWATER_TIMEOUT", "5s")).await
+    }
+
+    /// Runs `tidewater layout` with a subcommand that prints a plan, and returns the plan's hash.
+    pub async fn plan(&self, line: &str) -> String {
+        let plan = self.operate(&format!("layout {line} --output json")).await.expect(0).json();
+        plan["hash"].as_str().expect("a hash").to_owned()
+    }
+
+    fn command<A: AsRef<OsStr>>(&self, words: impl IntoIterator<Item = A>) -> tokio::process::Command {
         let mut command = command(words);
         command.env("TIDEWATER_CONNECT", self.local.addresses().join(",")).env("TIDEWATER_TLS", self.local.tls_dir());
-        output_of(command.current_dir(self.path())).await
+        command.current_dir(self.path());
+        command
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.local.poll();
-        for number in 1..=self.local.plan.nodes {
-            let _ = self.local.signal(number, Signal::Kill);
+        for node in self.local.nodes() {
+            let _ = self.local.signal(node.number, Signal::Kill);
         }
         // Wait for the nodes to exit before their directory is deleted.
         for _ in 0..100 {
@@ -314,7 +372,11 @@ pub fn command<A: AsRef<OsStr>>(words: impl IntoIterator<Item = A>) -> tokio::pr
 }
 
 pub async fn output_of(command: &mut tokio::process::Command) -> Output {
-    let output = within(Duration::from_secs(30), command.output()).await.expect("the program runs");
+    output_within(Duration::from_secs(30), command).await
+}
+
+async fn output_within(longest: Duration, command: &mut tokio::process::Command) -> Output {
+    let output = within(longest, command.output()).await.expect("the program runs");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     Output { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
 }
@@ -395,7 +457,7 @@ pub fn free_ports(nodes: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let count = nodes * 2;
     for _ in 0..1_000 {
-        let at = (std::process::id() as u16 % 600) * 10 + NEXT.fetch_add(1, Ordering::Relaxed) * 10;
+        let at = (std::process::id() as u16 % 600) * 10 + NEXT.fetch_add(count.div_ceil(10), Ordering::Relaxed) * 10;
         let first = 12_000 + at % 8_000;
         let is_free =
             |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok();

@@ -3,6 +3,8 @@
 //! ```text
 //!  harness    starts a cluster in a temporary directory on free ports, and stops it however the test ends
 //!  outage     behaviour while nodes are killed, paused or wiped
+//!  resize     nodes join and leave under the checked load of `ledger`, also during faults
+//!  layout     the outcomes of `tidewater layout` and `tidewater upgrade`
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
 //!  commands   the subcommands of the command line
 //!  transfer   import and export
@@ -18,8 +20,11 @@ mod faults;
 mod harness;
 mod import_formats;
 mod late_requests;
+mod layout;
+mod ledger;
 mod manual;
 mod operations;
 mod outage;
 mod overload;
+mod resize;
 mod transfer;

@@ -1,128 +1,20 @@
 //! Tests with nodes failing during writes: acknowledged writes survive, counters stay exact, and unsatisfiable requests
 //! fail quickly.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
-use tidewater::{Client, ClientError, ClientOptions};
+use tidewater::{Client, ClientOptions};
 use tokio::task::JoinSet;
 
 use crate::harness::{Cluster, until, within};
+use crate::ledger::Ledger;
 
 const CLIENTS: usize = 64;
-/// The number of counters and of sets that the clients share.
-const SHARED: usize = 8;
-/// The pause between a client's rounds: short enough to keep requests in flight, long enough not to saturate the
-/// machine.
-const PAUSE: Duration = Duration::from_millis(10);
-
-/// The results that the clients received.
-#[derive(Default)]
-struct Ledger {
-    stop: AtomicBool,
-    acknowledged: AtomicU64,
-    retried: AtomicU64,
-    errors: Mutex<Vec<String>>,
-    /// The last acknowledged value of each string key. Each key has a single writer.
-    registers: Mutex<BTreeMap<String, String>>,
-    counters: Mutex<BTreeMap<String, i64>>,
-    sets: Mutex<BTreeMap<String, BTreeSet<String>>>,
-}
-
-impl Ledger {
-    /// Records one result and returns true if the write was acknowledged.
-    fn note<T>(&self, what: &str, answer: Result<tidewater::client::Answer<T>, ClientError>) -> bool {
-        match answer {
-            Ok(answer) => {
-                self.acknowledged.fetch_add(1, Ordering::Relaxed);
-                self.retried.fetch_add(u64::from(answer.attempts > 1), Ordering::Relaxed);
-                true
-            }
-            Err(error) => {
-                self.errors.lock().expect("no panic under it").push(format!("{what}: {error}"));
-                false
-            }
-        }
-    }
-
-    async fn write_until_stopped(&self, client: Client, number: usize) {
-        let shared = number % SHARED;
-        let (counter, set) = (format!("counter:{shared}"), format!("set:{shared}"));
-        for round in 0_u64.. {
-            if self.stop.load(Ordering::Relaxed) {
-                return;
-            }
-            // Mostly overwrite one key; every fourth round create a new one.
-            let register = if round % 4 == 0 { format!("new:{number}:{round}") } else { format!("last:{number}") };
-            let value = format!("{number} in round {round}");
-            if self.note("set", client.set(&register, value.clone()).await) {
-                self.registers.lock().expect("no panic under it").insert(register, value);
-            }
-            let by = 1 + (round % 3) as i64;
-            let op_id = Client::new_op_id();
-            if self.note("increment", client.freshly_named(op_id).increment(&counter, by).await) {
-                *self.counters.lock().expect("no panic under it").entry(counter.clone()).or_default() += by;
-                if round % 5 == 0 {
-                    // Simulate a retry after a lost reply, which must not count twice.
-                    self.note("increment again", client.named(op_id).increment(&counter, by).await);
-                }
-            }
-            let member = format!("{number}-{round}");
-            if self.note("add", client.add_to_set(&set, [&member]).await) {
-                self.sets.lock().expect("no panic under it").entry(set.clone()).or_default().insert(member);
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Reads every key from all owners and returns the differences from the acknowledged writes.
-    async fn audit(&self, client: &Client) -> Vec<String> {
-        let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
-        let mut wrong = Vec::new();
-        let registers = self.registers.lock().expect("no panic under it").clone();
-        let counters = self.counters.lock().expect("no panic under it").clone();
-        let sets = self.sets.lock().expect("no panic under it").clone();
-        let mut reads = JoinSet::new();
-        for (key, value) in registers {
-            while reads.len() >= 64 {
-                wrong.extend(reads.join_next().await.expect("there are some").expect("no panic"));
-            }
-            let all = all.clone();
-            reads.spawn(async move {
-                let found = all.get(&key).await.map(|answer| (answer.value, answer.receipt.disagreed.len()));
-                match found {
-                    Ok((Some(found), 0)) if found == value => None,
-                    other => Some(format!("{key}: {other:?} instead of {value}")),
-                }
-            });
-        }
-        while let Some(read) = reads.join_next().await {
-            wrong.extend(read.expect("no panic"));
-        }
-        for (key, sum) in counters {
-            let found = all.get(&key).await.expect("it answers");
-            let text = found.value.map(|value| String::from_utf8_lossy(&value).into_owned());
-            if text.as_deref() != Some(&sum.to_string()) || !found.receipt.disagreed.is_empty() {
-                wrong.push(format!("{key}: {text:?} instead of {sum}, disagreed {}", found.receipt.disagreed.len()));
-            }
-        }
-        for (key, members) in sets {
-            let found = all.set_members(&key).await.expect("it answers");
-            let names: BTreeSet<String> =
-                found.value.iter().map(|member| String::from_utf8_lossy(member).into_owned()).collect();
-            if names != members || !found.receipt.disagreed.is_empty() {
-                let (lost, more) = (members.difference(&names).count(), names.difference(&members).count());
-                wrong.push(format!("{key}: {lost} of {} lost, {more} unexpected", members.len()));
-            }
-        }
-        wrong
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_node_in_turn_is_killed_and_no_client_sees_an_error() {
