@@ -15,9 +15,11 @@ if [ ! -x "$binary" ]; then
 	}
 	source=$target/released-$commit/source
 	rm -rf "$source" && mkdir -p "$source"
-	git archive "$commit" | tar -x -C "$source"
-	# The build shares the target directory, so that RocksDB is not compiled again. Under its own name, the program would
-	# replace the current one there.
+	# With the commit's old modification times, cargo could take another build in the target directory for this one.
+	git archive "$commit" | tar -x -m -C "$source"
+	# The build shares the target directory, so that RocksDB is not compiled again. Under its own name, the program
+	# would replace the current one there.
+	sed -i '/^default-run = /d' "$source/Cargo.toml"
 	printf '\n[[bin]]\nname = "tidewater-released"\npath = "src/main.rs"\n' >>"$source/Cargo.toml"
 	# The test needs no speed, and an unoptimised build is several times shorter.
 	profile=profile.dev.package.tidewater
