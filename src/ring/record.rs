@@ -219,6 +219,35 @@ impl Record {
         }
     }
 
+    /// Updates the members' addresses while reads still use the cluster's first layout. Operators change those addresses in
+    /// the configuration files, so the record's may be outdated. `configured` is this node's `[layout]` section; a node
+    /// without one takes the addresses from the next layout.
+    pub(crate) fn with_current_addresses(mut self, configured: Option<&Layout>) -> Self {
+        let source = configured.or(self.change.as_ref().map(|change| &change.other));
+        for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1) {
+            if let Some(current) = source.and_then(|layout| layout.member(member.id)) {
+                (member.quic, member.resp, member.http) =
+                    (current.quic.clone(), current.resp.clone(), current.http.clone());
+            }
+        }
+        self
+    }
+
+    /// Returns true if every layout in the record is one that a cluster can run with.
+    pub(crate) fn is_valid(&self) -> bool {
+        let is_valid = |layout: &Layout| layout.validate().is_ok() && layout.partitions == self.layout.partitions;
+        is_valid(&self.layout) && self.change.as_ref().is_none_or(|change| is_valid(&change.other))
+    }
+
+    /// Returns true if all owners of some partition are evicted (declared dead), so that no node can take over its data.
+    pub(crate) fn has_ownerless_partition(&self) -> bool {
+        let is_ownerless = |view: &View, partition| view.owners(partition).all(|owner| self.evicted.contains(&owner));
+        !self.evicted.is_empty() && {
+            let view = View::new(Arc::new(self.layout.clone()));
+            (0..self.layout.partitions).any(|partition| is_ownerless(&view, Partition(partition)))
+        }
+    }
+
     fn successor(&self) -> Self {
         Self { epoch: self.epoch + 1, ..self.clone() }
     }
@@ -272,26 +301,27 @@ impl Record {
         }
         let mut next = self.successor();
         next.evicted.insert(node);
-        let has_survivor = |layout: &Layout| layout.members.iter().any(|member| !next.evicted.contains(&member.id));
-        if !has_survivor(&next.layout) || !has_survivor(next.target()) {
+        if next.voters().next().is_none() {
             return Err(CommandError::LastMember(name));
         }
-        match next.partitions_at_risk(node) {
+        // Reads must not move to a layout in which the dead nodes form a quorum, so such a change is aborted.
+        if next.partitions_at_risk(next.target(), node) > 0
+            && let Some(change) = next.change.as_mut().filter(|change| change.phase < Phase::Switch)
+        {
+            change.phase = Phase::Drain;
+        }
+        match next.partitions_at_risk(&next.layout, node) {
             partitions if partitions == 0 || accept => Ok(next),
             partitions => Err(CommandError::DataLoss { name, partitions }),
         }
     }
 
-    /// Counts the partitions of `node` in which the evicted (declared dead) owners form a quorum. Those owners may have
+    /// Counts the partitions of `node` in `layout` in which the evicted (declared dead) owners form a quorum. Those owners may have
     /// acknowledged a write that no other node has.
-    fn partitions_at_risk(&self, node: NodeId) -> u32 {
-        let at_risk = |layout: &Layout| {
-            let view = View::new(Arc::new(layout.clone()));
-            let lost = |partition| view.owners(partition).filter(|owner| self.evicted.contains(owner)).count();
-            let is_at_risk = |partition: &Partition| lost(*partition) > view.owner_count() / 2;
-            view.partitions_owned(node).filter(is_at_risk).count() as u32
-        };
-        at_risk(&self.layout)
+    fn partitions_at_risk(&self, layout: &Layout, node: NodeId) -> u32 {
+        let view = View::new(Arc::new(layout.clone()));
+        let lost = |partition| view.owners(partition).filter(|owner| self.evicted.contains(owner)).count();
+        view.partitions_owned(node).filter(|partition| lost(*partition) > view.owner_count() / 2).count() as u32
     }
 
     /// Returns the record that follows once every member that is not evicted (declared dead) has finished the current
@@ -403,6 +433,17 @@ pub(crate) mod tests {
         assert!(back[0].reflects(&abort) && !back[0].is_active(joiner));
         assert!(back[2].is_stable() && back[2].layout == before.layout);
         assert_eq!(forward[3].after(&abort, |_| true), Err(CommandError::TooLateToAbort));
+    }
+
+    #[test]
+    fn evicting_a_new_owner_aborts_a_change_that_would_leave_partitions_without_a_quorum() {
+        for (replicas, phase) in [(1, Phase::Drain), (3, Phase::Copy)] {
+            let before = finalized(replicas, &["a", "b", "c"]);
+            let copy = before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up");
+            let evicted = copy.after(&evict("d"), |_| false).expect("the old owners have all data");
+            assert_eq!(evicted.phase(), Some(phase));
+            assert!(steps(evicted).iter().all(|record| !record.has_ownerless_partition()));
+        }
     }
 
     #[test]

@@ -522,6 +522,11 @@ impl Knowledge {
         Ok(knowledge)
     }
 
+    /// Returns the knowledge of a disk that holds only one partition, with the causal context `seen`.
+    pub(crate) fn of_partition(partition: Partition, seen: Context) -> Self {
+        Self { seen: BTreeMap::from([(partition, seen)]), hinted: BTreeSet::new() }
+    }
+
     pub fn has(&self, at: GlobalDot) -> bool {
         self.hinted.contains(&at) || self.seen.get(&at.0).is_some_and(|seen| seen.contains(at.1))
     }

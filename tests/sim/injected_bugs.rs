@@ -61,7 +61,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::DotsUsedTwice, Aim::Retries, 283),
     (InjectedBug::SyncSourceTrusted, Aim::LostSources, 16),
     (InjectedBug::HintsHoldNothing, Aim::Usual, 0),
-    (InjectedBug::LifeReopenedEarly, Aim::OldDisks, 6071),
+    (InjectedBug::LifeReopenedEarly, Aim::OldDisks, 2166),
     (InjectedBug::FencesNotAgreed, Aim::Absences, 1),
     (InjectedBug::DroppedRowsServed, Aim::OldDisks, 10),
     (InjectedBug::OwnersNotAsked, Aim::Usual, 10),
@@ -104,10 +104,6 @@ fn first_detection(bug: InjectedBug) -> (Aim, Option<(u64, Violation)>) {
     (aim, seeds.into_iter().find_map(|seed| Some((seed, detection(bug, aim, seed)?))))
 }
 
-/// Bugs that only about one seed in several thousand detects, and for which no such seed is currently known. A search
-/// would often end without a result, so the test skips them.
-const WITHOUT_KNOWN_SEED: &[InjectedBug] = &[InjectedBug::LifeReopenedEarly, InjectedBug::FloorsCountedOn];
-
 #[test]
 fn every_injected_bug_is_detected() {
     let next = AtomicUsize::new(0);
@@ -116,9 +112,6 @@ fn every_injected_bug_is_detected() {
         for _ in 0..std::thread::available_parallelism().map_or(1, |count| count.get()) {
             scope.spawn(|| {
                 while let Some(bug) = InjectedBug::ALL.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
-                    if WITHOUT_KNOWN_SEED.contains(&bug) {
-                        continue;
-                    }
                     let one = first_detection(bug);
                     found.lock().expect("no thread panics while holding the lock").insert(bug, one);
                 }

@@ -44,7 +44,7 @@ impl Snapshot {
     /// Builds the snapshot of a new record. This builds placement tables, which is slow. `configured` is the layout in
     /// the configuration file, if there is one.
     pub(super) fn new(state: &ControlState, configured: Option<&Layout>, page_bytes_before: u64) -> Self {
-        let record = with_current_addresses(state.record.clone(), configured);
+        let record = state.record.clone().with_current_addresses(configured);
         let (view, record) = (Arc::new(View::of_record(&record)), Arc::new(record));
         Self {
             record,
@@ -55,19 +55,6 @@ impl Snapshot {
             page_bytes_before,
         }
     }
-}
-
-/// Updates the addresses in a record whose reads still use the first layout. Operators change those addresses in the
-/// configuration files, so the record's may be outdated. A node without `[layout]` takes them from the next layout.
-fn with_current_addresses(mut record: Record, configured: Option<&Layout>) -> Record {
-    let source = configured.or(record.change.as_ref().map(|change| &change.other));
-    for member in record.layout.members.iter_mut().filter(|_| record.layout.version == 1) {
-        if let Some(current) = source.and_then(|layout| layout.member(member.id)) {
-            (member.quic, member.resp, member.http) =
-                (current.quic.clone(), current.resp.clone(), current.http.clone());
-        }
-    }
-    record
 }
 
 /// The client that waits for the reply to an admin request.
@@ -206,9 +193,9 @@ mod tests {
         let mut configured = first.clone();
         configured.members[1].quic = "moved:1".into();
         let record = Record::first(first.clone());
-        assert_eq!(with_current_addresses(record.clone(), Some(&configured)).layout, configured);
+        assert_eq!(record.clone().with_current_addresses(Some(&configured)).layout, configured);
         let later = Record { layout: first.successor(), ..record };
-        assert_eq!(with_current_addresses(later.clone(), Some(&configured)), later);
+        assert_eq!(later.clone().with_current_addresses(Some(&configured)), later);
     }
 
     #[test]

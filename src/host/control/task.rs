@@ -47,7 +47,8 @@ impl ControlTask {
         folder: Arc<DataFolder>,
         is_first_start: bool,
     ) -> Self {
-        let (control, configured) = (new_control(handle.me(), state), config.first_layout().cloned());
+        let configured = config.first_layout().cloned();
+        let control = new_control(handle.me(), state, configured.clone());
         let task = Self { control, handle, shared, folder, configured, is_first_start, caller: None };
         task.apply_record();
         task
@@ -140,7 +141,7 @@ impl ControlTask {
             && self.shared.run_blocking("reading the store", is_store_empty).await?
         {
             state.is_retired = false;
-            self.control = new_control(self.handle.me(), state.clone());
+            self.control = new_control(self.handle.me(), state.clone(), self.configured.clone());
         }
         let is_new = state.record.epoch != before.epoch;
         let raised = (state.record.version > before.version).then(|| self.folder.clone());
@@ -176,8 +177,8 @@ impl ControlTask {
     }
 }
 
-fn new_control(me: NodeId, state: ControlState) -> Control {
-    Control::new(me, state, clock::random_u64(), InjectedBug::default())
+fn new_control(me: NodeId, state: ControlState, configured: Option<Layout>) -> Control {
+    Control::new(me, state, clock::random_u64(), InjectedBug::default()).with_configured_layout(configured)
 }
 
 fn describe_record(record: &Record) -> String {

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::id::{NodeId, mix64};
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use commands::PendingCommand;
@@ -70,6 +71,8 @@ pub(crate) struct Control {
     /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
+    /// The `[layout]` section of this node's configuration, if it has one. It may have newer addresses than the record.
+    configured: Option<Layout>,
     bug: InjectedBug,
 }
 
@@ -91,8 +94,14 @@ impl Control {
             propose_at_us: 0,
             highest_round: 0,
             command: None,
+            configured: None,
             bug,
         }
+    }
+
+    /// Sets the `[layout]` section of this node's configuration, whose addresses go into the records that this node proposes.
+    pub(crate) fn with_configured_layout(self, configured: Option<Layout>) -> Self {
+        Self { configured, ..self }
     }
 
     pub(crate) fn state(&self) -> &ControlState {
@@ -144,7 +153,7 @@ impl Control {
         let epoch = self.state.record.epoch;
         match message.body {
             _ if self.state.is_retired => return,
-            ControlBody::Record(record) if record.epoch > epoch && record.origin == self.state.record.origin => {
+            ControlBody::Record(record) if record.epoch > epoch && self.is_of_this_cluster(&record) => {
                 self.install(now_us, *record, out);
             }
             ControlBody::Record(_) => {}
@@ -171,14 +180,19 @@ impl Control {
         self.drive(now_us, out);
     }
 
+    fn is_of_this_cluster(&self, record: &Record) -> bool {
+        let own = &self.state.record;
+        record.origin == own.origin && record.layout.partitions == own.layout.partitions && record.is_valid()
+    }
+
     /// Adopts a cluster record that Paxos has decided, and resets the voting state for the next one.
     fn install(&mut self, now_us: u64, record: Record, out: &mut ControlOutbox) {
         let (before, me) = (&self.state.record, self.me);
-        // A store without a record was emptied, and belongs to whichever member has its name now.
-        let was_replaced = before.epoch > 0 && before.joined.get(&me) != record.joined.get(&me);
+        let was_replaced = before.joined.get(&me) != record.joined.get(&me);
         let has_left = before.is_active(me) && (!record.is_active(me) || was_replaced);
         let has_released_all = before.phase() == Some(Phase::Release) && before.layout.member(me).is_none();
-        self.state.is_retired = has_left && !(has_released_all && self.is_done());
+        // A departing member keeps a copy that has no live owner to take it over.
+        self.state.is_retired = has_left && !(has_released_all && self.is_done() && !before.has_ownerless_partition());
         self.state.record = record;
         self.state.vote = Vote::default();
         out.must_store = true;

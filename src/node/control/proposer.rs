@@ -42,7 +42,11 @@ impl Control {
     fn next_phase(&self) -> Option<Record> {
         let record = &self.state.record;
         let needed = record.active().count() - usize::from(self.bug == InjectedBug::BarrierSkipsMember);
-        if self.done.len() >= needed && self.driver() == Some(self.me) { record.advanced() } else { None }
+        if record.is_stable() || self.done.len() < needed || self.driver() != Some(self.me) {
+            return None;
+        }
+        // The removal of an evicted member derives a new layout from this one, and its addresses count from then on.
+        record.clone().with_current_addresses(self.configured.as_ref()).advanced()
     }
 
     fn ask_voters(&self, body: ControlBody, out: &mut ControlOutbox) {

@@ -13,6 +13,17 @@ use crate::wire::control::HandoverState;
 const OPERATION_BYTES: usize = 40;
 
 impl Replica {
+    /// Marks every partition as not caught up with its other owners, so that its replies stop counting toward strict quorums.
+    pub(crate) fn restart_bootstrap(&mut self) {
+        let in_sync = self.partitions_loaded().filter(|(_, state)| !state.novice).map(|(partition, _)| partition);
+        for partition in in_sync.collect::<Vec<_>>() {
+            if let Some(state) = &mut self.partitions[usize::from(partition.0)] {
+                (state.novice, state.behind) = (true, true);
+            }
+            self.schedule_checkpoint(partition);
+        }
+    }
+
     /// Returns the state of a partition that a full sync does not carry, for another node that stores the partition
     /// during a change of owners. If `operations_from` is set, the state includes about `bytes_max` bytes of the stored
     /// operation IDs from that one on.

@@ -135,6 +135,8 @@ impl Shard {
             let missing = vec!["the current layout".to_string()];
             let error = |mutation| RequestError::Timeout { needed: 0, got: 0, missing: missing.clone(), mutation };
             self.fail_all(now, out, error);
+            // This node may have counted itself as in sync with owners that are not the real ones.
+            self.replica.restart_bootstrap();
         }
         // Garbage collection and scrubs rely on a fixed set of owners.
         self.gc_rounds.begin_anew();
@@ -258,10 +260,12 @@ impl Shard {
         let (epoch, bug) = (self.view.epoch(), self.options.planted);
         let has_older =
             self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch);
+        // A copy without a live holder must wait for the change that removes the evicted members.
+        let has_copies = self.handover.outgoing.keys().any(|partition| self.has_live_holder(*partition));
         let is_departing = self.view.layout.member(self.options.me).is_none();
         let must_give_up_hints = is_departing && self.hints.count > 0 && bug != InjectedBug::DepartingKeepsHints;
         (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
-            && (self.view.phase() != Some(Phase::Release) || self.handover.outgoing.is_empty() && !must_give_up_hints)
+            && (self.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
     }
 
     fn finish_catch_ups(&mut self, out: &mut Outbox) {
@@ -279,11 +283,15 @@ impl Shard {
         });
     }
 
+    fn has_live_holder(&self, partition: Partition) -> bool {
+        self.view.holders(partition).any(|node| self.view.is_active(node))
+    }
+
     fn finish_releases(&mut self, turn: &mut Turn) -> Result<(), StoreError> {
-        let (view, outgoing) = (&self.view, &self.handover.outgoing);
+        let outgoing = &self.handover.outgoing;
         // If every holder is evicted, this copy is the last one.
-        let has_holder = |partition| view.holders(partition).any(|node| view.is_active(node));
-        let released = outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && has_holder(**partition));
+        let released =
+            outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && self.has_live_holder(**partition));
         for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             self.handover.outgoing.remove(&partition);
             self.replica.discard_partition(turn, partition)?;

@@ -6,7 +6,8 @@
 //! 4. When reads move, the new owners have every write that an owner acknowledged before the catch-up began, and
 //!    its operation ID.
 //! 5. While two layouts count, a write with `owners_only` reaches its consistency level in both.
-//! 6. A node that lost its record gets no acknowledgement from other nodes, and an evicted node is not heard.
+//! 6. A node that lost its record gets no acknowledgement from other nodes, and must catch up again afterwards. An evicted
+//!    node is not heard.
 //! 7. A copy is deleted only when every holder has fsynced its writes, a hint only after it was passed on, and a member
 //!    leaves without hints.
 //! 8. A node with an old copy promises no GC watermark. Of two successive first owners, only the earlier one may add an

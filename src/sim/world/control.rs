@@ -228,7 +228,10 @@ impl World {
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
         if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
-            self.ghost.losses.extend([at, usize::MAX].map(|node| (self.now_us + 1_000, node)));
+            // The first time covers a reply in this batch, and the second the reply's way to the client.
+            for at_us in [self.now_us, self.now_us + 1_000] {
+                self.ghost.losses.extend([(at_us, at), (at_us, usize::MAX)]);
+            }
         }
     }
 

@@ -155,7 +155,7 @@ impl World {
             self.ghost.saw_page(at, *partition, seen);
         }
         let admitted = self.note_admitted(at, &inputs);
-        let old_copies = self.old_copies(at, lane);
+        let (old_copies, epoch_before) = (self.old_copies(at, lane), self.nodes[at].lanes[lane].shard.epoch());
         let node = &mut self.nodes[at];
         let broken = node.disk.set_broken(Broken::Nothing);
         let facts = Facts::gather(&node.disk, &inputs).expect("injected errors are disabled");
@@ -213,6 +213,9 @@ impl World {
         self.check_batch((at, lane), incarnation, &facts, &batch, &out);
         self.note_epoch(&admitted, epoch);
         self.check_releases(at, lane, old_copies);
+        if epoch != epoch_before {
+            self.check_epoch_jump(at, lane, epoch_before);
+        }
         if crash {
             self.count("crash_between_commit_and_send", 1);
             let down_us = self.chaos.between(10_000, 3_000_000);

@@ -66,7 +66,7 @@ impl World {
         if record.version == FIRST_VERSION {
             Some(Command::Finalize)
         } else if let Some(stopped) = stopped.filter(|_| random.chance(150_000)) {
-            Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: false })
+            Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: random.chance(300_000) })
         } else if record.change.is_some() {
             random.chance(80_000).then(|| Command::Abort { version: record.target().version })
         } else {

@@ -4,8 +4,10 @@ use super::World;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
 use crate::node::io::Outbox;
+use crate::node::replica::inspect;
 use crate::sim::check::answers::Facts;
 use crate::sim::check::{floors, layouts, rows};
+use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Op, Space};
 use crate::wire::message::{Body, PeerMessage, Role};
 
@@ -67,11 +69,41 @@ impl World {
     pub(super) fn check_releases(&mut self, at: usize, lane: usize, old_copies: Vec<(Partition, Context)>) {
         for (partition, seen) in old_copies {
             let shard = &self.nodes[at].lanes[lane].shard;
-            if shard.seen(partition).is_some_and(Context::is_empty)
-                && let Err(message) = layouts::released(self, at, shard.epoch(), partition, &seen)
-            {
+            if !shard.seen(partition).is_some_and(Context::is_empty) {
+                continue;
+            }
+            let epoch = shard.epoch();
+            if let Err(message) = layouts::released(self, at, epoch, partition, &seen) {
                 self.violate("layouts", message);
             }
+            // Every holder had fsynced these writes. If none has them now, they were lost with the holders' disks.
+            let since_us = self.moves.as_ref().map_or(0, |moves| moves.epochs[&epoch].at_us);
+            if self.ghost.forgot_between(since_us, self.now_us) {
+                self.note_lost(at, &Knowledge::of_partition(partition, seen));
+            }
+        }
+    }
+
+    /// Checks a lane whose batch has taken it from epoch `before` past an epoch that every member was known to have reached.
+    pub(super) fn check_epoch_jump(&mut self, at: usize, lane: usize, before: u64) {
+        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
+        let Some(view) = self.moves.as_ref().map(|moves| &moves.epochs[&shard.epoch()].view) else { return };
+        if before >= view.settled() {
+            return;
+        }
+        let state = |node: usize, partition| floors::read(self, node, |disk| inspect(disk, partition));
+        let is_trusted_while_empty = |partition: &Partition| {
+            let own = state(at, *partition);
+            let mut others =
+                view.owners(*partition).filter(|id| view.is_active(*id)).filter_map(|id| self.number_of(id));
+            !own.novice && own.seen.is_empty() && others.any(|other| !state(other, *partition).seen.is_empty())
+        };
+        let owned = view.partitions_owned(node.id).filter(|partition| node.lane_of(*partition) == Some(lane));
+        if let Some(partition) = owned.collect::<Vec<_>>().into_iter().find(is_trusted_while_empty) {
+            self.violate(
+                "layouts",
+                format!("node {at} lost its record, and counts as in sync while it is empty for {partition:?}"),
+            );
         }
     }
 
