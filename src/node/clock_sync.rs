@@ -77,7 +77,7 @@ impl Clocks {
         Self { members, near_us, readings: BTreeMap::new() }
     }
 
-    /// Replaces the peers whose clocks count, and discards the readings of all others.
+    /// Sets the peers from whose clocks the cluster's median time is computed, and discards the readings of all others.
     pub(crate) fn set_peers(&mut self, peers: &[NodeId]) {
         self.members = peers.len() + 1;
         self.readings.retain(|node, _| peers.contains(node));

@@ -294,7 +294,7 @@ impl Journal {
     }
 }
 
-/// Whether the journal file is kept when an import ends.
+/// The caller's choice, at the end of an import, of whether to keep the file that records the import's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
     /// Keep the journal file: the import is incomplete, or the user chose the path with `--journal`.

@@ -53,7 +53,7 @@ pub struct TlsIssueArgs {
     /// Directory that holds ca.crt and ca.key
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The node's name as in node.toml, or a name for the client
+    /// For a node, its name as in node.toml; otherwise any name, which labels the certificate and its files
     #[arg(long, value_name = "NAME")]
     pub name: String,
     /// The kind of process that the certificate is for

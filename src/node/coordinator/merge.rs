@@ -124,8 +124,8 @@ fn glanced() -> impl Iterator<Item = Component> {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline)
 }
 
-/// Returns true if a read of only a key's first rows (`Scope::Glance`) reached its row limit, so the key may have more
-/// than `rows`.
+/// Returns true if a read of only a key's first rows (`Scope::Glance`) was cut short by its row limit, so the key may have
+/// further rows.
 pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
     let count = |component| rows.keys().filter(|path| path.component == component).count();
     glanced().any(|component| count(component) >= GLANCE)

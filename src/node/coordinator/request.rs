@@ -270,7 +270,7 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// Returns true if a later timestamp could change the write's effect.
+    /// Returns true if repeating this write with a later timestamp could change its effect (last writer wins).
     pub fn is_timestamped(&self, op: &Op) -> bool {
         match self {
             Payload::Delta(delta) => delta.mutations.iter().any(|mutation| is_timestamped(op, mutation)),
