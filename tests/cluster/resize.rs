@@ -110,7 +110,8 @@ async fn dev_grows_one_node_to_three_and_removes_the_first_without_a_client_erro
         cluster.local.stop_all(WAIT_MAX).await;
         told(&cluster.operate("dev --data data --add-node").await.expect(1).err, &["the cluster is not running"]);
         cluster.start_all().await;
-        let status = cluster.run("status --wait in-sync --timeout 25s".split(' ')).await.expect(0);
+        cluster.until_in_sync(&cluster.client().await).await;
+        let status = cluster.operate("status").await.expect(0);
         assert!(status.out.contains("cluster version 6") && !status.out.contains("outdated"), "{status:#?}");
         assert_eq!(ledger.audit(&cluster.client().await.within(Duration::from_secs(10))).await, [""; 0]);
     })

@@ -41,7 +41,7 @@ pub fn cells(run: &Results, change: &LayoutChange) -> [String; 7] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::{HealthFigures, Latency, Setting};
+    use crate::results::{FaultSpan, HealthFigures, Latency, Setting};
 
     #[test]
     fn a_change_is_compared_with_its_minimum_and_with_the_healthy_latency() {
@@ -59,6 +59,7 @@ mod tests {
         let run = Results {
             setting: Setting { measured_s: 10.0, ..Setting::default() },
             by_health: vec![HealthFigures { health: Health::Calm, latency: latency(2_000), errors: 0 }],
+            faults: vec![FaultSpan::default()],
             changes: vec![change],
             ..Results::default()
         };
