@@ -273,7 +273,7 @@ async fn status_reports_health_in_text_json_and_exit_code() {
         let mut cluster = Cluster::start(3).await;
         let level = run(&cluster, "status --wait level --timeout 20s").await.expect(0);
         run(&cluster, "status --wait in-sync --timeout 20s").await.expect(0);
-        let lines: Vec<&str> = level.out.lines().collect();
+        let lines: Vec<&str> = level.out.lines().take_while(|line| !line.is_empty()).collect();
         assert_eq!(lines.len(), 4, "{}", level.out);
         told(lines[0], &["NODE", "ZONE", "UP", "PARTITIONS", "HINTS", "LAG", "BEHIND", "STORE", "UPTIME", "VERSION"]);
         told(lines[1], &["n1", "z1", "up", "1024/1024", env!("CARGO_PKG_VERSION")]);
@@ -281,6 +281,7 @@ async fn status_reports_health_in_text_json_and_exit_code() {
         let status = run(&cluster, "status --output json").await.expect(0).json();
         assert_eq!((&status["well"], &status["level"]), (&json!(true), &json!(true)), "{status}");
         assert_eq!(status["nodes"].as_array().expect("a list").len(), 3);
+        assert_eq!(status["cluster_version"], 5);
         assert_eq!(status["nodes"][2]["name"], "n3");
         assert_eq!(status["nodes"][2]["partitions_owned"], 1024);
 
