@@ -133,7 +133,12 @@ fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> G
 /// at the end of the previous generation, so it loses against any TTL of this one.
 fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Generation {
     let Facts { object, wall_ms, .. } = *facts;
-    let ended_ms = object.deadlines().filter_map(|(_, at_ms)| at_ms).filter(|at_ms| *at_ms <= wall_ms).max();
+    // While another generation has yet to expire, reads look past the first rows anyway. The row would then only make the
+    // owners report a misplaced write, and send this generation's entries back to the one that expires.
+    if object.will_end(wall_ms) {
+        return life;
+    }
+    let ended_ms = object.deadlines().filter_map(|(_, at_ms)| at_ms).max();
     let hlc = Hlc::from_wall_ms(ended_ms.unwrap_or(0).saturating_sub(1));
     out.put(Path::deadline(life), object, Put::Deadline { stamp: Stamp { hlc, ..out.mint.stamp }, at_ms: None });
     life
