@@ -36,6 +36,9 @@ const BACKOFF_PER_ROW_US_MAX: u64 = 1_250;
 
 /// After this long without a request the shard counts as idle and pulls log entries at full speed.
 const IDLE_US: u64 = 20_000;
+/// Pause per row that a layout change copies to this shard while the shard is also serving requests. A row costs the sender
+/// and the receiver about a sixth of this time, compaction included.
+const MOVED_ROW_PAUSE_US: u64 = 250;
 
 /// Number of parts in an anti-entropy round. Each part covers a fraction of the partitions, so that requests never wait
 /// for a whole round.
@@ -439,6 +442,7 @@ impl Shard {
         if let Some(wait_us) = bytes.saturating_mul(1_000_000).checked_div(self.options.sync_bytes_per_second) {
             self.page_at_us = self.page_at_us.max(now.mono_us) + wait_us;
         }
+        self.pace_move(now, rows.len() as u64 * MOVED_ROW_PAUSE_US);
         let bytes_max = self.options.page_bytes;
         let next =
             self.replica.apply_row_page(turn, now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
@@ -459,6 +463,15 @@ impl Shard {
             }
         }
         Ok(())
+    }
+
+    /// Delays the next pages and pulls by `pause_us`, if a layout change is running and the shard is serving requests. All
+    /// data has its usual number of copies during a change, so the requests come first.
+    pub(super) fn pace_move(&mut self, now: Now, pause_us: u64) {
+        if self.view.phase().is_some() && now.mono_us < self.last_request_us + IDLE_US {
+            self.page_at_us = self.page_at_us.max(now.mono_us) + pause_us;
+            self.anti_entropy.rest(now.mono_us, pause_us);
+        }
     }
 
     /// Requests every full-sync page that the rate limit allows by now.

@@ -33,6 +33,11 @@ const ASK_AGAIN_US: u64 = 200_000;
 /// The maximum number of requests for peers' partition state that a shard has in flight during a layout change. An
 /// answer may contain a page of operation IDs.
 const QUESTIONS_MAX: usize = 16;
+/// A page of operation IDs is requested only while fewer than this many questions are in flight, so that the pages do not
+/// arrive in a burst that delays requests.
+const OPERATION_PAGES_MAX: usize = 2;
+/// Pause per operation ID that the shard receives while it is also serving requests.
+const OPERATION_PAUSE_US: u64 = 30;
 
 /// One shard's progress in the current phase of a layout change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -316,7 +321,8 @@ impl Shard {
                 if !is_needed || now.mono_us < peer.ask_at_us {
                     continue;
                 }
-                if questions.len() >= QUESTIONS_MAX {
+                let is_paused = questions.len() >= OPERATION_PAGES_MAX || now.mono_us < self.page_at_us;
+                if questions.len() >= QUESTIONS_MAX || is_paused && peer.operations_from.is_some() {
                     return;
                 }
                 peer.ask_at_us = now.mono_us + QUESTION_TIMEOUT_US;
@@ -373,6 +379,7 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
+        self.pace_move(now, theirs.operations.len() as u64 * OPERATION_PAUSE_US);
         if let Some(waiting) = self.handover.outgoing.get_mut(&partition) {
             if theirs.seen.covers(&self.replica.state(turn, partition)?.seen) {
                 waiting.remove(&from);
