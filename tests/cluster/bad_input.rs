@@ -213,13 +213,15 @@ async fn invalid_peer_frame_is_dropped_and_counted() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
+        let (layout, _) = cluster.client().await.refresh_layout().await.expect("a node answers");
         cluster.kill(3).await;
         let pid = cluster.pid(1);
         let folder = cluster.node(3).config.parent().expect("a folder").to_owned();
         let file = |name: &str| folder.join(name);
         let wall_ms = tidewater::net::entropy::wall_ms();
         let n3 = Identity::load(&file("ca.crt"), &file("n3.crt"), &file("n3.key"), wall_ms).expect("n3's own");
-        let endpoint = Endpoint::client(n3, NetOptions::default()).expect("a socket");
+        // A node that names no layout gets a client link, as one does that is about to join.
+        let endpoint = Endpoint::client(n3.with_layout(layout.hash()), NetOptions::default()).expect("a socket");
         let (sender, _ends) = tokio::sync::mpsc::unbounded_channel();
         let link = endpoint.dial_any(&cluster.node(1).quic, Arc::new(Ends(sender))).await.expect("let in");
         for byte in 0..32_u8 {
