@@ -36,21 +36,21 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::AbsenceRemoves, Aim::Usual, 10),
     (InjectedBug::LogDroppedEarly, Aim::Usual, 64),
     (InjectedBug::SyncTrustedEarly, Aim::Usual, 1),
-    (InjectedBug::SyncTrustedLate, Aim::FullSyncs, 13),
+    (InjectedBug::SyncTrustedLate, Aim::FullSyncs, 18),
     (InjectedBug::OperationsForgotten, Aim::Usual, 2),
-    (InjectedBug::RetriesCountedAgain, Aim::FullSyncs, 5),
+    (InjectedBug::RetriesCountedAgain, Aim::FullSyncs, 64),
     (InjectedBug::FloorsRemoveAll, Aim::Usual, 4),
     (InjectedBug::BlindBelowNewest, Aim::Usual, 25),
-    (InjectedBug::StandInsCountAsOwners, Aim::Usual, 0),
+    (InjectedBug::StandInsCountAsOwners, Aim::Partitions, 0),
     (InjectedBug::AnswersCountTwice, Aim::Usual, 0),
     (InjectedBug::HintsNotKept, Aim::Usual, 0),
-    (InjectedBug::HintsDroppedEarly, Aim::Removals, 19),
+    (InjectedBug::HintsDroppedEarly, Aim::Moves, 0),
     (InjectedBug::FsyncClaimed, Aim::Usual, 2),
     (InjectedBug::DeadlinesForgotten, Aim::Usual, 0),
     (InjectedBug::FloorNotAsked, Aim::Removals, 25),
     (InjectedBug::ReadErrorsHidden, Aim::Usual, 28),
-    (InjectedBug::NotStampedAgain, Aim::FullSyncs, 215),
-    (InjectedBug::StampedAgainLate, Aim::Stalls, 25),
+    (InjectedBug::NotStampedAgain, Aim::FullSyncs, 200),
+    (InjectedBug::StampedAgainLate, Aim::Stalls, 30),
     (InjectedBug::StandInsCountAnew, Aim::Hints, 61),
     (InjectedBug::HintsDoubted, Aim::Hints, 47),
     (InjectedBug::FloorsCountedOn, Aim::Hints, 0),
@@ -72,29 +72,34 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::FloorOfTheFastest, Aim::Usual, 0),
     (InjectedBug::StraysNotTold, Aim::Deadlines, 1651),
     (InjectedBug::VotesNotSynced, Aim::Moves, 0),
-    (InjectedBug::WipedNodesVote, Aim::Moves, 0),
-    (InjectedBug::FinalizeUnchecked, Aim::Moves, 0),
+    (InjectedBug::WipedNodesVote, Aim::Moves, 19),
+    (InjectedBug::FinalizeUnchecked, Aim::Moves, 4),
     (InjectedBug::BarrierSkipsMember, Aim::Moves, 0),
     (InjectedBug::BarrierIgnoresRequests, Aim::Moves, 0),
-    (InjectedBug::StaleEpochsHeard, Aim::Moves, 37),
-    (InjectedBug::CoOwnersNotCounted, Aim::Moves, 0),
-    (InjectedBug::CatchUpSkipped, Aim::Moves, 0),
+    (InjectedBug::StaleEpochsHeard, Aim::Moves, 45),
+    (InjectedBug::CoOwnersNotCounted, Aim::Moves, 3),
+    (InjectedBug::CatchUpSkipped, Aim::Moves, 4),
     (InjectedBug::CopiesDeletedEarly, Aim::Moves, 0),
-    (InjectedBug::ReleaseNotSynced, Aim::Moves, 0),
-    (InjectedBug::OrphanHintsDropped, Aim::Moves, 0),
-    (InjectedBug::OrphanHintsKept, Aim::Moves, 0),
+    (InjectedBug::ReleaseNotSynced, Aim::Moves, 44),
+    (InjectedBug::OrphanHintsDropped, Aim::Moves, 12),
+    (InjectedBug::OrphanHintsKept, Aim::Moves, 12),
     (InjectedBug::DepartingKeepsHints, Aim::Moves, 0),
-    (InjectedBug::OldCopiesIgnoredByGc, Aim::Moves, 37),
-    (InjectedBug::EvictedNodesHeard, Aim::Moves, 0),
+    (InjectedBug::OldCopiesIgnoredByGc, Aim::Moves, 74),
+    (InjectedBug::EvictedNodesHeard, Aim::Moves, 3),
     (InjectedBug::OperationsLeft, Aim::Moves, 3),
-    (InjectedBug::FirstOwnerTrusted, Aim::Moves, 19),
-    (InjectedBug::DiscardReusesDots, Aim::Moves, 0),
+    (InjectedBug::FirstOwnerTrusted, Aim::Moves, 64),
+    (InjectedBug::DiscardReusesDots, Aim::Moves, 41),
 ];
 
 /// Returns the violation that a seed finds with the bug injected, provided that the same seed passes without it.
 fn detection(bug: InjectedBug, aim: Aim, seed: u64) -> Option<Violation> {
-    let violation = sim::run(seed, &SimOptions { planted: bug, aim, ..SimOptions::default() }).violation?;
-    sim::run(seed, &SimOptions { aim, ..SimOptions::default() }).violation.is_none().then_some(violation)
+    let mut options = SimOptions { aim, ..SimOptions::default() };
+    // Garbage collection needs a stable layout, which the simulated operator rarely leaves alone until the faults end.
+    if bug == InjectedBug::OldCopiesIgnoredByGc {
+        options.hurt_us = 2_000_000;
+    }
+    let violation = sim::run(seed, &SimOptions { planted: bug, ..options.clone() }).violation?;
+    sim::run(seed, &options).violation.is_none().then_some(violation)
 }
 
 fn first_detection(bug: InjectedBug) -> (Aim, Option<(u64, Violation)>) {
