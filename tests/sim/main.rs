@@ -149,6 +149,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("a read counted an owner whose second, full reply was lost, and so missed a removal", Aim::FullSyncs, &[500123]),
     ("a joining node had not stored its first record, and so missed its own eviction", Aim::Moves, &[700, 1171]),
     ("checker errors: the only owner lost its disk during a layout change", Aim::Moves, &[1433, 1465]),
+    ("checker error: the rows of a node whose commit had failed were compared", Aim::Moves, &[4222]),
     ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
 ];
 

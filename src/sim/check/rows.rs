@@ -23,7 +23,8 @@ const LATER_MS: u64 = 2 * 3_600_000;
 /// Checks that this owner's live rows equal those of every other owner with the same causal context.
 pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), String> {
     let settled = |node: usize| {
-        let shard = world.nodes[node].shard(partition)?;
+        // After a failed commit, the causal context in memory is ahead of the disk. The node serves no data then.
+        let shard = world.nodes[node].shard(partition).filter(|_| !world.nodes[node].failed)?;
         let seen = shard.seen(partition)?;
         let is_settled = !shard.is_syncing(partition)
             && !seen.is_empty()

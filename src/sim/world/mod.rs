@@ -94,7 +94,7 @@ pub struct Node {
     /// Simulated time until which the disk is nearly full.
     low_until: u64,
     /// True if the store has failed. The node then refuses all requests until it restarts.
-    failed: bool,
+    pub(crate) failed: bool,
     /// The client requests that this node must answer, by ticket, each with the time by which it must.
     pending_requests: BTreeMap<u64, u64>,
 }
