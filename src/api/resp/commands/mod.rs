@@ -157,7 +157,7 @@ const fn barrier(command: Command) -> Command {
 
 /// All commands, sorted by name.
 static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
-    let families: [&'static [Command]; 12] = [
+    let families: &[&'static [Command]] = &[
         strings::COMMANDS,
         counters::COMMANDS,
         sets::COMMANDS,
@@ -171,7 +171,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         tidewater::COMMANDS,
         transactions::COMMANDS,
     ];
-    let mut all: Vec<&'static Command> = families.into_iter().flatten().collect();
+    let mut all: Vec<&'static Command> = families.iter().copied().flatten().collect();
     all.sort_unstable_by_key(|command| command.name);
     all
 });
