@@ -22,6 +22,7 @@ pub mod clock;
 pub mod consistency;
 pub mod context;
 pub mod decimal;
+pub(crate) mod extended;
 pub mod id;
 #[doc(hidden)]
 pub mod mutation;

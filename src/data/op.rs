@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use super::consistency::{Consistency, Receipt};
 use super::decimal::Decimal;
+use super::extended::{self, Access, Extended, Tag};
 use super::id::{Namespace, NodeId, OpId, Partition};
 
 /// A key in a namespace.
@@ -264,6 +265,9 @@ pub enum Op {
 impl Op {
     /// Returns true if the operation never modifies the key.
     pub fn is_read(&self) -> bool {
+        if let Some(extended) = Extended::of(self) {
+            return extended.access == Access::Read;
+        }
         matches!(
             self,
             Op::Kind
@@ -287,6 +291,9 @@ impl Op {
 
     /// Returns true if the operation removes data and never adds any.
     pub fn only_removes(&self) -> bool {
+        if let Some(extended) = Extended::of(self) {
+            return extended.access == Access::Remove;
+        }
         matches!(
             self,
             Op::Delete
@@ -302,6 +309,9 @@ impl Op {
 
     /// Returns the total size in bytes of the values, members and fields that the operation carries.
     pub fn payload_bytes(&self) -> usize {
+        if let Some(extended) = Extended::of(self) {
+            return extended.payload.len();
+        }
         match self {
             Op::Set { value, .. } | Op::Append { value } | Op::SiblingsPut { value, .. } => value.len(),
             Op::SetAdd { members } | Op::SetRemove { members } | Op::SetContains { members } => {
@@ -726,7 +736,13 @@ pub struct Response {
 impl Response {
     /// Returns the error response that replaces this one when it exceeds the message size limit `bytes_max`.
     pub fn too_large(&self, bytes_max: u64) -> Response {
+        let tag = self.result.as_ref().ok().and_then(extended::reply_payload).map(|(tag, _)| tag);
         let error = match &self.result {
+            Ok(_) if tag == Some(Tag::TYPED) => RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max },
+            // A transaction or script may have written, so the error must have an unknown outcome.
+            Ok(_) if tag.is_some() => {
+                RequestError::Protocol(format!("the reply exceeds {bytes_max} bytes (setting quic.frame_size_max)"))
+            }
             // This may be the reply to a write that was applied, so the error must have an unknown outcome.
             Ok(Reply::Siblings { .. }) => RequestError::Protocol(format!(
                 "the siblings exceed {bytes_max} bytes (setting quic.frame_size_max): write with the context of an earlier read to merge them"
