@@ -21,7 +21,7 @@ export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-l
 .PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: setup-build setup-test ## install missing build and test dependencies
 
@@ -107,3 +107,5 @@ bench-overload: build ## goodput and recovery when clients offer more than the c
 
 clean: ## remove build output
 	cargo clean
+
+include mk/*.mk
