@@ -34,10 +34,19 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     };
     // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
+    let is_new = !Resizer::exists(&args.data);
     let mut cluster = LocalCluster::open(&args.data, &spec, program)?;
     demo_marker::remove(&args.data)?;
+    let start = async {
+        cluster.start_all(args.ready_timeout).await?;
+        // A new cluster has no older release to roll back to, so it gets every feature at once.
+        if is_new {
+            Resizer::open(&args.data)?.finalize_everywhere(args.ready_timeout).await?;
+        }
+        Ok::<(), CliError>(())
+    };
     let started = tokio::select! {
-        started = cluster.start_all(args.ready_timeout) => started.map(|()| true),
+        started = start => started.map(|()| true),
         () = stop.received() => Ok(false),
     };
     let watched = match started {

@@ -16,7 +16,7 @@ use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes,
 use crate::admin::lock::FolderLock;
 use crate::data::id::NodeId;
 use crate::net::entropy;
-use crate::ring::record::CommandError;
+use crate::ring::record::{CommandError, LATEST_VERSION};
 
 /// The time allowed for one node to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,6 +54,11 @@ pub struct Resizer {
 }
 
 impl Resizer {
+    /// Returns true if `data` holds a local cluster.
+    pub(crate) fn exists(data: &Path) -> bool {
+        Plan::existing(data).is_ok()
+    }
+
     /// Opens the cluster in `data`, and issues its admin certificate if that is missing. Needs a Tokio runtime.
     pub fn open(data: &Path) -> Result<Self, CliError> {
         let plan = Plan::existing(data)?;
@@ -72,6 +77,23 @@ impl Resizer {
     pub async fn finalize(&mut self) -> Result<(), CliError> {
         let survey = self.survey().await?;
         Ok(self.operator.finalize(&survey).await?)
+    }
+
+    /// Finalizes like [`Self::finalize`], and waits up to `timeout` until every node uses the new cluster version.
+    pub(crate) async fn finalize_everywhere(&mut self, timeout: Duration) -> Result<(), CliError> {
+        let until = entropy::instant() + timeout;
+        self.finalize().await?;
+        loop {
+            let survey = self.survey().await?;
+            let has_version = |member| survey.status(member).is_some_and(|node| node.record.version == LATEST_VERSION);
+            if survey.record.active().all(has_version) {
+                return Ok(());
+            }
+            if entropy::instant() >= until {
+                return Err(CliError::failed("not every node has adopted the new cluster version in time"));
+            }
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     /// Creates the certificate and the settings of a node that is to join. The caller must start the node.
