@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::Incarnation;
@@ -481,6 +483,30 @@ fn concurrent_relocations_share_one_generation() {
     }
     assert!(net.answer(ended).is_ok());
     assert!((1..5).contains(&most), "{most} generations");
+}
+
+/// The second increment moves to the generation that the first one's relocation has started. An owner that missed the
+/// deletion must not report that generation's expiry row as news, or the increment would move back and expire.
+#[test]
+fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
+    for seed in 0..200_u64 {
+        let mut net = Network::new();
+        net.run(1, increment(), None).unwrap();
+        net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
+        // Only node 0 learns of the deletion.
+        net.start(0, Level::Count(1), Op::Delete);
+        net.in_flight.clear();
+        let tickets = [(); 2].map(|()| net.start(2, Level::All, increment()));
+        let mut random = StdRng::seed_from_u64(seed);
+        while !net.in_flight.is_empty() {
+            net.deliver_random(&mut |count| random.random_range(0..count));
+        }
+        for ticket in tickets {
+            assert!(net.answer(ticket).is_ok(), "seed {seed}");
+        }
+        net.advance_ms(20_000);
+        assert_eq!(net.run(2, Op::Get, None), Ok(Reply::Value(Some("2".into()))), "seed {seed}");
+    }
 }
 
 /// The coordinator applied a delete that reached no other owner. A second delete must still reach a quorum.
