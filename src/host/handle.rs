@@ -25,6 +25,7 @@ use crate::wire::frame::Class;
 use crate::wire::message::{PeerMessage, Refusal};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::status::KeyStatus;
+use crate::wire::unit::Envelope;
 
 /// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
 /// retried on another node.
@@ -228,6 +229,7 @@ impl Handle {
     }
 
     fn enter(&self, lane: &LaneSender, request: Request, refusal: Option<RequestError>, now_us: u64, reply: ReplyTo) {
+        let refusal = refusal.or_else(|| self.envelope_error(&request.op, &reply));
         let payload_bytes = request.op.payload_bytes();
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.
@@ -238,6 +240,20 @@ impl Handle {
         }
         if let Err(LaneInput::Request { reply, .. }) = lane.try_send(LaneInput::Request { request, reply, bytes }) {
             reply.answer(self.refused(RequestError::Overloaded("the lane's queue is full".into())), now_us);
+        }
+    }
+
+    /// Returns an error for a request of a transaction or script that this node must not run. Only this node's frontends
+    /// may send one, because they check the access rules for the operation inside.
+    fn envelope_error(&self, op: &Op, reply: &ReplyTo) -> Option<RequestError> {
+        const NOT_FINALIZED: &str = "transactions and scripts on a key need cluster version 6: once every node runs \
+            this release, run `tidewater upgrade finalize`";
+        match reply {
+            _ if !Envelope::is_in(op) => None,
+            ReplyTo::Door { sole: true, .. } => {
+                (self.view().epoch() == 0).then(|| RequestError::BadConsistency(NOT_FINALIZED.into()))
+            }
+            _ => Some(RequestError::BadContext),
         }
     }
 

@@ -81,11 +81,14 @@ pub enum InjectedBug {
     OperationsLeft,
     FirstOwnerTrusted,
     DiscardReusesDots,
+    UnitsNotAwaited,
+    LostHoldsUsed,
+    ExpiryInsideUnits,
 }
 
 impl InjectedBug {
     /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 72] = [
+    pub const ALL: [InjectedBug; 75] = [
         InjectedBug::ExpiredRequestsRun,
         InjectedBug::GenerationsUnordered,
         InjectedBug::BootstrappingOwnersCount,
@@ -158,12 +161,18 @@ impl InjectedBug {
         InjectedBug::NewsOfSyncsLost,
         InjectedBug::FloorOfTheFastest,
         InjectedBug::StraysNotTold,
+        InjectedBug::UnitsNotAwaited,
+        InjectedBug::LostHoldsUsed,
+        InjectedBug::ExpiryInsideUnits,
     ];
 
     /// Returns the name that selects this bug in `tidewater sim --plant`.
     pub fn name(self) -> &'static str {
         match self {
             InjectedBug::None => "none",
+            InjectedBug::UnitsNotAwaited => "units_not_awaited",
+            InjectedBug::LostHoldsUsed => "lost_holds_used",
+            InjectedBug::ExpiryInsideUnits => "expiry_inside_units",
             InjectedBug::ExpiredRequestsRun => "expired_requests_run",
             InjectedBug::GenerationsUnordered => "generations_unordered",
             InjectedBug::BootstrappingOwnersCount => "bootstrapping_owners_count",
@@ -243,6 +252,9 @@ impl InjectedBug {
     pub fn breaks(self) -> &'static str {
         match self {
             InjectedBug::None => "nothing",
+            InjectedBug::UnitsNotAwaited => "a command waits for the transaction or script that holds its key",
+            InjectedBug::LostHoldsUsed => "a transaction or script that lost its key runs no further command",
+            InjectedBug::ExpiryInsideUnits => "a transaction or script lets an imminent expiry pass first",
             InjectedBug::ExpiredRequestsRun => "a request creates no write after its deadline",
             InjectedBug::GenerationsUnordered => "a TTL reaches every generation that a client started",
             InjectedBug::BootstrappingOwnersCount => "an owner that has not caught up does not count as an owner",

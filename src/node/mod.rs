@@ -39,6 +39,7 @@ pub mod membership;
 pub mod read_repair;
 pub mod replica;
 pub mod scan;
+pub(crate) mod script_cache;
 pub mod scrub;
 pub mod shard;
 

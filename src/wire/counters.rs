@@ -98,6 +98,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("syncs_under_way", "partitions being pulled from other owners, in full or in part"),
     (TIME, "cluster time as agreed by a majority of members, in Unix milliseconds"),
     ("timeouts_total", "requests that timed out before enough replicas answered"),
+    ("unit_leases_expired_total", "transactions and scripts that lost their key because their node went silent"),
+    ("units_total", "transactions and scripts that took a key at this node"),
     (WALL_CLOCK, "this machine's wall clock, in Unix milliseconds"),
     ("writes_total", "write requests received from clients"),
 ];

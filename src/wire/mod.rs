@@ -21,3 +21,4 @@ pub mod packed_log;
 pub(crate) mod peer_frame;
 pub mod status;
 pub(crate) mod transit;
+pub(crate) mod unit;

@@ -19,6 +19,7 @@ use crate::node::io::{Input, Outbox};
 use crate::node::replica::Turn;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
+use crate::wire::unit::Envelope;
 
 /// While requests are waiting to start, the shard's task checks this often whether they have expired or may start.
 const POLL_US: u64 = 5_000;
@@ -189,7 +190,9 @@ impl Lane {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let client = ClientRequest { request, reply };
-        if self.admission.queue.is_empty() && self.admission.limit.has_free_slot() {
+        // A transaction or script that has begun holds its key, and shedding a command would leave it half done.
+        let is_urgent = Envelope::continues_unit(&client.request.op);
+        if is_urgent || self.admission.queue.is_empty() && self.admission.limit.has_free_slot() {
             return self.start_or_defer(now, client, 0, turn, out);
         }
         let kind = if client.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
@@ -254,7 +257,9 @@ impl Lane {
             request.op_id = Some(OpId::new(now.wall_ms, clock::random_bytes()));
         }
         let is_large = read.is_some_and(|read| read.reserved_bytes > 0);
-        let slot = (!is_large).then(|| self.admission.limit.acquire(now.mono_us));
+        // Waiting for a key is not load, so it must not keep requests for other keys from starting.
+        let waits_for_key = Envelope::is_in(&request.op) && !Envelope::continues_unit(&request.op);
+        let slot = (!is_large && !waits_for_key).then(|| self.admission.limit.acquire(now.mono_us));
         let (ticket, sole) = (self.ticket(), reply.is_sole());
         self.replies.insert(ticket, RunningRequest { reply, slot, read });
         self.run_input(now, Input::Request { ticket, request, sole }, read, turn, out)

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
+use super::unit_lock::UnitRole;
 use super::{Coordinator, CoordinatorContext, Origin, expiry, not_in_layout};
 use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
@@ -90,16 +91,20 @@ impl Coordinator {
             probe: Probe::default(),
             provisional: Provisional::default(),
             counter_reset: CounterReset::default(),
+            unit: UnitRole::default(),
             stage: Stage::Starting,
             request,
         });
+        if let Err(error) = running.open_envelope() {
+            return self.finish(cx, running, Err(error));
+        }
         // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
         // overloaded node would search for earlier attempts of every queued request, and fall further behind.
         let fresh_ms = FRESH_MAX_MS.min(running.request.timeout_us / 2_000);
         running.request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
             || running.request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         // Only the node that received the request from the client counts it.
-        if matches!(origin, Origin::Door { .. }) {
+        if matches!(origin, Origin::Door { .. }) && running.is_command() {
             cx.stats.add(if running.request.op.is_read() { "reads_total" } else { "writes_total" }, 1);
         }
         if let Err(error) = self.admit(cx, &running.request) {

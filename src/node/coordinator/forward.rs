@@ -23,6 +23,9 @@ impl Coordinator {
         cx: &mut CoordinatorContext,
         running: &InFlightRequest,
     ) -> Result<Option<NodeId>, StoreError> {
+        if running.unit.action.is_some() {
+            return Ok(self.route_unit(cx, running, &NodeSet::default()));
+        }
         let me = cx.options.me;
         let Some(first) = self.next_owner(cx, running, &NodeSet::default()).filter(|first| *first != me) else {
             return Ok(None);
@@ -41,10 +44,13 @@ impl Coordinator {
         tried: NodeSet,
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
+        request.op = running.close_envelope(request.op);
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
         // An earlier owner may have applied the request.
         request.fresh &= tried.is_empty();
-        let wait_us = RETRY_US.max(request.timeout_us / 3).min(request.timeout_us);
+        // The command of a transaction or script goes to no other node, so its attempt may take all the time.
+        let attempts = if running.hold().is_some() { 1 } else { 3 };
+        let wait_us = RETRY_US.max(request.timeout_us / attempts).min(request.timeout_us);
         let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
         self.send(cx, to, running.partition, Body::Forward { ticket, request });
         cx.stats.add("forwards_total", 1);
@@ -77,6 +83,9 @@ impl Coordinator {
         let me = cx.options.me;
         // Another unanswered attempt would use up the time that this node needs to coordinate the request itself.
         let is_last_chance = silent && running.remaining_us(cx) < 2 * RETRY_US;
+        if running.unit.action.is_some() {
+            return self.forward_unit_on(cx, running, to, tried, is_last_chance);
+        }
         if is_last_chance || cx.view.is_owner(running.partition, me) {
             return self.begin(cx, running);
         }
@@ -130,6 +139,7 @@ impl Coordinator {
             return Ok(());
         }
         let running = self.unpark(ticket).expect("looked up just above");
+        let Some(running) = self.keep_waiting(cx, running, &response)? else { return Ok(()) };
         let again = matches!(
             response.result,
             Err(RequestError::Stopping { .. }
@@ -143,7 +153,7 @@ impl Coordinator {
         let again = again
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
                 && check_op_id(cx.options, &running.request, cx.now.wall_ms).is_ok();
-        if again && cx.now.mono_us < running.deadline_us {
+        if again && running.hold().is_none() && cx.now.mono_us < running.deadline_us {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
             return self.forward_on(cx, running, unknown);
         }

@@ -24,8 +24,9 @@ impl Coordinator {
     pub(super) fn begin(
         &mut self,
         cx: &mut CoordinatorContext,
-        mut running: Box<InFlightRequest>,
+        running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
+        let Some(mut running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let me = cx.options.me;
         let partition = running.partition;
         let request = &running.request;

@@ -41,6 +41,8 @@ mod replicate;
 mod request;
 mod restart;
 mod timers;
+mod unit_lock;
+mod unit_routing;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -67,6 +69,8 @@ pub(crate) use errors::not_in_layout;
 use peer_latency::PeerLatency;
 use provisional::ProvisionalWrites;
 use request::{InFlightRequest, Stage};
+pub(crate) use unit_lock::LEASE_US;
+use unit_lock::UnitLocks;
 
 #[doc(hidden)]
 pub use CoordinatorContext as Desk;
@@ -142,6 +146,8 @@ pub struct Coordinator {
     wakes: BTreeSet<(u64, Ticket)>,
     /// The keys that are locked by a write in its pre-read, each with the queue of requests that wait for the lock.
     busy: BTreeMap<Key, VecDeque<Ticket>>,
+    /// The keys that transactions and scripts hold or wait for.
+    units: UnitLocks,
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
@@ -158,6 +164,7 @@ impl Coordinator {
             running: BTreeMap::new(),
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
+            units: UnitLocks::default(),
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),
@@ -175,7 +182,7 @@ impl Coordinator {
     }
 
     pub fn poll_timeout(&self) -> Option<u64> {
-        self.wakes.first().map(|(at_us, _)| *at_us)
+        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(self.units.poll_timeout()).min()
     }
 
     /// Records that a message arrived from a peer, which makes the peer responsive again.
@@ -214,6 +221,7 @@ impl Coordinator {
         }
         self.wakes.clear();
         self.busy.clear();
+        self.units = UnitLocks::default();
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -240,6 +248,7 @@ impl Coordinator {
         result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
         self.release_key(cx, &mut running)?;
+        self.units.note_finished(&running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);

@@ -10,6 +10,7 @@ use super::plan::Reach;
 use super::quorum::Quorum;
 use super::read_phase::ReadPhase;
 use super::replicate::is_timestamped;
+use super::unit_lock::UnitRole;
 use super::{AWAITED_US, CoordinatorContext, OP_ID_AHEAD_MS, Origin, plan};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Receipt};
@@ -53,6 +54,7 @@ pub struct InFlightRequest {
     pub probe: Probe,
     pub provisional: Provisional,
     pub counter_reset: CounterReset,
+    pub unit: UnitRole,
     pub stage: Stage,
 }
 
@@ -94,7 +96,8 @@ pub struct Probe {
     /// True if the extra read of other replicas only looks for a live entry whose expiry the write can adopt. The write
     /// goes ahead without the result if no owner replies.
     pub for_anchor: bool,
-    /// True if the local value is not a valid number, so the other replicas are read before the increment is refused.
+    /// True if an increment first reads the other replicas: because the local value is not a valid number, or because
+    /// the increment is part of a transaction or script.
     pub numeric_recheck: bool,
 }
 
@@ -223,7 +226,14 @@ pub enum ProbeState {
 pub enum Stage {
     Starting,
     Queued,
-    Forwarded { to: NodeId, tried: NodeSet },
+    /// The request waits for a transaction or script on its key. `place_us` is its position in the queue.
+    AwaitingUnit {
+        place_us: u64,
+    },
+    Forwarded {
+        to: NodeId,
+        tried: NodeSet,
+    },
     Reading(Box<ReadPhase>),
     Deduplicating(Box<CounterDedup>),
     Replicating(Box<Replicating>),
@@ -253,7 +263,7 @@ impl Stage {
     /// Returns the nodes that were asked and have not replied.
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
-            Stage::Starting | Stage::Queued => Vec::new(),
+            Stage::Starting | Stage::Queued | Stage::AwaitingUnit { .. } => Vec::new(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),
             Stage::Deduplicating(dedup) => dedup.awaited().collect(),

@@ -28,7 +28,7 @@ impl Coordinator {
             };
             self.wake(cx, ticket, running)?;
         }
-        Ok(())
+        self.advance_unit_locks(cx)
     }
 
     /// Detects a stall of this node and extends the request deadlines that the stall consumed. Returns true after a
@@ -70,6 +70,9 @@ impl Coordinator {
             running.wake_us = u64::MAX;
             self.park(ticket, running);
             return Ok(());
+        }
+        if let Stage::AwaitingUnit { place_us } = running.stage {
+            return self.stop_waiting(cx, (place_us, ticket), running);
         }
         if running.is_cancelled_read() {
             return self.finish(cx, running, Err(RequestError::given_up()));

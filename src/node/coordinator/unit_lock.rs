@@ -1,0 +1,294 @@
+//! The per-key lock that runs transactions and scripts (*units*) one at a time.
+//!
+//! A unit takes its key, sends its commands as ordinary requests, and releases the key. Meanwhile every other request
+//! for that key that this node coordinates waits, and the unit begins only after the earlier ones have finished. The lock
+//! is in memory and local to one node: it orders nothing that another node coordinates.
+//!
+//! A hold is a lease, because the node that drives the unit may fail. A unit that has lost its hold is refused every
+//! further command.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::request::{InFlightRequest, Stage};
+use super::{Coordinator, CoordinatorContext};
+use crate::data::id::Partition;
+use crate::data::object::Object;
+use crate::data::op::{Key, Reply, RequestError};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
+use crate::storage::StoreError;
+use crate::wire::message::{Scope, Ticket};
+use crate::wire::unit::{Action, Hold};
+
+/// A unit that sends nothing for this long loses its key to a waiting request. The time is shorter than the default
+/// request timeout, so that the waiting request still succeeds.
+pub(crate) const LEASE_US: u64 = 1_000_000;
+/// A unit that sends nothing for this long loses its key even if no request waits.
+const UNCONTESTED_LEASE_US: u64 = 10_000_000;
+/// A forwarded request waits at most this long before its sender is informed that it still waits. Without that report,
+/// the sender would take the silence for a failure and try the next owner.
+const REPORT_AFTER_US: u64 = 150_000;
+/// The bounds of the time before a key's expiry in which no unit begins.
+const EXPIRY_MARGIN_US_MIN: u64 = 20_000;
+const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
+
+/// The text of the report that a forwarded request still waits. Nodes compare against it, so it must not change.
+const STILL_WAITING: &str = "a transaction or script holds the key";
+
+/// A request's part in the ordering of units.
+#[derive(Default)]
+pub struct UnitRole {
+    /// The action of the envelope in which the request arrived, if any.
+    pub(super) action: Option<Box<Action>>,
+    /// True once the request has passed the lock, and runs on this node.
+    has_started: bool,
+}
+
+/// The locks of one shard, and the script directory.
+#[derive(Default)]
+pub(super) struct UnitLocks {
+    /// The keys that a unit holds or waits for.
+    keys: BTreeMap<Key, KeyLock>,
+    /// The times at which locks must be examined again.
+    due: BTreeSet<(u64, Key)>,
+    /// A decaying maximum of the time for which recent units held their keys.
+    recent_hold_us: u64,
+    scripts: ScriptCache,
+}
+
+#[derive(Default)]
+struct KeyLock {
+    /// The unit that holds the key, and the time at which it began.
+    holder: Option<(u64, u64)>,
+    /// The time of the holder's latest activity.
+    active_us: u64,
+    /// The number of requests for the key that have started and not finished.
+    running: usize,
+    /// The waiting requests, by deadline. A request that is forwarded again keeps its deadline, and so its place.
+    waiting: BTreeSet<(u64, Ticket)>,
+    due_us: Option<u64>,
+}
+
+impl UnitLocks {
+    pub(super) fn poll_timeout(&self) -> Option<u64> {
+        self.due.first().map(|(at_us, _)| *at_us)
+    }
+
+    /// Records that a request has finished.
+    pub(super) fn note_finished(&mut self, running: &InFlightRequest, now_us: u64) {
+        let key = &running.request.key;
+        if let Some(lock) = self.keys.get_mut(key).filter(|_| running.unit.has_started) {
+            lock.running = lock.running.saturating_sub(1);
+            lock.active_us = now_us;
+            self.schedule(key, Some(now_us));
+        }
+    }
+
+    /// Sets the time at which the lock of `key` is examined next. Locks change hands only then, and never while another
+    /// request is being handled.
+    fn schedule(&mut self, key: &Key, at_us: Option<u64>) {
+        let Some(lock) = self.keys.get_mut(key) else { return };
+        if let Some(earlier_us) = std::mem::replace(&mut lock.due_us, at_us) {
+            self.due.remove(&(earlier_us, key.clone()));
+        }
+        self.due.extend(at_us.map(|at_us| (at_us, key.clone())));
+    }
+
+    /// Renews `hold` and returns the lock of `key`, or returns `None` if the unit no longer holds the key.
+    fn renew(&mut self, key: &Key, hold: Hold, now_us: u64) -> Option<&mut KeyLock> {
+        let lock = self.keys.get_mut(key).filter(|lock| lock.holder.is_some_and(|(unit, _)| unit == hold.unit))?;
+        lock.active_us = now_us;
+        Some(lock)
+    }
+
+    fn release(&mut self, key: &Key, hold: Hold, now_us: u64) {
+        let Some((_, since_us)) = self.renew(key, hold, now_us).and_then(|lock| lock.holder.take()) else { return };
+        let held_us = now_us.saturating_sub(since_us).min(EXPIRY_MARGIN_US_MAX);
+        self.recent_hold_us = held_us.max(self.recent_hold_us - self.recent_hold_us / 16);
+        self.schedule(key, Some(now_us));
+    }
+}
+
+impl Coordinator {
+    /// Returns a request that may start now. Otherwise makes the request wait for its key, or answers it if it only
+    /// concerns the lock or the script directory.
+    pub(super) fn pass_unit_lock(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        if running.unit.has_started {
+            return Ok(Some(running));
+        }
+        let (key, now_us) = (&running.request.key, cx.now.mono_us);
+        let lost = || {
+            let node = cx.view.name_of(cx.options.me);
+            RequestError::Overloaded(format!("{node} no longer holds the key for this transaction or script"))
+        };
+        let result = match running.unit.action.as_deref() {
+            None if !self.units.keys.contains_key(key) || cx.options.planted == InjectedBug::UnitsNotAwaited => {
+                running.unit.has_started = true;
+                return Ok(Some(running));
+            }
+            None | Some(Action::Begin { .. }) => {
+                self.wait_for_key(cx, running);
+                return Ok(None);
+            }
+            Some(Action::Run(hold)) => {
+                let lock = self.units.renew(key, *hold, now_us).map(|lock| lock.running += 1);
+                if lock.is_some() || cx.options.planted == InjectedBug::LostHoldsUsed {
+                    running.unit.has_started = true;
+                    return Ok(Some(running));
+                }
+                Err(lost())
+            }
+            Some(Action::Renew(hold)) => self.units.renew(key, *hold, now_us).map(|_| DONE).ok_or_else(lost),
+            Some(Action::End(hold)) => {
+                self.units.release(key, *hold, now_us);
+                Ok(DONE)
+            }
+            Some(Action::StoreScript { source, .. }) if source.len() > SCRIPT_BYTES_MAX => {
+                Err(RequestError::ValueTooLarge { size: source.len() as u64, limit: SCRIPT_BYTES_MAX as u64 })
+            }
+            Some(Action::StoreScript { id, source }) => Ok(Reply::Bool(self.units.scripts.insert(*id, source))),
+            Some(Action::FetchScript { id }) => Ok(Reply::Value(self.units.scripts.get(id))),
+            Some(Action::FlushScripts) => {
+                self.units.scripts = ScriptCache::default();
+                Ok(DONE)
+            }
+        };
+        self.finish(cx, running, result)?;
+        Ok(None)
+    }
+
+    fn wait_for_key(&mut self, cx: &CoordinatorContext, mut running: Box<InFlightRequest>) {
+        let (ticket, key) = (self.ticket(), &running.request.key);
+        let lock = self.units.keys.entry(key.clone()).or_insert_with(|| {
+            let same_partition = self.running.values().filter(|other| other.partition == running.partition);
+            let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
+            KeyLock { running: started.count(), ..KeyLock::default() }
+        });
+        lock.waiting.insert((running.deadline_us, ticket));
+        self.units.schedule(key, Some(cx.now.mono_us));
+        running.stage = Stage::AwaitingUnit { place_us: running.deadline_us };
+        running.wake_us = match running.is_forwarded() {
+            true => cx.now.mono_us + REPORT_AFTER_US.min(running.remaining_us(cx) / 2),
+            false => running.deadline_us,
+        };
+        self.park(ticket, running);
+    }
+
+    /// Answers a request whose wait for its key is over without success. `place` is its entry in the queue.
+    pub(super) fn stop_waiting(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        place: (u64, Ticket),
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        if let Some(lock) = self.units.keys.get_mut(&running.request.key) {
+            lock.waiting.remove(&place);
+        }
+        self.units.schedule(&running.request.key, Some(cx.now.mono_us));
+        let error = match running.is_forwarded() {
+            true => RequestError::Overloaded(STILL_WAITING.into()),
+            false => waited_too_long(),
+        };
+        self.finish(cx, running, Err(error))
+    }
+
+    /// Examines the locks that are due: ends leases, and starts the requests whose turn has come.
+    pub(super) fn advance_unit_locks(&mut self, cx: &mut CoordinatorContext) -> Result<(), StoreError> {
+        while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
+            self.units.schedule(&key, None);
+            self.advance_unit_lock(cx, &key)?;
+        }
+        Ok(())
+    }
+
+    /// Takes one step for the lock of `key`, and schedules the next. While requests run, their end schedules it.
+    fn advance_unit_lock(&mut self, cx: &mut CoordinatorContext, key: &Key) -> Result<(), StoreError> {
+        let now_us = cx.now.mono_us;
+        let margin_us = (2 * self.units.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX);
+        let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
+        if lock.holder.is_some() {
+            if lock.running > 0 {
+                return Ok(());
+            }
+            let ends_us = lock.active_us + if lock.waiting.is_empty() { UNCONTESTED_LEASE_US } else { LEASE_US };
+            if now_us < ends_us {
+                self.units.schedule(key, Some(ends_us));
+                return Ok(());
+            }
+            lock.holder = None;
+            cx.stats.add("unit_leases_expired_total", 1);
+        }
+        let Some((_, ticket)) = lock.waiting.first().copied() else {
+            self.units.keys.remove(key);
+            return Ok(());
+        };
+        let next = self.running.get(&ticket).map(|next| (next.partition, next.unit.action.as_deref()));
+        if let Some((partition, Some(Action::Begin { unit }))) = next {
+            if lock.running > 0 {
+                return Ok(());
+            }
+            if let Some(wait_us) = expires_within(cx, partition, key, margin_us)? {
+                self.units.schedule(key, Some(now_us + wait_us));
+                return Ok(());
+            }
+            (lock.holder, lock.active_us) = (Some((*unit, now_us)), now_us);
+        } else if next.is_some() {
+            lock.running += 1;
+        }
+        lock.waiting.pop_first();
+        self.units.schedule(key, Some(now_us));
+        let Some(mut next) = self.unpark(ticket) else { return Ok(()) };
+        next.stage = Stage::Starting;
+        if next.unit.action.is_some() {
+            cx.stats.add("units_total", 1);
+            return self.finish(cx, next, Ok(DONE));
+        }
+        next.unit.has_started = true;
+        // The client may have retried at another node during the wait.
+        next.request.fresh &= next.request.op.is_read() || next.is_waited_for(cx);
+        self.begin(cx, next)
+    }
+}
+
+/// The reply to an action that returns nothing.
+const DONE: Reply = Reply::Bool(true);
+
+/// Returns the time until `key` expires in the local replica, if that is at most `margin_us`.
+///
+/// Time does not stop during a unit. If the key expired between `SET key 0 NX PX 1000` and `INCR key`, the counter would
+/// be left without an expiry, and on a busy key nearly every expiry falls inside some unit. A unit therefore lets an
+/// imminent expiry pass first.
+fn expires_within(
+    cx: &mut CoordinatorContext,
+    partition: Partition,
+    key: &Key,
+    margin_us: u64,
+) -> Result<Option<u64>, StoreError> {
+    if cx.options.planted == InjectedBug::ExpiryInsideUnits
+        || !cx.view.is_owner(partition, cx.options.me)
+        || !cx.replica.state(cx.turn, partition)?.ends
+    {
+        return Ok(None);
+    }
+    let object = Object::new(cx.replica.read(cx.turn, key, &Scope::Glance)?);
+    let is_live_in = |ms: u64| object.is_visible(cx.now.wall_ms + ms);
+    if is_live_in(margin_us / 1_000) || !is_live_in(0) {
+        return Ok(None);
+    }
+    Ok((1..=margin_us / 1_000).find(|ms| !is_live_in(*ms)).map(|ms| ms * 1_000))
+}
+
+/// Returns true for an owner's report that a forwarded request has not started, because it still waits for a unit.
+pub(super) fn is_still_waiting(error: &RequestError) -> bool {
+    matches!(error, RequestError::Overloaded(cause) if cause == STILL_WAITING)
+}
+
+/// Returns the error for a request whose deadline passed while it waited for its key.
+pub(super) fn waited_too_long() -> RequestError {
+    let missing = vec!["its turn at the key, which other transactions or scripts held".to_string()];
+    RequestError::Timeout { needed: 0, got: 0, missing, mutation: false }
+}
