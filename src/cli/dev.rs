@@ -146,6 +146,7 @@ fn welcome(cluster: &LocalCluster) -> String {
             node.log.display()
         );
     }
+    let _ = writeln!(text, "\nDashboard: http://{}/", first.http);
     let [first, second] = [first, last].map(|node| node.resp.rsplit(':').next().unwrap_or_default());
     let mut clients = String::new();
     if cluster.addresses()[0] != "127.0.0.1:9001" {

@@ -182,7 +182,8 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
     };
     let settings = ServerSettings { retry_prefixes: extra.resp_retry_prefixes, memory_bytes: config.memory_bytes };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
-    let http = tokio::spawn(http::serve(http_listener, host.handle().clone(), http_options, closed.clone()));
+    let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));
+    let http = tokio::spawn(http::serve_with(http_listener, host.handle().clone(), http_options, api, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;

@@ -149,6 +149,20 @@ pub(super) fn addresses() -> Kind<Vec<String>> {
     }
 }
 
+/// A list of DNS names.
+pub(super) fn host_names() -> Kind<Vec<String>> {
+    let is_name = |text: &String| {
+        (1..=253).contains(&text.len())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    Kind {
+        read: Box::new(move |raw| raw.texts().filter(|list| list.len() <= 64 && list.iter().all(is_name))),
+        show: Box::new(|list: &Vec<String>| if list.is_empty() { "(0 given)".to_owned() } else { list.join(",") }),
+        allowed: "a list of at most 64 host names without ports, as [\"kv.example.net\"]".into(),
+        secret: false,
+    }
+}
+
 /// A local IP address and port to listen on.
 pub fn listen() -> Kind<SocketAddr> {
     Kind {

@@ -1,6 +1,7 @@
 //! Builds a [`NodeConfig`] from the configuration file, the environment and `--set`. Errors name the line, the setting
 //! and the allowed values. `deploy/node.toml` documents every setting, and a test keeps it in step with this module.
 
+mod http;
 pub mod kinds;
 pub mod reader;
 mod syntax;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 use tracing_subscriber::EnvFilter;
 
+use crate::api::http::ApiSettings;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::host::options::{HostSettings, LogConfig, NodeConfig, Password, TlsConfig};
@@ -45,6 +47,7 @@ pub(crate) struct ExtraSettings {
     /// `resp.retry_prefixes`: errors that applied nothing start with a word on which Redis cluster clients retry.
     pub resp_retry_prefixes: bool,
     pub host: HostSettings,
+    pub http: ApiSettings,
 }
 
 /// The reason a configuration file cannot be used.
@@ -108,10 +111,12 @@ fn parse_all(
         for fault in config.faults() {
             reader.fault(&fault.field, fault.message);
         }
+        http::check(&mut reader, config, &extra.http);
     }
     let (meanings, mut warnings) = reader.finish(&root)?;
     let config = config.expect("`finish` fails if a required setting is missing");
     warnings.extend(risky_settings(&config));
+    warnings.extend(http::warning(&config, &extra.http));
     Ok((Loaded { config, meanings, warnings }, extra))
 }
 
@@ -267,6 +272,7 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
 
     let http = reader.section(root, "http");
     config.http.listen = reader.or(&http, "listen", listen(), config.http.listen);
+    extra.http = http::read(reader, &http);
 }
 
 fn read_limits<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {

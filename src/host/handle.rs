@@ -1,5 +1,6 @@
 //! The entry point through which frontends submit requests to a node.
 
+mod http;
 mod status;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -65,6 +65,12 @@ impl RequestMetrics {
         }
     }
 
+    /// Counts a request that was refused before it was submitted. An unknown error code counts as `ERR`.
+    pub(super) fn count_refusal(&self, code: &str) {
+        let at = WORDS.iter().position(|known| *known == code).unwrap_or(0);
+        self.refused[at].fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Adds this shard's request counters to `status`.
     pub fn tell(&self, status: &mut RequestStatus) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);

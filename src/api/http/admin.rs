@@ -37,7 +37,7 @@ pub async fn status<B: Backend>(State(state): State<AppState<B>>) -> Response {
 }
 
 /// Converts the status to JSON. IDs become 16 hexadecimal digits, because most JSON readers round integers above 2^53.
-fn status_json(status: &NodeStatus) -> Value {
+pub(super) fn status_json(status: &NodeStatus) -> Value {
     let mut page = serde_json::to_value(status).expect("structs whose map keys are strings are always JSON");
     page["node"] = status.node.to_string().into();
     page["incarnation"] = status.incarnation.to_string().into();

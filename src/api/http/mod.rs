@@ -1,27 +1,33 @@
-//! The read-only HTTP frontend: node status for operators, health probes and Prometheus.
+//! The HTTP frontend: health probes, metrics, the dashboard and the data API.
 //!
 //! ```text
 //!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /  /status  /where
 //!                                                       -> health  /live  /health  /ready -> the node
 //!                                                       -> metrics /metrics
+//!                                                       -> v1      /v1/...  /openapi.json
 //! ```
 //! This module drives hyper itself, because `axum::serve` can limit neither the wait for a request nor the number of
 //! connections. Every connection ends, regardless of the client's behaviour:
 //! 1. The head of the next request must be short and arrive within the timeout.
-//! 2. Each request is answered within the timeout, with 503 if the node has not replied. Request bodies are not read.
-//! 3. After [`CONNECTION_AGE_MAX`] a connection accepts no more requests, and gets one timeout to finish the current
+//! 2. Each request is answered within the timeout, with 503 if the node has not replied. The routes of `v1` have time
+//!    limits of their own, and only they read request bodies.
+//! 3. After [`CONNECTION_AGE_MAX`] a connection accepts no more requests, and gets a limited time to finish the current
 //!    one.
 //!
-//! There is no password and no TLS, because no route changes or reveals stored data.
+//! Only the routes of `v1` change or reveal stored data. With `http.tls` the port accepts both TLS and plain HTTP, so
+//! that probes keep working.
 
 mod admin;
+mod connection;
 mod health;
 mod metrics;
 mod response;
 #[cfg(test)]
 mod tests;
+mod v1;
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +38,21 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::get;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::api::backend::Backend;
+use crate::net::tls::{TlsAcceptor, resp_server_config};
+use connection::Connection;
+pub(crate) use v1::{Api, ApiSettings};
 
 /// Settings of the HTTP listener.
 #[derive(Clone, Debug)]
@@ -76,20 +87,38 @@ const REJECTING_MAX: usize = 64;
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after `accept` fails, for example when file descriptors run out. Retrying at once would only burn CPU.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The first byte of a TLS connection. No HTTP method starts with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Serves HTTP/1.1 on `listener` until `shutdown` becomes true or its sender is dropped. Then finishes the requests in
-/// flight and returns, within the timeout.
+/// flight and returns, within the timeout. This serves only the read-only routes.
 pub async fn serve<B: Backend>(
     listener: TcpListener,
     node: B,
     options: HttpOptions,
+    shutdown: watch::Receiver<bool>,
+) -> io::Result<()> {
+    serve_with(listener, node, options, None, shutdown).await
+}
+
+/// Like [`serve`]. With `api`, it also serves the dashboard and the routes under `/v1`.
+pub(crate) async fn serve_with<B: Backend>(
+    listener: TcpListener,
+    node: B,
+    options: HttpOptions,
+    api: Option<Api>,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let timeout = options.timeout();
     let slots = Arc::new(Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)));
     let reject_slots = Arc::new(Semaphore::new(REJECTING_MAX));
-    let router = router(node, options);
-    let stop = shutdown.clone();
+    let tls = api.as_ref().and_then(Api::tls_identity).map(|identity| resp_server_config(identity, false));
+    let server = Server {
+        tls: tls.transpose().map_err(io::Error::other)?,
+        timeout: options.timeout(),
+        request_time_max: if api.is_some() { v1::REQUEST_TIME_MAX } else { options.timeout() },
+        router: router(node, options, api),
+        stop: shutdown.clone(),
+    };
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -101,11 +130,11 @@ pub async fn serve<B: Backend>(
             }
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok((stream, peer)) => {
                 if let Ok(slot) = slots.clone().try_acquire_owned() {
-                    let (router, stop) = (router.clone(), stop.clone());
+                    let server = server.clone();
                     connections.spawn(async move {
-                        serve_one(stream, router, timeout, stop).await;
+                        server.accept(stream, peer).await;
                         drop(slot);
                     });
                 } else if let Ok(slot) = reject_slots.clone().try_acquire_owned() {
@@ -135,40 +164,92 @@ fn report(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-async fn serve_one(stream: TcpStream, router: Router, limit: Duration, mut stop: watch::Receiver<bool>) {
-    // Responses are written in one piece, so Nagle's algorithm would only delay them.
-    let _ = stream.set_nodelay(true);
-    let mut connection = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limit)
-            .max_header_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
-    );
-    let ended = tokio::select! {
-        ended = connection.as_mut() => Ok(ended),
-        () = async {
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => {}
-                () = sleep(CONNECTION_AGE_MAX) => {}
-            }
-        } => {
-            connection.as_mut().graceful_shutdown();
-            timeout(limit, connection).await
+/// Serves connections. Each connection has a clone.
+#[derive(Clone)]
+struct Server {
+    router: Router,
+    tls: Option<TlsAcceptor>,
+    timeout: Duration,
+    /// The time that a connection of [`CONNECTION_AGE_MAX`] gets to finish its last request.
+    request_time_max: Duration,
+    stop: watch::Receiver<bool>,
+}
+
+impl Server {
+    async fn accept(self, stream: TcpStream, peer: SocketAddr) {
+        // Responses are written in one piece, so Nagle's algorithm would only delay them.
+        let _ = stream.set_nodelay(true);
+        let mut connection = Connection::new(&stream, peer);
+        let Some(tls) = self.tls.clone() else { return self.serve(stream, connection).await };
+        let mut first = [0];
+        if !matches!(timeout(self.timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
+            return;
         }
-    };
-    match ended {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "an HTTP connection broke"),
-        Err(_) => tracing::debug!("an HTTP connection was closed because its client did not read the response"),
+        if first != [TLS_HANDSHAKE] {
+            return self.serve(stream, connection).await;
+        }
+        connection.is_tls = true;
+        match timeout(self.timeout, tls.accept(stream)).await {
+            Ok(Ok(stream)) => self.serve(stream, connection).await,
+            Ok(Err(error)) => tracing::debug!(%error, %peer, "TLS handshake with an HTTP client failed"),
+            Err(_) => tracing::debug!(%peer, "TLS handshake with an HTTP client timed out"),
+        }
     }
+
+    async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self, stream: S, connection: Connection) {
+        let Self { router, timeout: limit, request_time_max, mut stop, .. } = self;
+        let (connection, router) = (Arc::new(connection), TowerToHyperService::new(router));
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(connection.clone());
+            router.call(request)
+        });
+        let mut serving = pin!(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(limit)
+                .max_header_size(HEAD_BYTES_MAX)
+                // hyper would otherwise copy a body into a buffer that the memory budget does not cover.
+                .writev(true)
+                .serve_connection(TokioIo::new(stream), service)
+        );
+        let ended = tokio::select! {
+            ended = serving.as_mut() => Some(ended),
+            () = stopped(&mut stop) => None,
+            () = sleep(CONNECTION_AGE_MAX) => None,
+        };
+        let ended = match ended {
+            Some(ended) => Some(ended),
+            None => {
+                serving.as_mut().graceful_shutdown();
+                let stopping = async {
+                    stopped(&mut stop).await;
+                    sleep(limit).await;
+                };
+                tokio::select! {
+                    ended = timeout(request_time_max, serving) => ended.ok(),
+                    () = stopping => None,
+                }
+            }
+        };
+        match ended {
+            Some(Ok(())) => {}
+            Some(Err(error)) => tracing::debug!(%error, "an HTTP connection broke"),
+            None => tracing::debug!("an HTTP connection was closed because its client did not read the response"),
+        }
+    }
+}
+
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // A dropped sender also means stop.
+    let _ = stop.wait_for(|stop| *stop).await;
 }
 
 /// Sends a 503 to a connection over the limit, so that a probe can distinguish a busy node from a dead one.
 async fn reject(mut stream: TcpStream) {
     let body = "{\"status\":\"overloaded\",\"reason\":\"too many HTTP connections at this node: try again\"}\n";
     let answer = format!(
-        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: {}\r\ncontent-length: {}\r\nretry-after: 1\r\n\
+         connection: close\r\n\r\n{body}",
         response::JSON,
         body.len()
     );
@@ -192,9 +273,9 @@ struct AppState<B> {
     key_size_max: usize,
 }
 
-fn router<B: Backend>(node: B, options: HttpOptions) -> Router {
+fn router<B: Backend>(node: B, options: HttpOptions, api: Option<Api>) -> Router {
     let state = AppState { node, key_size_max: options.key_size_max };
-    Router::new()
+    let router = Router::new()
         .route("/", get(admin::index::<B>))
         .route("/live", get(health::live::<B>))
         .route("/health", get(health::health::<B>))
@@ -205,16 +286,23 @@ fn router<B: Backend>(node: B, options: HttpOptions) -> Router {
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))
-        .with_state(state)
+        .with_state(state);
+    match api {
+        Some(api) => router.merge(api.router()),
+        None => router,
+    }
 }
 
 async fn unknown(uri: Uri) -> Response {
+    if uri.path().starts_with("/v1/") {
+        return v1::unknown_route(uri.path());
+    }
     let reason = format!("there is no route {}: GET / lists the routes", uri.path());
     response::error(StatusCode::NOT_FOUND, "not found", &reason)
 }
 
 async fn wrong_method(method: Method) -> Response {
-    let reason = format!("{method} is not supported: this interface is read-only, use GET or HEAD");
+    let reason = format!("{method} is not supported: this route is read-only, use GET or HEAD");
     response::error(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", &reason)
 }
 

@@ -17,9 +17,14 @@ pub fn page(code: StatusCode, content_type: &'static str, body: impl IntoRespons
 
 /// Responds with one line of JSON.
 pub fn json(code: StatusCode, value: &impl Serialize) -> Response {
-    let mut body = serde_json::to_vec(value).expect("structs whose map keys are strings are always JSON");
-    body.push(b'\n');
-    page(code, JSON, body)
+    page(code, JSON, json_line(value))
+}
+
+pub fn json_line(value: &impl Serialize) -> Vec<u8> {
+    let mut line = serde_json::to_vec(value).expect("structs whose map keys are strings are always JSON");
+    line.push(b'\n');
+    line.shrink_to_fit();
+    line
 }
 
 /// Responds with an error: `status` is a stable word for programs, and `reason` is a sentence for people.

@@ -195,6 +195,11 @@ pub async fn meet(doom: Doom, link: &Link) {
         }
     };
     let _ = tokio::time::timeout(REPLY_QUEUE_TIME_MAX, sent).await;
+    carry_out(doom).await;
+}
+
+/// Pauses or kills the process after the time that a reply needs to leave the machine.
+pub(super) async fn carry_out(doom: Doom) {
     tokio::time::sleep(REPLY_SEND_TIME).await;
     match doom {
         Doom::Pause { for_ms } => {

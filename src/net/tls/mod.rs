@@ -28,6 +28,7 @@ mod error;
 mod identity;
 mod pem;
 mod subject;
+mod tcp_client;
 
 pub(crate) use alpn::Protocol;
 pub use authority::{ClusterAuthority, IssuedCertificate};

@@ -1,0 +1,59 @@
+//! The facts about one HTTP connection that its requests need.
+
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+
+use crate::host::clock;
+use crate::host::stall_detector::Absence;
+
+/// How long a client's FIN can trail its last data after a partition: one round trip plus a delayed ACK.
+const FIN_DELAY_MAX: Duration = Duration::from_millis(100);
+/// An outage shorter than this is treated as a brief stall in which the network lost no packets.
+const PARTITION_MIN_US: u64 = 1_000_000;
+/// Time after an outage within which the node has accepted every connection that was opened during the outage.
+const BACKLOG_DRAINED_US: u64 = 100_000;
+
+pub(super) struct Connection {
+    pub peer: SocketAddr,
+    pub is_tls: bool,
+    /// The socket. It stays open while a request runs, because the connection's task owns both.
+    socket: RawFd,
+    accepted_us: u64,
+    /// The start of the latest outage after which this connection has waited for a FIN.
+    waited_for_us: Mutex<u64>,
+}
+
+impl Connection {
+    pub fn new(stream: &TcpStream, peer: SocketAddr) -> Self {
+        let (socket, accepted_us) = (stream.as_raw_fd(), clock::mono_us());
+        Self { peer, is_tls: false, socket, accepted_us, waited_for_us: Mutex::new(0) }
+    }
+
+    /// Returns true if the client closed the connection during or soon after `outage`.
+    ///
+    /// That client may have retried on another node and written again; executing its old request now would overwrite
+    /// the newer write. A client that is still connected is delayed by at most [`FIN_DELAY_MAX`], once per outage.
+    pub async fn was_abandoned(&self, outage: Absence) -> bool {
+        let age_us = clock::mono_us().saturating_sub(self.accepted_us);
+        let may_be_late = outage.over_us < age_us + BACKLOG_DRAINED_US;
+        // The lock makes every write of a batch wait, not only the first.
+        let mut waited_for_us = self.waited_for_us.lock().await;
+        if may_be_late && outage.lasted_us >= PARTITION_MIN_US && *waited_for_us != outage.since_us {
+            // After a partition the retransmitted data arrives first, and the FIN only once that data is acknowledged.
+            tokio::time::sleep(FIN_DELAY_MAX).await;
+            *waited_for_us = outage.since_us;
+        }
+        self.is_closed_by_peer()
+    }
+
+    /// Asks the kernel, because hyper does not notice the end of a stream while it holds a further request.
+    fn is_closed_by_peer(&self) -> bool {
+        let mut socket = libc::pollfd { fd: self.socket, events: libc::POLLRDHUP, revents: 0 };
+        // SAFETY: the pointer is to one live `pollfd`, and a timeout of 0 never blocks.
+        unsafe { libc::poll(&mut socket, 1, 0) > 0 }
+    }
+}

@@ -1,0 +1,245 @@
+//! One admitted request, and the path by which its operations reach the node.
+
+use std::sync::Arc;
+
+use axum::extract::Request as HttpRequest;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::login::{self, Caller};
+use super::memory::Charge;
+use super::problem::Problem;
+use super::query::{self, Query};
+use super::receipt::Receipt;
+use super::routes::{Handler, Input, Route};
+use super::{Api, body, guard, relay};
+use crate::api::backend::Through;
+use crate::api::http::connection::Connection;
+use crate::api::http::response;
+use crate::data::consistency::Consistency;
+use crate::data::id::{Namespace, OpId, hash64, mix64};
+use crate::data::op::{self, Key, Op, Reply, Request, RequestError};
+use crate::host::reply::HungUp;
+use crate::host::{clock, paged_delete};
+
+pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// A JSON body may be this large even if `limits.value_size_max` is small.
+const JSON_BYTES_MIN: u64 = 1 << 20;
+
+/// A request that has passed the guards and the login, with its body received.
+pub(super) struct Call {
+    pub api: Arc<Api>,
+    pub route: &'static Route,
+    pub caller: Caller,
+    pub head: Parts,
+    pub query: Query,
+    /// The key in the path; empty if the route has none.
+    pub key: Bytes,
+    pub body: Bytes,
+    pub namespace: Namespace,
+    pub charge: Charge,
+    pub connection: Arc<Connection>,
+    consistency: Consistency,
+    idempotency_key: Option<OpId>,
+    /// The monotonic times at which the body had arrived, and at which the request times out.
+    began_us: u64,
+    deadline_us: u64,
+    hung_up: Arc<HungUp>,
+}
+
+impl Call {
+    /// Checks a request and receives its body. The body of a request that is refused is never read.
+    pub async fn admit(api: Arc<Api>, route: &'static Route, request: HttpRequest) -> Result<Self, Problem> {
+        let (head, unread) = request.into_parts();
+        let connection = head.extensions.get::<Arc<Connection>>().cloned().expect("the listener adds the connection");
+        let caller = authenticate(&api, route, &head, &connection)?;
+        relay::check_addressee(&api, &head.headers)?;
+        guard::check_unsupported_headers(&head.headers)?;
+        let query = Query::parse(head.uri.query().unwrap_or_default(), &route.parameters())?;
+        let key = match route.path.strip_suffix("{key}").and_then(|prefix| head.uri.path().strip_prefix(prefix)) {
+            Some(encoded) => query::decode(encoded)?,
+            None => Bytes::new(),
+        };
+        let consistency = query.consistency(api.config.consistency)?;
+        let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
+        let idempotency_key = idempotency_key(&head, route)?;
+        let charge = Charge::new(api.memory.clone());
+        let value_max = api.config.limits.value_bytes_max;
+        let body = match route.input {
+            Input::None => Bytes::new(),
+            Input::Raw => body::receive(unread, value_max as usize, "setting limits.value_size_max", &charge).await?,
+            Input::Json(_) => {
+                let limit = (2 * value_max).max(JSON_BYTES_MIN) as usize;
+                body::receive(unread, limit, "twice the setting limits.value_size_max", &charge).await?
+            }
+        };
+        let began_us = clock::mono_us();
+        Ok(Self {
+            api,
+            route,
+            caller,
+            head,
+            query,
+            key,
+            body,
+            namespace: Namespace::default(),
+            charge,
+            connection,
+            consistency,
+            idempotency_key,
+            began_us,
+            deadline_us: began_us + timeout_ms * 1_000,
+            hung_up: Arc::default(),
+        })
+    }
+
+    /// Parses the body as JSON.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        body::parse(&self.body, &self.charge)
+    }
+
+    /// Returns a successful response whose body stays charged to the memory budget until it is sent.
+    pub fn respond(&self, media_type: &'static str, body: Bytes) -> Response {
+        response::page(StatusCode::OK, media_type, self.charge.hold(body))
+    }
+
+    pub fn respond_json(&self, value: &impl Serialize) -> Response {
+        self.respond(response::JSON, response::json_line(value).into())
+    }
+
+    /// Returns the time until the deadline, or a timeout error if none is left.
+    pub fn time_left_us(&self) -> Result<u64, RequestError> {
+        match self.deadline_us.saturating_sub(clock::mono_us()) {
+            0 => Err(RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false }),
+            left_us => Ok(left_us),
+        }
+    }
+
+    /// Returns the key with this name in the request's namespace.
+    pub fn key_named(&self, bytes: Bytes) -> Result<Key, RequestError> {
+        let (size, limit) = (bytes.len() as u64, self.api.config.limits.key_bytes_max);
+        if size > limit {
+            return Err(RequestError::KeyTooLarge { size, limit });
+        }
+        Ok(Key { namespace: self.namespace, bytes })
+    }
+
+    /// Fails if the client gave up on this request while the node was stalled or partitioned.
+    pub async fn check_not_abandoned(&self) -> Result<(), RequestError> {
+        match self.api.node.last_away() {
+            Some(outage) if self.connection.was_abandoned(outage).await => Err(RequestError::given_up()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs one operation on a key. `number` is its position in a batch, or 0.
+    pub async fn execute(&self, key: Bytes, op: Op, number: usize) -> Result<(Reply, Receipt), Problem> {
+        let node = &self.api.node;
+        let key = self.key_named(key)?;
+        self.check_consistency()?;
+        if !op.is_read() {
+            self.check_not_abandoned().await?;
+        }
+        let given_id = self.idempotency_key.filter(|_| !op.is_read()).map(|id| derive_op_id(id, &key, number));
+        let request = Request {
+            consistency: self.consistency,
+            timeout_us: self.time_left_us()?,
+            op_id: given_id.or_else(|| (!op.is_read()).then(|| node.op_id())),
+            // A client that supplies an ID does not say whether this is its first attempt.
+            fresh: given_id.is_none(),
+            remember: given_id.is_some(),
+            alike: given_id.is_some(),
+            ..Request::new(key, op)
+        };
+        let response = self.submit(request).await;
+        let receipt = Receipt::new(&response.receipt, &node.view().layout);
+        match response.result {
+            Ok(reply) => Ok((reply, receipt)),
+            Err(error) => Err(Problem::from(error).with_receipt(receipt)),
+        }
+    }
+
+    async fn submit(&self, request: Request) -> op::Response {
+        let node = &self.api.node;
+        let in_flight = CancelOnDrop(self);
+        let delete = matches!(request.op, Op::Delete).then(|| request.clone());
+        let mut response = node.submit_for(request, &self.hung_up).await;
+        if let (Some(delete), Err(RequestError::CollectionTooLarge { .. })) = (delete, &response.result) {
+            let steps = Through { door: node, hung_up: &self.hung_up };
+            response = Box::pin(paged_delete::delete(&steps, delete, self.deadline_us)).await;
+        }
+        std::mem::forget(in_flight);
+        response
+    }
+
+    pub fn check_consistency(&self) -> Result<(), RequestError> {
+        let view = self.api.node.view();
+        let replicas = u8::try_from(view.owner_count()).unwrap_or(u8::MAX);
+        let checked = self.consistency.check(replicas);
+        checked
+            .and_then(|()| self.consistency.check_zones(view.zone_names().len()))
+            .map_err(RequestError::BadConsistency)
+    }
+}
+
+/// Tells the node that the client has left. hyper drops a request's future when its connection ends.
+struct CancelOnDrop<'a>(&'a Call);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        let Call { api, hung_up, began_us, .. } = self.0;
+        hung_up.begin(Some(*began_us));
+        api.node.left();
+    }
+}
+
+fn authenticate(api: &Api, route: &Route, head: &Parts, connection: &Connection) -> Result<Caller, Problem> {
+    if !api.settings.data_api {
+        // This route reports no more than `/status`, which is open, and the dashboard needs it.
+        if matches!(route.handler, Handler::Cluster) {
+            return Ok(Caller { name: "default".into() });
+        }
+        return Err(Problem::forbidden("DISABLED", "the data API is off at this node: set http.data_api = true"));
+    }
+    if api.settings.tls && !connection.is_tls {
+        return Err(Problem::forbidden(
+            "NOTLS",
+            "this node serves the API only over TLS (setting http.tls): use https",
+        ));
+    }
+    let view = api.node.view();
+    let advertised = view.member(api.node.me()).into_iter().chain(api.config.member()).map(|member| &member.http);
+    guard::check_host(&head.headers, advertised.chain(&api.settings.hosts).map(String::as_str))?;
+    guard::check_origin(&head.headers)?;
+    login::log_in(api, &head.headers)
+}
+
+fn idempotency_key(head: &Parts, route: &Route) -> Result<Option<OpId>, Problem> {
+    let mut values = head.headers.get_all(IDEMPOTENCY_KEY).iter();
+    let Some(value) = values.next().filter(|_| route.verb.is_write()) else { return Ok(None) };
+    if !route.takes_idempotency_key() || values.next().is_some() {
+        return Err(Problem::malformed("only requests that write keys take an Idempotency-Key, and only one"));
+    }
+    value.to_str().ok().and_then(|text| OpId::parse(text.trim_matches('"'))).map(Some).ok_or_else(|| {
+        Problem::malformed(
+            "the Idempotency-Key must be a version 7 UUID made from the current time: the cluster remembers a key for \
+             a limited time (setting op_id_window), and needs the UUID's timestamp to recognise a retry that is too late",
+        )
+    })
+}
+
+/// Derives the operation ID of one write from the request's `Idempotency-Key`, keeping its timestamp. The ID depends on
+/// the key, so that a client that reuses an `Idempotency-Key` for another key does not lose that write.
+fn derive_op_id(id: OpId, key: &Key, number: usize) -> OpId {
+    let seed = [&id.0[..], &(number as u64).to_be_bytes(), &key.namespace.0.to_be_bytes(), &key.bytes].concat();
+    let hash = hash64(&seed);
+    let mut random = [0; 10];
+    // The UUID's version and variant overwrite bits of the first three bytes.
+    random[..2].copy_from_slice(&mix64(hash).to_be_bytes()[..2]);
+    random[2..].copy_from_slice(&hash.to_be_bytes());
+    OpId::new(id.wall_ms(), random)
+}

@@ -1,0 +1,140 @@
+//! `GET /v1/cluster`: the layout, and every member's own status.
+//!
+//! The node fetches `/status` from the other members' HTTP ports. That does not depend on the links between nodes, so
+//! the result shows both sides of a partition as long as those ports can be reached.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use axum::response::Response;
+use futures_util::future::join_all;
+use http_body_util::{BodyExt, Limited};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use utoipa::ToSchema;
+
+use super::call::Call;
+use super::problem::Problem;
+use super::query::RING;
+use super::{Api, relay};
+use crate::api::http::admin::status_json;
+use crate::data::id::Partition;
+use crate::host::clock;
+use crate::ring::layout::{Layout, Member};
+
+/// The time that each member gets to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
+const STATUS_BYTES_MAX: usize = 1 << 20;
+/// Only this many members are asked for their status.
+const ASKED_MAX: usize = 64;
+/// A survey is reused for this long, so that many clients cause no more traffic between nodes than one.
+const REUSE_US: u64 = 300_000;
+
+/// The cluster as this node knows it.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Cluster {
+    /// The node that answered.
+    node: String,
+    cluster: String,
+    /// The layout's version.
+    layout: u64,
+    replicas: u8,
+    partitions: u16,
+    /// True if this node serves the routes for data.
+    data_api: bool,
+    members: Vec<MemberReport>,
+    /// With `ring=yes`: for each partition, its owners as indices into `members`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ring: Option<Vec<Vec<usize>>>,
+}
+
+/// A member with its own report.
+#[derive(Clone, Serialize, ToSchema)]
+struct MemberReport {
+    name: String,
+    zone: String,
+    weight: u32,
+    quic: String,
+    resp: String,
+    http: String,
+    /// The member's `/status`, or null if it did not answer.
+    #[schema(value_type = Option<Object>)]
+    status: Option<Value>,
+    /// The reason why `status` is null.
+    error: Option<String>,
+}
+
+/// The latest survey of the members.
+#[derive(Default)]
+pub(super) struct SurveyCache(Mutex<Option<Survey>>);
+
+struct Survey {
+    finished_us: u64,
+    layout: Arc<Layout>,
+    members: Vec<MemberReport>,
+}
+
+pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
+    let api = &*call.api;
+    let view = api.node.view();
+    let layout = &view.layout;
+    let mut latest = api.survey.0.lock().await;
+    let is_fresh = |survey: &Survey| survey.layout == *layout && clock::mono_us() < survey.finished_us + REUSE_US;
+    let members = match latest.as_ref().filter(|survey| is_fresh(survey)) {
+        Some(survey) => survey.members.clone(),
+        None => {
+            let mut reports = Vec::new();
+            for (at, member) in layout.members.iter().enumerate() {
+                reports.push(report(api, member, at < ASKED_MAX));
+            }
+            let members = join_all(reports).await;
+            *latest = Some(Survey { finished_us: clock::mono_us(), layout: layout.clone(), members: members.clone() });
+            members
+        }
+    };
+    drop(latest);
+    let owners = |at| view.owners(Partition(at)).filter_map(|owner| layout.index_of(owner)).collect();
+    let wants_ring = call.query.text(&RING).is_some_and(|text| text == "yes");
+    Ok(call.respond_json(&Cluster {
+        node: api.node.name().into(),
+        cluster: api.config.cluster.clone(),
+        layout: layout.version,
+        replicas: layout.replicas,
+        partitions: layout.partitions,
+        data_api: api.settings.data_api,
+        members,
+        ring: wants_ring.then(|| (0..layout.partitions).map(owners).collect()),
+    }))
+}
+
+async fn report(api: &Api, member: &Member, is_asked: bool) -> MemberReport {
+    let status = if is_asked || member.id == api.node.me() {
+        let status = tokio::time::timeout(STATUS_TIMEOUT, status_of(api, member)).await;
+        status.unwrap_or_else(|_| Err(format!("no answer within {} ms", STATUS_TIMEOUT.as_millis())))
+    } else {
+        Err(format!("only the first {ASKED_MAX} members are asked"))
+    };
+    let Member { name, zone, weight, quic, resp, http, .. } = member.clone();
+    MemberReport { name, zone, weight, quic, resp, http, error: status.as_ref().err().cloned(), status: status.ok() }
+}
+
+async fn status_of(api: &Api, member: &Member) -> Result<Value, String> {
+    if member.id == api.node.me() {
+        return Ok(status_json(&api.node.status().await));
+    }
+    let request = Request::get("/status").body(Body::empty()).map_err(|error| error.to_string())?;
+    // Every node serves `/status` without TLS.
+    let (mut sender, _driver) = relay::connect(member, None).await.map_err(|error| error.to_string())?;
+    let response = relay::send(&mut sender, member, request).await.map_err(|error| error.to_string())?;
+    if response.status() != StatusCode::OK {
+        return Err(format!("its /status responded with {}", response.status()));
+    }
+    let body = Limited::new(response.into_body(), STATUS_BYTES_MAX).collect().await;
+    match serde_json::from_slice::<Value>(&body.map_err(|error| error.to_string())?.to_bytes()) {
+        Ok(status) if status["name"] == member.name => Ok(status),
+        _ => Err(format!("the server at {} is not {}", member.http, member.name)),
+    }
+}

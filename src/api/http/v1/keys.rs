@@ -1,0 +1,123 @@
+//! `GET /v1/keys`: one page of the cluster's keys, in the order of their partitions and hashes.
+
+use std::fmt;
+
+use axum::response::Response;
+use futures_util::stream::{FuturesOrdered, StreamExt};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::blob::Blob;
+use super::call::Call;
+use super::output::memory_bytes;
+use super::problem::Problem;
+use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
+use crate::api::resp::commands::keys::kind_name;
+use crate::api::resp::glob::Matcher;
+use crate::data::id::Partition;
+use crate::data::op::{RequestError, ScanPage, ScanRequest};
+
+/// The most partitions that one request scans at once.
+const SCANS_IN_FLIGHT_MAX: usize = 16;
+/// A page ends once its keys take this much memory.
+const PAGE_MEMORY_MAX: usize = 12 << 20;
+
+/// One page of keys. A page may be empty without being the last.
+#[derive(Serialize, ToSchema)]
+pub(super) struct KeyPage {
+    keys: Vec<ListedKey>,
+    /// The cursor of the next page, or null after the last page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedKey {
+    key: Blob,
+    #[serde(rename = "type")]
+    kind: &'static str,
+}
+
+/// A position in the scan: a partition, and the key hash after which to continue in it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+struct Cursor {
+    partition: u16,
+    after: Option<u64>,
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        Some(match text.split_once('-') {
+            Some((partition, after)) => Self { partition: partition.parse().ok()?, after: Some(after.parse().ok()?) },
+            None => Self { partition: text.parse().ok()?, after: None },
+        })
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        write!(out, "{}", self.partition)?;
+        self.after.map_or(Ok(()), |after| write!(out, "-{after}"))
+    }
+}
+
+pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
+    let partitions = call.api.node.view().layout.partitions;
+    let limit = query::page_limit(call.query.number(&LIMIT))?;
+    let mut cursor = match call.query.text(&CURSOR) {
+        Some(text) => Cursor::parse(&text).filter(|at| at.partition < partitions).ok_or_else(query::bad_cursor)?,
+        None => Cursor::default(),
+    };
+    // A scan that finds few keys returns its cursor after half of the timeout, so that it always makes progress.
+    let (first, reserve_us) = (cursor, call.time_left_us()? / 2);
+    let (mut keys, mut memory, mut matcher) = (Vec::new(), 0, Matcher::default());
+    let (mut scans, mut width) = (FuturesOrdered::new(), 1);
+    while cursor.partition < partitions && keys.len() < limit as usize && memory < PAGE_MEMORY_MAX {
+        if cursor != first && call.time_left_us().unwrap_or(0) < reserve_us {
+            break;
+        }
+        // `scans` holds the page at the cursor, and then the first pages of the following partitions.
+        while scans.len() < width.min(usize::from(partitions - cursor.partition)) {
+            let ahead = Cursor { partition: cursor.partition + scans.len() as u16, after: None };
+            scans.push_back(scan(call, if scans.is_empty() { cursor } else { ahead }, limit));
+        }
+        let page = match scans.next().await {
+            Some(Ok(page)) => page,
+            // The client gets the error when it asks for the next page.
+            Some(Err(_)) if cursor != first => break,
+            Some(Err(error)) => return Err(error.into()),
+            None => break,
+        };
+        let next = page.next;
+        let found = listed(call, page, &mut matcher)?;
+        if !keys.is_empty() && keys.len() + found.len() > limit as usize {
+            break;
+        }
+        let more = found.iter().map(|listed| memory_bytes(&listed.key)).sum();
+        call.charge.grow(more)?;
+        memory += more;
+        keys.extend(found);
+        if next.is_some() {
+            (cursor.after, scans, width) = (next, FuturesOrdered::new(), 1);
+        } else {
+            cursor = Cursor { partition: cursor.partition + 1, after: None };
+            width = (width + 1).min(SCANS_IN_FLIGHT_MAX);
+        }
+    }
+    Ok(call.respond_json(&KeyPage { keys, next: (cursor.partition < partitions).then(|| cursor.to_string()) }))
+}
+
+async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestError> {
+    let majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
+    let (partition, timeout_us) = (Partition(at.partition), call.time_left_us()?);
+    call.api.node.scan(ScanRequest { partition, after: at.after, limit, timeout_us, majority }).await
+}
+
+/// Returns the keys of `page` that the request asks for.
+fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
+    let wanted = call.query.text(&TYPE);
+    let keys = page.keys.into_iter().filter(|(key, _)| key.namespace == call.namespace);
+    let keys = keys.map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
+    let keys = keys.filter(|listed| wanted.as_ref().is_none_or(|wanted| wanted == listed.kind));
+    let matching = matcher.filter(call.query.bytes(&MATCH), keys, |listed| &listed.key.0);
+    matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))
+}

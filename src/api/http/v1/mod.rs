@@ -1,0 +1,152 @@
+//! The HTTP API under `/v1`.
+//!
+//! ```text
+//!  request -> guard (site, host, TLS) -> login -> query, body -> Call --> action, batch, keys -> Call::execute -> node
+//!                                                                    |-> cluster, replica, faults
+//!                                                                    '-> relay (`?via=`) -> another member
+//! ```
+//!
+//! `routes` is the one table from which both the router and the OpenAPI document are built.
+//!
+//! 1. No route reads or changes data unless `http.data_api` is set.
+//! 2. Every request is authenticated by `login::log_in`, and every operation on a key runs through `Call::execute`.
+//! 3. A request is refused if it has a parameter or a precondition that its route would ignore.
+//! 4. Request bodies and replies are charged to one memory budget until they are dropped or sent.
+
+mod action;
+mod batch;
+mod blob;
+mod body;
+mod call;
+mod cluster;
+mod faults;
+mod guard;
+mod keys;
+mod login;
+mod memory;
+mod openapi;
+mod output;
+mod problem;
+mod query;
+mod receipt;
+mod relay;
+mod replica;
+mod routes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, on};
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use super::response;
+use crate::host::handle::Handle;
+use crate::host::options::NodeConfig;
+use crate::net::tls::Identity;
+use call::Call;
+use problem::Problem;
+use routes::{Handler, ROUTES, Route};
+
+/// An upper bound on the time from the head of a request to its response.
+pub(super) const REQUEST_TIME_MAX: Duration =
+    Duration::from_secs(body::RECEIVE_TIME_MAX.as_secs() + query::TIMEOUT_MAX_MS / 1_000 + 5);
+
+/// The settings of the `[http]` section that concern the API.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ApiSettings {
+    /// Enables the routes that read or change data or inject faults.
+    pub data_api: bool,
+    /// The port also accepts TLS, and the API is served only over TLS.
+    pub tls: bool,
+    /// Host names under which clients reach this node, besides `localhost` and its advertised name.
+    pub hosts: Vec<String>,
+}
+
+/// The state that all requests to the API share.
+pub(crate) struct Api {
+    node: Handle,
+    config: NodeConfig,
+    settings: ApiSettings,
+    identity: Identity,
+    memory: Arc<memory::Memory>,
+    /// Limits the reads that all batches have in flight, because a reply is charged only once it has arrived.
+    batch_reads: Semaphore,
+    survey: cluster::SurveyCache,
+}
+
+impl Api {
+    pub(crate) fn new(node: Handle, config: &NodeConfig, settings: ApiSettings, identity: Identity) -> Self {
+        Self {
+            node,
+            memory: Arc::new(memory::Memory::for_node(config.memory_bytes)),
+            config: config.clone(),
+            settings,
+            identity,
+            batch_reads: Semaphore::new(batch::READS_IN_FLIGHT_MAX),
+            survey: cluster::SurveyCache::default(),
+        }
+    }
+
+    /// Returns the identity with which the listener accepts TLS, if `http.tls` is set.
+    pub(super) fn tls_identity(&self) -> Option<&Identity> {
+        self.settings.tls.then_some(&self.identity)
+    }
+
+    /// Returns the routes under `/v1`, and `/openapi.json`.
+    pub(super) fn router(self) -> Router {
+        let api = Arc::new(self);
+        let mut router = Router::new();
+        for route in ROUTES {
+            let api = api.clone();
+            let handler = move |request: Request| respond(api.clone(), route, request);
+            // A key may contain slashes.
+            router = router.route(&route.path.replace("{key}", "{*key}"), on(route.verb.filter(), handler));
+        }
+        let document = Bytes::from(openapi::document().to_json().expect("the document has only string keys"));
+        let document = move || std::future::ready(response::page(StatusCode::OK, response::JSON, document.clone()));
+        router.route("/openapi.json", get(document)).method_not_allowed_fallback(wrong_method)
+    }
+}
+
+/// Returns the response to a path under `/v1` that is not a route.
+pub(super) fn unknown_route(path: &str) -> Response {
+    let detail = format!("there is no route {path}: /openapi.json lists the routes");
+    Problem::new(StatusCode::NOT_FOUND, "NOROUTE", detail).into_response()
+}
+
+async fn wrong_method(method: Method) -> Response {
+    let detail = format!("this route does not support {method}: the Allow header lists its methods");
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "ERR", detail).into_response()
+}
+
+async fn respond(api: Arc<Api>, route: &'static Route, request: Request) -> Response {
+    match run(api.clone(), route, request).await {
+        Ok(response) => response,
+        Err(problem) => {
+            if route.handler.is_data_request() {
+                problem.count(&api.node);
+            }
+            problem.into_response()
+        }
+    }
+}
+
+async fn run(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Response, Problem> {
+    let call = Call::admit(api, route, request).await?;
+    if let Some(member) = relay::target(&call)? {
+        return relay::forward(&call, &member).await;
+    }
+    match route.handler {
+        Handler::Action(parse) => action::respond(&call, parse(&call)?).await,
+        Handler::Batch => batch::respond(&call).await,
+        Handler::Keys => keys::respond(&call).await,
+        Handler::Replica => replica::respond(&call).await,
+        Handler::Cluster => cluster::respond(&call).await,
+        Handler::Faults => faults::respond(&call).await,
+    }
+}

@@ -1,0 +1,114 @@
+//! A request's receipt as JSON and as response headers.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::data::consistency;
+use crate::data::id::NodeId;
+use crate::ring::layout::Layout;
+
+/// Reports which replicas took part in a request and whether they agreed.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct Receipt {
+    /// The node that coordinated the request, if the request reached one.
+    coordinator: Option<String>,
+    /// The layout version under which the request ran.
+    layout: u64,
+    /// The number of replies that the consistency level required.
+    needed: u8,
+    /// The nodes that had answered when the response was sent.
+    acks: Vec<Ack>,
+    /// The owners that had not answered when the response was sent.
+    missing: Vec<String>,
+    /// Reads: the owners whose copy differed from the merged result.
+    disagreed: Vec<String>,
+    /// Reads: the owners that lacked data and are being repaired.
+    repaired: Vec<String>,
+    /// True if fallback nodes, or owners that are still catching up, made up the quorum.
+    degraded: bool,
+    /// True if the `Idempotency-Key` was already known, so that the write was not applied again.
+    pub duplicate: bool,
+    /// True if the write had no effect and was not replicated.
+    unchanged: bool,
+    /// True if the coordinator wrote a second time to correct the write's timestamp or expiry.
+    stamped_again: bool,
+    /// Reads: the number of retried increments that the result may count twice.
+    doubted: u32,
+    /// Microseconds from the coordinator receiving the request to its response.
+    took_us: u64,
+}
+
+/// One node's reply to the coordinator.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+struct Ack {
+    node: String,
+    zone: String,
+    /// The owner for which this node acted as a fallback node; its own name if it is still catching up.
+    stand_in_for: Option<String>,
+    fsynced: bool,
+}
+
+/// The response headers that repeat the receipt, each with its description.
+pub(super) const HEADERS: [(&str, &str); 8] = [
+    ("tidewater-coordinator", "The node that coordinated the request."),
+    ("tidewater-needed", "The number of replies that the consistency level required."),
+    ("tidewater-acks", "The nodes that answered. A fallback node appears as `n4;for=n2`."),
+    ("tidewater-missing", "The owners that had not answered."),
+    ("tidewater-disagreed", "The owners whose copy differed from the merged result."),
+    ("tidewater-degraded", "`true` if fallback nodes made up the quorum."),
+    ("tidewater-duplicate", "`true` if the write had been applied before."),
+    ("tidewater-took-us", "Microseconds at the coordinator."),
+];
+
+impl Receipt {
+    /// Converts `receipt`, naming its nodes as `layout` does.
+    pub fn new(receipt: &consistency::Receipt, layout: &Layout) -> Self {
+        let name = |id: NodeId| layout.member(id).map_or_else(|| id.to_string(), |member| member.name.clone());
+        let names = |ids: &[NodeId]| ids.iter().copied().map(name).collect();
+        let acks = receipt.acks.iter().map(|ack| Ack {
+            node: name(ack.node),
+            zone: layout.member(ack.node).map(|member| member.zone.clone()).unwrap_or_default(),
+            stand_in_for: ack.stand_in_for.map(name),
+            fsynced: ack.fsynced,
+        });
+        Self {
+            coordinator: receipt.coordinator.map(name),
+            layout: receipt.layout,
+            needed: receipt.needed,
+            acks: acks.collect(),
+            missing: names(&receipt.missing),
+            disagreed: names(&receipt.disagreed),
+            repaired: names(&receipt.repaired),
+            degraded: receipt.is_degraded(),
+            duplicate: receipt.duplicate,
+            unchanged: receipt.unchanged,
+            stamped_again: receipt.stamped_again,
+            doubted: receipt.doubted,
+            took_us: receipt.took_us,
+        }
+    }
+
+    /// Adds the [`HEADERS`], except those whose value would be empty.
+    pub fn write_headers(&self, headers: &mut HeaderMap) {
+        let acks = self.acks.iter().map(|ack| match &ack.stand_in_for {
+            Some(owner) => format!("{};for={owner}", ack.node),
+            None => ack.node.clone(),
+        });
+        let values: [String; HEADERS.len()] = [
+            self.coordinator.clone().unwrap_or_default(),
+            self.needed.to_string(),
+            acks.collect::<Vec<_>>().join(", "),
+            self.missing.join(", "),
+            self.disagreed.join(", "),
+            self.degraded.to_string(),
+            self.duplicate.to_string(),
+            self.took_us.to_string(),
+        ];
+        for ((name, _), value) in HEADERS.into_iter().zip(values).filter(|(_, value)| !value.is_empty()) {
+            if let Ok(value) = HeaderValue::try_from(value) {
+                headers.insert(HeaderName::from_static(name), value);
+            }
+        }
+    }
+}
