@@ -72,6 +72,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         true
     }
 
+    /// Returns the node if this backend is a real one. A mock has no peers, so it lacks the features that need them.
+    #[doc(hidden)]
+    fn as_handle(&self) -> Option<&Handle> {
+        None
+    }
+
     /// Returns this node's ID.
     fn me(&self) -> NodeId;
 
@@ -168,6 +174,10 @@ impl Backend for Handle {
 
     fn takes_requests(&self) -> bool {
         Handle::takes_requests(self)
+    }
+
+    fn as_handle(&self) -> Option<&Handle> {
+        Some(self)
     }
 
     fn me(&self) -> NodeId {

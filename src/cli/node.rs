@@ -153,9 +153,17 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
     let connections_max = connections_max(config.resp.connections_max, open_files_max());
     let resp_socket = bind(config.resp.listen).map_err(no_resp)?;
     let http_socket = bind(config.http.listen).map_err(no_http)?;
+    let cluster_address = (extra.resp_cluster_port_offset > 0)
+        .then(|| SocketAddr::new(config.resp.listen.ip(), config.resp.listen.port() + extra.resp_cluster_port_offset));
+    let no_cluster = |error: std::io::Error| {
+        failed(&format_args!("cannot listen for cluster clients (setting resp.cluster_port_offset): {error}"))
+    };
+    let cluster_socket = cluster_address.map(bind).transpose().map_err(no_cluster)?;
     let host = Host::start_with(&config, &extra.host, stop).await.map_err(|error| failed(&error))?;
     // Listen only now. A command queued during start-up could run long after its client had retried on another node.
-    let listening = resp_socket.listen(BACKLOG).map_err(no_resp);
+    let listening = resp_socket.listen(BACKLOG).map_err(no_resp).and_then(|listener| {
+        Ok((listener, cluster_socket.map(|socket| socket.listen(BACKLOG)).transpose().map_err(no_cluster)?))
+    });
     let (listener, http_listener) =
         match listening.and_then(|listener| Ok((listener, http_socket.listen(BACKLOG).map_err(no_http)?))) {
             Ok(listening) => listening,
@@ -180,16 +188,21 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
         consistency: config.consistency,
         ..RespOptions::default()
     };
-    let settings = ServerSettings { retry_prefixes: extra.resp_retry_prefixes, memory_bytes: config.memory_bytes };
+    let settings = ServerSettings {
+        retry_prefixes: extra.resp_retry_prefixes,
+        memory_bytes: config.memory_bytes,
+        allows_flush: extra.resp_allow_flush,
+        cluster_port_offset: extra.resp_cluster_port_offset,
+    };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));
     let http = tokio::spawn(http::serve_with(http_listener, host.handle().clone(), http_options, api, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;
-        tokio::spawn(resp::serve_with(listener, Tls(acceptor), handle, options, settings, closed))
+        tokio::spawn(resp::serve_both(listener, Tls(acceptor), handle, options, settings, closed))
     } else {
-        tokio::spawn(resp::serve_with(listener, Plain, handle, options, settings, closed))
+        tokio::spawn(resp::serve_both(listener, Plain, handle, options, settings, closed))
     };
     tracing::info!(node = name, quic = %config.quic.listen, resp = %config.resp.listen, "ready");
     Ok(Running { host, resp, http, close })

@@ -46,6 +46,10 @@ pub struct Loaded {
 pub(crate) struct ExtraSettings {
     /// `resp.retry_prefixes`: errors that applied nothing start with a word on which Redis cluster clients retry.
     pub resp_retry_prefixes: bool,
+    /// `resp.allow_flush`: `FLUSHDB` and `FLUSHALL` are allowed.
+    pub resp_allow_flush: bool,
+    /// `resp.cluster_port_offset`: the distance from the RESP port to the port for cluster clients, or 0 for none.
+    pub resp_cluster_port_offset: u16,
     pub host: HostSettings,
     pub http: ApiSettings,
 }
@@ -269,6 +273,10 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
     config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);
     config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);
     extra.resp_retry_prefixes = reader.or(&resp, "retry_prefixes", switch(), extra.resp_retry_prefixes);
+    extra.resp_allow_flush = reader.or(&resp, "allow_flush", switch(), extra.resp_allow_flush);
+    let offset_max = u64::from(u16::MAX - config.resp.listen.port());
+    extra.resp_cluster_port_offset =
+        reader.or(&resp, "cluster_port_offset", whole(0, offset_max), extra.resp_cluster_port_offset);
 
     let http = reader.section(root, "http");
     config.http.listen = reader.or(&http, "listen", listen(), config.http.listen);

@@ -41,7 +41,7 @@ pub struct Dot {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition(pub u16);
 
-/// A key namespace. Only the default namespace, 0, is in use, but every row key stores the number.
+/// A key namespace, which Redis calls a database. The default is 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Namespace(pub u16);
 

@@ -26,6 +26,7 @@ pub(crate) mod extended;
 pub mod id;
 #[doc(hidden)]
 pub mod mutation;
+mod namespace;
 #[doc(hidden)]
 pub mod object;
 pub mod op;

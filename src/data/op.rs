@@ -15,7 +15,7 @@ use super::id::{Namespace, NodeId, OpId, Partition};
 /// A key in a namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Key {
-    /// The key's namespace. Only the default namespace is in use.
+    /// The key's namespace.
     pub namespace: Namespace,
     /// The key itself, an arbitrary byte string.
     pub bytes: Bytes,
@@ -753,7 +753,7 @@ impl Response {
     }
 }
 
-/// A request for one page of a partition's keys, in the order of their hashes.
+/// A request for one page of a partition's keys, in the order of their hashes. It lists the default namespace.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The partition to scan.

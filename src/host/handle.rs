@@ -1,6 +1,8 @@
 //! The entry point through which frontends submit requests to a node.
 
 mod http;
+mod namespaces;
+pub(crate) mod relay;
 mod status;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,6 +82,7 @@ struct Inner {
     stopping: AtomicBool,
     /// Native requests that were refused because they arrived after their deadline.
     expired_in_transit: AtomicU64,
+    relay: relay::Relay,
 }
 
 impl Handle {
@@ -108,6 +111,7 @@ impl Handle {
             starting: AtomicBool::new(true),
             stopping: AtomicBool::new(false),
             expired_in_transit: AtomicU64::new(0),
+            relay: relay::Relay::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -231,6 +235,7 @@ impl Handle {
 
     fn enter(&self, lane: &LaneSender, request: Request, refusal: Option<RequestError>, now_us: u64, reply: ReplyTo) {
         let refusal = refusal.or_else(|| self.envelope_error(&request.op, &reply));
+        let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err());
         let payload_bytes = request.op.payload_bytes();
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.

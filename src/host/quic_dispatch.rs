@@ -175,6 +175,7 @@ impl Inbound for QuicDispatcher {
                     self.deliver(&handle, lane, from, parcel, Attachment { epoch, handover: Some(message) });
                 }
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
+                Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");

@@ -19,6 +19,7 @@ pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
 pub(crate) mod peer_frame;
+pub(crate) mod relay;
 pub mod status;
 pub(crate) mod transit;
 pub(crate) mod unit;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
 use super::message::PeerMessage;
+use super::relay::RelayMessage;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -23,6 +24,7 @@ pub(crate) enum PeerFrame {
         message: Box<HandoverMessage>,
     },
     Control(ControlMessage),
+    Relay(RelayMessage),
 }
 
 impl PeerFrame {
@@ -49,7 +51,7 @@ impl PeerFrame {
             Self::Handover { message, .. } => {
                 matches!(&message.body, HandoverBody::State(state) if !state.operations.is_empty())
             }
-            Self::Control(_) => false,
+            Self::Control(_) | Self::Relay(_) => false,
         }
     }
 }

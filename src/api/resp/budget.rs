@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
+use crate::api::resp::key_scan::Scope;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::data::op::{Op, Reply, RequestError};
 use crate::host::reply::HungUp;
@@ -33,6 +34,8 @@ pub struct Budget {
     /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
     /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
     pub hung_up: Arc<HungUp>,
+    /// The keys that the command may list. A key scan's plan has no field for its namespace.
+    pub(super) key_scope: Scope,
 }
 
 /// After a command has received this many responses, its later ones are assumed to be at most `LARGER_BY` times the
@@ -54,7 +57,13 @@ impl Budget {
             account: None,
             is_denied: AtomicBool::new(false),
             hung_up,
+            key_scope: Scope::default(),
         }
+    }
+
+    /// Makes the command's key scans cover `key_scope`.
+    pub(super) fn scanning(self, key_scope: Scope) -> Self {
+        Self { key_scope, ..self }
     }
 
     /// Makes the collected data also count against the node's client buffer budget.

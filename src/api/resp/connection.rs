@@ -13,7 +13,9 @@
 //! after they have sent a whole pipeline. All buffers also count against a node-wide budget (see `buffers`).
 
 mod buffers;
+mod jobs;
 mod pacing;
+mod pushes;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -41,16 +43,19 @@ use crate::api::resp::mailbox::{Delivered, IDLE_CAPACITY, Mailbox, PendingReply}
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::parser::Parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pubsub::Subscriber;
 use crate::api::resp::queue::Queue;
 use crate::api::resp::read_ahead::{Filled, ReadAhead};
 use crate::api::resp::redirect;
 use crate::api::resp::session::{Client, ReplyMode, Server, Session};
+use crate::api::resp::wait::RecentWrites;
 use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, Op, RequestError, Response};
 use crate::host::clock;
 use crate::host::reply::{HungUp, reply_bytes};
 
+use jobs::{Extra, Job};
 use pacing::Pacing;
 
 /// Size of unsent output above which no more commands are started and no more replies are encoded.
@@ -105,6 +110,8 @@ struct Work {
     plan: Plan,
     terms: RequestOptions,
     style: ReplyStyle,
+    /// If set, this runs in place of the plan.
+    job: Option<Job>,
 }
 
 /// The result of a command together with how to send its reply.
@@ -158,6 +165,11 @@ struct Connection<S> {
     /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
     overflow: Option<u64>,
     cluster_client: ClusterClient,
+    /// `None` until the connection first changes its subscriptions.
+    subscriber: Option<Subscriber>,
+    recent_writes: RecentWrites,
+    /// True if the latest command is a long job that must stop when the client disconnects.
+    watches_eof: bool,
 }
 
 /// Serves one connection until it closes or fails, or until `stop` becomes true. On `stop`, commands in flight are
@@ -198,6 +210,9 @@ where
         deferred: BTreeMap::new(),
         overflow: None,
         cluster_client,
+        subscriber: None,
+        recent_writes: RecentWrites::default(),
+        watches_eof: false,
         // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
         checked_outage_us: backend
             .last_away()
@@ -217,6 +232,7 @@ where
         futures: FuturesUnordered::new(),
         value_bytes_max: connection.server.options.value_size_max,
         memory: connection.server.memory.clone(),
+        client: connection.session.client.clone(),
         hung_up,
         answered_us: 0,
         backend: &backend,
@@ -293,6 +309,9 @@ where
                 connection.session.closing = true;
                 return Poll::Ready(true);
             }
+            if let Poll::Ready(alive) = connection.poll_pushes(context) {
+                return Poll::Ready(alive);
+            }
             match connection.poll_stream(context) {
                 Poll::Ready(Ok(wrote)) => {
                     waited &= !wrote;
@@ -318,6 +337,7 @@ struct InFlight<'a, F, B: Backend> {
     /// Maximum size of a stored value.
     value_bytes_max: usize,
     memory: Arc<ClientMemory>,
+    client: Arc<Client>,
     /// Records that the client has closed its sending side.
     hung_up: Arc<HungUp>,
     /// Monotonic time at which the client began its current wait: the last response, or the first command after an idle
@@ -356,9 +376,9 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
             self.answered_us = clock::mono_us();
         }
         let backend = self.backend;
-        let Work { plan, terms, style } = work;
+        let Work { plan, terms, style, job } = work;
         match plan {
-            Plan::One(key, op, shape) if !paged_read::is_whole(&op) => {
+            Plan::One(key, op, shape) if job.is_none() && !paged_read::is_whole(&op) => {
                 let mutation = !op.is_read();
                 let read = matches!(op, Op::Get | Op::HashGet { .. }).then(|| (key.clone(), op.clone(), terms));
                 let reply =
@@ -372,7 +392,14 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
             plan => {
                 let backend = backend.clone();
                 let budget = Budget::new(self.value_bytes_max, self.hung_up.clone()).charged_to(self.memory.clone());
-                let done = async move { Finished { done: execute(backend, ticket, plan, terms, budget).await, style } };
+                let budget = budget.scanning(self.client.scope());
+                let done = async move {
+                    let done = match job {
+                        Some(job) => job(ticket, plan, budget).await,
+                        None => execute(backend, ticket, plan, terms, budget).await,
+                    };
+                    Finished { done, style }
+                };
                 self.futures.push(Box::pin(done));
             }
         }
@@ -528,7 +555,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         started: &mut Vec<(u64, Work)>,
     ) {
         let barrier = resolved.is_barrier();
-        let prepared = dispatch::prepare(resolved, &mut self.session, &self.server, backend);
+        let (prepared, extra) = self.prepare(resolved, backend);
         // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {
@@ -537,9 +564,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ReplyMode::Off | ReplyMode::SkipNext => style.silent = true,
             ReplyMode::Skipping => self.session.reply_mode.skipped(),
         }
+        style.silent |= matches!(extra, Extra::Pushed);
+        let job = if let Extra::Job(job) = extra { Some(job) } else { None };
         match prepared {
             Err(refusal) => self.answer(Frame::Error(refusal), style),
-            Ok(Prepared { plan: Plan::Now(frame), .. }) => self.answer(frame, style),
+            Ok(Prepared { plan: Plan::Now(frame), .. }) if job.is_none() => self.answer(frame, style),
             Ok(Prepared { plan, .. }) if self.lacks_memory_for(&plan) => {
                 self.answer(error::frame(&memory::exhausted()), style)
             }
@@ -558,7 +587,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;
-                started.extend(self.queue.push_work(Work { plan, terms, style }, touched));
+                started.extend(self.queue.push_work(Work { plan, terms, style, job }, touched));
             }
         }
     }
@@ -583,7 +612,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         {
             // The command stays unfinished, so later writes to its key still wait for it.
             self.reply_estimate = self.reply_estimate.max(bytes);
-            self.deferred.insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style });
+            self.deferred.insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style, job: None });
             return;
         }
         let done = Done { ticket, frame: shape.frame(response.result), receipt: Some((response.receipt, 1)), mutation };
@@ -620,6 +649,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Encodes the finished replies at the front of the queue into the output buffer.
     fn encode_replies<B: Backend>(&mut self, backend: &B) {
         let mut has_written = false;
+        self.encode_pushes(self.out_bytes_high());
         while self.out.len() < self.out_bytes_high() {
             let Some(mut answer) = self.queue.pop() else {
                 let Some(error) = self.next_overflow_error() else { break };
@@ -631,6 +661,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if let Some((receipt, count)) = answer.receipt {
                 if answer.mutation {
                     self.session.reached.note(receipt.acks.len());
+                    self.recent_writes.note(answer.style.slot.filter(|_| count == 1), &receipt);
                 }
                 self.session.receipt = Some((receipt, count));
             }
@@ -725,7 +756,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.charge();
             }
         }
-        if !self.ended && !self.session.closing && !self.blocked && !self.backpressure.is_waiting() {
+        let watches_eof =
+            self.watches_eof && self.exclusive && self.buffer.len() < READ_BYTES_MAX && self.read_ahead.bytes() == 0;
+        if !self.ended && !self.session.closing && (!self.blocked || watches_eof) && !self.backpressure.is_waiting() {
             match self.poll_read(context)? {
                 Poll::Ready(0) => {
                     self.ended = true;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::api::resp::commands::{self, Command, tidewater, transactions};
 use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::namespace;
 use crate::api::resp::parser::{self, Oversize};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::session::{Call, NodeInfo, Server, Session};
@@ -32,6 +33,20 @@ impl Resolved {
     /// Returns true if the command must run alone: after all earlier commands and before all later ones.
     pub fn is_barrier(&self) -> bool {
         self.command.barrier
+    }
+
+    /// Returns the command's name in lower case.
+    pub(super) fn name(&self) -> &'static str {
+        self.command.name
+    }
+
+    /// Returns the command's own arguments, starting with its name.
+    pub(super) fn arguments(&self) -> &[Bytes] {
+        &self.arguments[self.offset..]
+    }
+
+    pub(super) fn terms(&self) -> RequestOptions {
+        self.terms
     }
 }
 
@@ -81,7 +96,7 @@ pub fn prepare(
     let is_named = terms.op_id.is_some();
     let plan = (command.handler)(&mut Call { name: command.name, arguments, is_named, session, server, facts })?;
     plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| error::of(&error))?;
-    Ok(Prepared { plan, terms })
+    Ok(Prepared { plan: namespace::apply(command.name, plan, session.client.namespace()), terms })
 }
 
 fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Server) -> Refusal {

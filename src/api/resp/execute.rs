@@ -1,31 +1,18 @@
-//! Executes multi-request plans and key scans against the backend.
+//! Executes multi-request plans against the backend.
 
-use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::backend::Backend;
 use crate::api::resp::budget::{self, Budget};
-use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::glob::Matcher;
-use crate::api::resp::paged_read;
-use crate::api::resp::plan::{Goal, KeyScan, Many, Part, Plan, RequestOptions};
+use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
+use crate::api::resp::{key_scan, paged_read};
 use crate::data::consistency::Receipt;
-use crate::data::id::{OpId, Partition, hash64, mix64};
-use crate::data::op::{Key, Kind, Op, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::id::{OpId, hash64, mix64};
+use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 
 /// Maximum number of concurrent requests of one command.
 const PARTS_AT_ONCE: usize = 256;
-/// Maximum number of partitions that a scan queries concurrently.
-const PARTITIONS_AT_ONCE: usize = 32;
-/// Maximum number of partitions that one `SCAN` call visits, so that it returns promptly even if it finds no keys.
-const PARTITIONS_PER_PAGE: usize = 256;
-/// Maximum number of keys that `KEYS` returns; more matches are an error.
-const KEYS_MAX: usize = 1_000_000;
-/// The number of keys requested per page when `KEYS`, `DBSIZE` or `RANDOMKEY` scans a partition.
-const PAGE_KEYS: u32 = 1_000;
-/// The number of high bits of a key's hash that a `SCAN` cursor stores.
-const CURSOR_HASH_BITS: u32 = 39;
 
 /// The result of an executed command.
 pub struct Done {
@@ -83,8 +70,8 @@ pub async fn execute<B: Backend>(
                     join(parts.map(|part| with_command_outcome(part, has_changed)).collect())
                 }
             }
-            Plan::Walk(key_scan) => {
-                Plan::Now(run_scan(&backend, &key_scan, &terms, &budget).await.unwrap_or_else(Frame::Error))
+            Plan::Walk(scan) => {
+                Plan::Now(key_scan::run(&backend, &scan, &terms, &budget).await.unwrap_or_else(Frame::Error))
             }
             Plan::Status(shape) => Plan::Now(shape(backend.status().await)),
         };
@@ -189,212 +176,9 @@ pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     });
 }
 
-async fn run_scan<B: Backend>(
-    backend: &B,
-    key_scan: &KeyScan,
-    terms: &RequestOptions,
-    budget: &Budget,
-) -> Result<Frame, Refusal> {
-    let partitions = backend.layout().0.partitions;
-    match key_scan.goal {
-        Goal::Page { cursor, count } => page(backend, key_scan, terms, partitions, cursor, count).await,
-        Goal::Any { seed } => any(backend, terms, partitions, seed).await,
-        Goal::All | Goal::Count => scan_everything(backend, key_scan, terms, partitions, budget).await,
-    }
-}
-
-/// Encodes a `SCAN` cursor from a partition and the high bits of the last key hash returned. The cursor has 53 bits, so
-/// clients that store numbers as doubles do not round it. Cursor 0 both starts and ends a scan.
-fn cursor_of(partition: u16, hash: u64) -> u64 {
-    u64::from(partition) << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
-}
-
-/// Decodes a cursor into a partition and the hash after which to continue. Keys that share the high bits of the last
-/// hash may be returned twice, which `SCAN` allows; no key is skipped.
-fn resume(cursor: u64) -> (u64, Option<u64>) {
-    let prefix = cursor & ((1 << CURSOR_HASH_BITS) - 1);
-    (cursor >> CURSOR_HASH_BITS, (prefix << (64 - CURSOR_HASH_BITS)).checked_sub(1))
-}
-
-async fn page<B: Backend>(
-    backend: &B,
-    key_scan: &KeyScan,
-    terms: &RequestOptions,
-    partitions: u16,
-    cursor: u64,
-    count: u32,
-) -> Result<Frame, Refusal> {
-    let (start, mut after) = resume(cursor);
-    let mut partition = u16::try_from(start).unwrap_or(u16::MAX);
-    let (mut found, mut matcher) = (Vec::new(), Matcher::default());
-    let mut seen = 0;
-    let mut visited = 0;
-    let mut width = 1;
-    let mut next = 0;
-    'partitions: while partition < partitions {
-        if seen >= count as usize || visited >= PARTITIONS_PER_PAGE {
-            next = cursor_of(partition, 0);
-            break;
-        }
-        // Only the first partition of a round can be partly scanned. Each round queries more partitions than the last.
-        let until = partitions.min(partition.saturating_add(width));
-        let limit = count - (seen as u32).min(count - 1);
-        let pages = scan_all(backend, terms, partition..until, after.take(), limit).await?;
-        for mut page in pages {
-            seen += page.keys.len();
-            found.extend(matching(key_scan, page.keys, &mut matcher)?);
-            while let Some(hash) = page.next {
-                let here = cursor_of(partition, hash);
-                // If the cursor would not advance (many keys share their high hash bits), read the next page now.
-                if here != cursor && here != 0 {
-                    next = here;
-                    break 'partitions;
-                }
-                let scan = scan_request(partition, Some(hash), limit, terms);
-                page = backend.scan(scan).await?;
-                seen += page.keys.len();
-                found.extend(matching(key_scan, page.keys, &mut matcher)?);
-            }
-            partition += 1;
-            visited += 1;
-            if seen >= count as usize {
-                next = if partition < partitions { cursor_of(partition, 0) } else { 0 };
-                break 'partitions;
-            }
-        }
-        width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
-    }
-    Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(found))]))
-}
-
-/// Returns the names of the keys that match the scan's type and pattern.
-fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<Bytes>, Refusal> {
-    let of_kind = keys.into_iter().filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
-    matcher.filter(key_scan.pattern.as_ref(), of_kind.map(|(key, _)| key.bytes), |name| name)
-}
-
-fn scan_request(partition: u16, after: Option<u64>, limit: u32, terms: &RequestOptions) -> ScanRequest {
-    ScanRequest { partition: Partition(partition), after, limit, timeout_us: terms.timeout_us, majority: false }
-}
-
-/// Fetches one page from each of `partitions`, in partition order. `after` applies only to the first partition.
-async fn scan_all<B: Backend>(
-    backend: &B,
-    terms: &RequestOptions,
-    partitions: std::ops::Range<u16>,
-    after: Option<u64>,
-    limit: u32,
-) -> Result<Vec<ScanPage>, RequestError> {
-    let first = partitions.start;
-    let mut running: FuturesUnordered<_> = partitions
-        .map(|partition| {
-            let scan = scan_request(partition, after.filter(|_| partition == first), limit, terms);
-            async move { (partition, backend.scan(scan).await) }
-        })
-        .collect();
-    let mut pages = Vec::with_capacity(running.len());
-    while let Some((partition, page)) = running.next().await {
-        pages.push((partition, page?));
-    }
-    pages.sort_unstable_by_key(|(partition, _)| *partition);
-    Ok(pages.into_iter().map(|(_, page)| page).collect())
-}
-
-/// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
-async fn scan_everything<B: Backend>(
-    backend: &B,
-    key_scan: &KeyScan,
-    terms: &RequestOptions,
-    partitions: u16,
-    budget: &Budget,
-) -> Result<Frame, Refusal> {
-    let mut found = Vec::new();
-    let mut total = 0_i64;
-    let mut from = 0;
-    while from < partitions {
-        let until = partitions.min(from + PARTITIONS_AT_ONCE as u16);
-        let pages = scan_all(backend, terms, from..until, None, PAGE_KEYS).await?;
-        // The matching limit applies per round, because other tasks can run between rounds.
-        let mut matcher = Matcher::default();
-        for (partition, mut page) in (from..until).zip(pages) {
-            loop {
-                total += page.keys.len() as i64;
-                if matches!(key_scan.goal, Goal::All) {
-                    let names = matching(key_scan, page.keys, &mut matcher)?;
-                    let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
-                    found.extend(names);
-                    if let Some(error) = budget.memory_error() {
-                        return Err(error.into());
-                    }
-                    if found.len() > KEYS_MAX || !fits {
-                        let bytes = budget::BYTES_MAX;
-                        return Err(
-                            format!("ERR the matching keys exceed {KEYS_MAX} keys or {bytes} bytes: use SCAN").into()
-                        );
-                    }
-                }
-                match page.next {
-                    None => break,
-                    next => page = backend.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?,
-                }
-            }
-        }
-        from = until;
-    }
-    Ok(if matches!(key_scan.goal, Goal::All) { Frame::Array(Frame::bulks(found)) } else { Frame::Integer(total) })
-}
-
-/// Implements `RANDOMKEY`: returns the first key after a random position, wrapping around once. The choice is not
-/// uniform, because a key after a large hash gap is more likely.
-async fn any<B: Backend>(backend: &B, terms: &RequestOptions, partitions: u16, seed: u64) -> Result<Frame, Refusal> {
-    let start = (seed % u64::from(partitions.max(1))) as u16;
-    let after = Some(mix64(seed));
-    let late_ms = backend.wall_ms().saturating_add(terms.timeout_us / 1_000);
-    let mut width = 1;
-    let mut offset = 0;
-    // Visit the first partition again at the end, for its keys below the random hash.
-    while offset <= u32::from(partitions) {
-        let from = ((u32::from(start) + offset) % u32::from(partitions.max(1))) as u16;
-        let until = partitions.min(from.saturating_add(width));
-        let pages = scan_all(backend, terms, from..until, after.filter(|_| offset == 0), 1).await?;
-        let rests: Vec<_> = (from..until).zip(pages.iter().map(|page| page.next)).collect();
-        if let Some((key, _)) = pages.into_iter().flat_map(|page| page.keys).next() {
-            return Ok(Frame::Bulk(key.bytes));
-        }
-        // A page that covers only deleted keys is empty, but live keys may follow it.
-        for (partition, mut next) in rests {
-            while next.is_some() {
-                if backend.wall_ms() > late_ms {
-                    return Err("TIMEOUT only deleted keys were found before the deadline: retry".into());
-                }
-                let page = backend.scan(scan_request(partition, next, PAGE_KEYS, terms)).await?;
-                if let Some((key, _)) = page.keys.into_iter().next() {
-                    return Ok(Frame::Bulk(key.bytes));
-                }
-                next = page.next;
-            }
-        }
-        offset += u32::from(until - from).max(1);
-        width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
-    }
-    Ok(Frame::Null)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cursors_fit_a_double_and_leave_nothing_out() {
-        let cursor = cursor_of(16_383, u64::MAX);
-        assert!(cursor < 1 << 53);
-        for hash in [0, 1, 1 << 24, (1 << 25) - 1, 1 << 25, u64::MAX] {
-            let (partition, after) = resume(cursor_of(7, hash));
-            assert_eq!(partition, 7);
-            assert!(after.is_none_or(|after| after < hash), "resumes at or before {hash:x}");
-            assert!(hash - after.map_or(0, |after| after + 1) < 1 << 25, "and not much before");
-        }
-    }
 
     #[test]
     fn derived_ids_are_stable_distinct_and_of_the_same_time() {

@@ -9,32 +9,39 @@
 //! command order. The node never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
 //! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
-//! Features that an eventually consistent store cannot provide (transactions, blocking lists, ordered structures,
-//! scripts) are rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts,
-//! siblings and operation IDs.
+//! Features that an eventually consistent store cannot provide (`WATCH`, lists, streams, blocking commands) are
+//! rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts, siblings and
+//! operation IDs.
 
 mod backpressure;
 pub mod budget;
+mod client_state;
 pub mod commands;
 pub mod connection;
 pub(crate) mod dispatch;
 pub mod error;
 pub mod execute;
 mod failover;
+mod flush;
 pub mod frame;
 pub mod glob;
+mod key_scan;
+mod keyspace;
 pub mod mailbox;
 mod memory;
+mod namespace;
 pub mod paged_read;
 pub mod parser;
 mod placement;
 pub mod plan;
+mod pubsub;
 pub mod queue;
 pub mod read_ahead;
 mod redirect;
 pub mod session;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 // Module paths used by the first release.
 #[doc(hidden)]
@@ -120,11 +127,16 @@ pub(crate) struct ServerSettings {
     pub retry_prefixes: bool,
     /// The node's `memory` setting, from which the budget for client buffers is derived.
     pub memory_bytes: u64,
+    /// If true, `FLUSHDB` and `FLUSHALL` are allowed.
+    pub allows_flush: bool,
+    /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
+    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots.
+    pub cluster_port_offset: u16,
 }
 
 impl Default for ServerSettings {
     fn default() -> Self {
-        Self { retry_prefixes: false, memory_bytes: 256 << 20 }
+        Self { retry_prefixes: false, memory_bytes: 256 << 20, allows_flush: false, cluster_port_offset: 0 }
     }
 }
 
@@ -179,16 +191,33 @@ pub(crate) async fn serve_with<A: Accept, B: Backend>(
     backend: B,
     options: RespOptions,
     settings: ServerSettings,
+    shutdown: watch::Receiver<bool>,
+) -> io::Result<()> {
+    serve_both((listener, None), accept, backend, options, settings, shutdown).await
+}
+
+/// Like [`serve_with`], with an optional second listener for cluster clients (see
+/// [`ServerSettings::cluster_port_offset`]).
+pub(crate) async fn serve_both<A: Accept, B: Backend>(
+    (listener, cluster_listener): (TcpListener, Option<TcpListener>),
+    accept: A,
+    backend: B,
+    options: RespOptions,
+    settings: ServerSettings,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
     let server = Arc::new(session::Server::with_settings(options, settings, port));
+    if let Some(node) = backend.as_handle() {
+        server.attach(node);
+    }
     let mut connections = JoinSet::new();
     let (leave, stop) = watch::channel(false);
     let mut failure_check = tokio::time::interval(FAILURE_CHECK_INTERVAL);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            Some(accepted) = accept_if_any(cluster_listener.as_ref()) => accepted,
             _ = shutdown.wait_for(|stop| *stop) => break,
             _ = failure_check.tick() => {
                 if !*leave.borrow() && backend.failure().is_some() {
@@ -209,7 +238,7 @@ pub(crate) async fn serve_with<A: Accept, B: Backend>(
             }
         }
     }
-    drop(listener);
+    drop((listener, cluster_listener));
     leave.send_replace(true);
     let drained = tokio::time::timeout(DRAIN, async { while connections.join_next().await.is_some() {} }).await;
     if drained.is_err() {
@@ -219,6 +248,10 @@ pub(crate) async fn serve_with<A: Accept, B: Backend>(
         );
     }
     Ok(())
+}
+
+async fn accept_if_any(listener: Option<&TcpListener>) -> Option<io::Result<(TcpStream, std::net::SocketAddr)>> {
+    Some(listener?.accept().await)
 }
 
 async fn serve_one<A: Accept, B: Backend>(
@@ -241,6 +274,9 @@ async fn serve_one<A: Accept, B: Backend>(
         return reject(&server, stream, "ERR max number of clients reached").await;
     };
     let _registration = Registration { server: &server, id: client.id };
+    if stream.local_addr().is_ok_and(|local| local.port() != server.port) {
+        client.scan_own_slots();
+    }
     // Replies are already batched, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);

@@ -35,6 +35,33 @@ impl<'a> Placement<'a> {
             }
         }
     }
+
+    /// Keeps only the master of each partition: its first owner that is `up`, or else its first owner.
+    pub(super) fn with_masters_only(mut self, up: &[bool]) -> Self {
+        for owners in &mut self.owners {
+            let master = owners.iter().find(|at| up.get(**at) == Some(&true)).or(owners.first()).copied();
+            *owners = master.into_iter().collect();
+        }
+        self
+    }
+
+    /// Adds `offset` to the RESP port of every member.
+    pub(super) fn with_port_offset(mut self, offset: u16) -> Self {
+        for member in &mut Arc::make_mut(&mut self.layout).members {
+            if let Some((host, port)) = member.resp.rsplit_once(':')
+                && let Some(port) = port.parse::<u16>().ok().and_then(|port| port.checked_add(offset))
+            {
+                member.resp = format!("{host}:{port}");
+            }
+        }
+        self
+    }
+
+    /// Returns for each partition whether this node is one of its owners.
+    pub(super) fn own_partitions(&self) -> Vec<bool> {
+        let me = self.layout.index_of(self.node.me());
+        self.owners.iter().map(|owners| me.is_some_and(|me| owners.contains(&me))).collect()
+    }
 }
 
 impl NodeInfo for Placement<'_> {

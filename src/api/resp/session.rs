@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use std::time::Duration;
 
@@ -10,15 +10,20 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use crate::api::backend::Backend;
+use crate::api::resp::client_state::ClientState;
 use crate::api::resp::error::Refusal;
 use crate::api::resp::failover::CutOffCache;
 use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::key_scan::Scope;
+use crate::api::resp::keyspace::KeyCounter;
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::parser;
+use crate::api::resp::pubsub::Broker;
 use crate::api::resp::{RespOptions, ServerSettings};
 use crate::data::consistency::{Consistency, Receipt};
-use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation};
+use crate::host::handle::{Handle, WeakHandle};
 use crate::ring::layout::Layout;
 
 /// The synchronous part of [`Backend`], as an object-safe trait so that command handlers need not be generic.
@@ -87,7 +92,15 @@ pub struct Server {
     pub(super) tick: Duration,
     /// See [`ServerSettings::retry_prefixes`].
     pub(super) retry_prefixes: bool,
+    /// See [`ServerSettings::allows_flush`].
+    pub(super) allows_flush: bool,
+    /// See [`ServerSettings::cluster_port_offset`].
+    pub(super) cluster_port_offset: u16,
     cut_off: CutOffCache,
+    pub(super) broker: Arc<Broker>,
+    /// The key counts of the whole cluster and of this node's own slots.
+    key_counters: [Arc<KeyCounter>; 2],
+    node: OnceLock<WeakHandle>,
 }
 
 /// The maximum number of connections, rejected at the connection limit, that stay open until the client has read the
@@ -107,6 +120,7 @@ pub struct Client {
     texts: Mutex<ClientTexts>,
     /// True after `READONLY`, which a cluster client sends before it reads from replicas.
     pub(super) reads_replicas: AtomicBool,
+    pub(super) state: ClientState,
 }
 
 /// The name, library and protocol version that a client has declared.
@@ -158,8 +172,29 @@ impl Server {
             memory: Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes))),
             tick: Duration::from_secs(1),
             retry_prefixes: settings.retry_prefixes,
+            allows_flush: settings.allows_flush,
+            cluster_port_offset: settings.cluster_port_offset,
             cut_off: CutOffCache::default(),
+            broker: Arc::default(),
+            key_counters: Default::default(),
+            node: OnceLock::new(),
         }
+    }
+
+    /// Connects the server to the node that it runs on, so that its subscribers receive other nodes' messages.
+    pub(super) fn attach(&self, node: &Handle) {
+        self.node.get_or_init(|| node.downgrade());
+        let broker = Arc::downgrade(&self.broker);
+        node.set_subscribers(broker);
+    }
+
+    /// Returns the node that the server runs on, or `None` if its backend is not a [`Handle`].
+    pub(super) fn node(&self) -> Option<Handle> {
+        self.node.get()?.upgrade()
+    }
+
+    pub(super) fn key_counter(&self, scope: Scope) -> Arc<KeyCounter> {
+        self.key_counters[usize::from(scope.has_own_slots_only)].clone()
     }
 
     /// Returns true if clients that use the default consistency should move to other nodes, because this node is
@@ -186,6 +221,7 @@ impl Server {
             command: AtomicUsize::new(usize::MAX),
             texts: Mutex::default(),
             reads_replicas: AtomicBool::new(false),
+            state: ClientState::default(),
         });
         clients.insert(id, client.clone());
         self.memory.set_connections(clients.len());
@@ -295,6 +331,7 @@ impl Session {
     /// Restores the state of a new connection (`RESET`).
     pub fn reset(&mut self, options: &RespOptions) {
         *self = Self::new(self.client.clone(), options);
+        self.client.select(Namespace::default());
         self.client.update_texts(|texts| {
             *texts = ClientTexts { library: std::mem::take(&mut texts.library), ..Default::default() }
         });

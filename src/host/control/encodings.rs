@@ -17,6 +17,7 @@ use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, Vote};
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::peer_frame::PeerFrame;
+use crate::wire::relay::{Publication, RelayMessage};
 
 const GOLDEN: &str = include_str!("../../../tests/compat/version-6/encodings.txt");
 const BALLOT: Ballot = Ballot { round: 11, proposer: NodeId(12) };
@@ -124,6 +125,16 @@ fn admin_frames() -> Vec<(&'static str, AdminFrame)> {
     ]
 }
 
+fn relay_frames() -> [(&'static str, PeerFrame); 3] {
+    let publication = Publication { is_sharded: true, channel: "a".into(), payload: "b".into() };
+    [
+        ("publish", RelayMessage::Publish(publication)),
+        ("ask-contexts", RelayMessage::AskContexts { ticket: 7, slots: vec![8] }),
+        ("contexts", RelayMessage::Contexts { ticket: 7, contexts: vec![None, Some(Context::default())] }),
+    ]
+    .map(|(name, message)| (name, PeerFrame::Relay(message)))
+}
+
 fn stored_state() -> Bytes {
     let (store, state) =
         (MemoryStore::new(), ControlState { record: record(), vote: vote(), may_vote: true, is_retired: false });
@@ -143,6 +154,7 @@ fn version_6_keeps_its_encodings() {
         assert_eq!(codec::decode_v6(&codec::encode_v6(&frame), usize::MAX).as_ref(), Ok(&frame));
         encoded.push((name, codec::encode_v6(&frame)));
     }
+    encoded.extend(relay_frames().map(|(name, frame)| (name, frame.encode())));
     let mut actual = String::new();
     for (name, bytes) in encoded {
         let _ = writeln!(actual, "{name} {bytes:x}");

@@ -295,7 +295,7 @@ impl Shard {
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))
     }
 
-    /// Lists one page of the live keys stored locally, in key-hash order.
+    /// Lists one page of the live keys stored locally in the namespaces that `scan` selects, in key-hash order.
     fn scan_here(&mut self, now: Now, scan: &ScanRequest, turn: &Turn) -> Result<ScanPage, StoreError> {
         self.gc_pacer.record_scan_page(now.mono_us);
         let start = scan.partition.0.to_be_bytes();
@@ -304,7 +304,7 @@ impl Shard {
             Some(u64::MAX) => return Ok(ScanPage { keys: Vec::new(), next: None }),
             Some(after) => [&start[..], &(after + 1).to_be_bytes()[..]].concat(),
         };
-        let limit = scan.limit.clamp(1, 10_000) as usize;
+        let limit = scan.page_keys() as usize;
         let wall_ms = now.wall_ms;
         let as_of = self.replica.as_of(turn, now, scan.partition)?;
         let mut page = ScanPage { keys: Vec::new(), next: None };
@@ -322,7 +322,7 @@ impl Shard {
                 looked += 1;
                 if let Some(before) = found.take_if(|found| found.key != key) {
                     let last = before.hash;
-                    page.keys.extend(before.end(wall_ms));
+                    page.keys.extend(before.end(wall_ms).filter(|(key, _)| scan.selects(key)));
                     let is_full = page.keys.len() >= limit || looked > SCAN_ROWS_MAX || bytes > PAGE_BYTES;
                     if last != hash && is_full {
                         page.next = Some(last);
@@ -351,7 +351,7 @@ impl Shard {
                 next.is_none()
             })?;
         }
-        page.keys.extend(found.and_then(|found| found.end(wall_ms)));
+        page.keys.extend(found.and_then(|found| found.end(wall_ms)).filter(|(key, _)| scan.selects(key)));
         match damaged {
             Some(error) => Err(error),
             None => Ok(page),

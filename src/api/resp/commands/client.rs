@@ -108,11 +108,15 @@ fn set_info(own: &Client, option: &[u8], value: &[u8]) -> Result<(), Refusal> {
 }
 
 fn list(call: &Call<'_>, options: &[bytes::Bytes]) -> Result<Frame, Refusal> {
+    let mut wants_subscribers = None;
     let ids: Option<BTreeSet<u64>> = match options {
         [] => None,
         [option, kind] if is(option, "TYPE") => match word(kind).as_str() {
-            "NORMAL" => None,
-            "MASTER" | "REPLICA" | "SLAVE" | "PUBSUB" => Some(BTreeSet::new()),
+            kind @ ("NORMAL" | "PUBSUB") => {
+                wants_subscribers = Some(kind == "PUBSUB");
+                None
+            }
+            "MASTER" | "REPLICA" | "SLAVE" => Some(BTreeSet::new()),
             other => return Err(format!("ERR Unknown client type '{other}'").into()),
         },
         [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => Some(
@@ -125,7 +129,13 @@ fn list(call: &Call<'_>, options: &[bytes::Bytes]) -> Result<Frame, Refusal> {
     let now = call.facts.wall_ms();
     let clients = call.server.clients();
     let wanted = clients.iter().filter(|client| ids.as_ref().is_none_or(|ids| ids.contains(&client.id)));
+    let wanted = wanted.filter(|client| wants_subscribers.is_none_or(|wants| wants == is_subscriber(client)));
     Ok(Frame::Verbatim(wanted.map(|client| line(client, now) + "\n").collect()))
+}
+
+/// Returns true if the client has a subscription.
+pub(super) fn is_subscriber(client: &Client) -> bool {
+    client.state.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
 }
 
 /// Formats one line of `CLIENT LIST`. Fields that do not apply to Tidewater have Redis's default values.
@@ -133,9 +143,15 @@ fn line(client: &Client, now_ms: u64) -> String {
     let texts = client.texts();
     let seconds = |since: u64| now_ms.saturating_sub(since) / 1_000;
     let command = all().get(client.command.load(Ordering::Relaxed)).map_or("NULL", |command| command.name);
+    let (state, db) = (&client.state, client.namespace().0);
+    let [sub, psub, ssub] = state.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed));
+    let [qbuf, omem, total] =
+        [&state.input_bytes, &state.output_bytes, &state.total_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+    let flags = if is_subscriber(client) { "P" } else { "N" };
     format!(
-        "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 events=r cmd={command} \
-         user=default redir=-1 resp={} lib-name={} lib-ver={}",
+        "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} \
+         multi=-1 qbuf={qbuf} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={total} \
+         events=r cmd={command} user=default redir=-1 resp={} lib-name={} lib-ver={}",
         client.id,
         client.peer,
         client.local,

@@ -3,6 +3,9 @@
 //! Every owner accepts reads and writes. The first live owner of a slot is reported as its master and the other live
 //! owners as replicas. If all owners are down, the first owner is reported, because clients reject a map with gaps.
 //! A node that is cut off from its peers reports those peers in its own place (see `failover`).
+//!
+//! With `resp.cluster_port_offset`, the map names each node's second listener and lists masters only. Some clients keep
+//! the first role in which they find a node, and would otherwise not scan every node.
 
 use std::fmt::Write;
 
@@ -77,7 +80,11 @@ pub(in crate::api::resp) fn address(member: &Member) -> (String, u16) {
 fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let describe = |build: &dyn Fn(&dyn NodeInfo, &[bool]) -> Frame| {
         let placement = Placement::of(call.facts);
-        build(&placement, &failover::advertised_liveness(&placement, &call.session.consistency))
+        let up = failover::advertised_liveness(&placement, &call.session.consistency);
+        match call.server.cluster_port_offset {
+            0 => build(&placement, &up),
+            offset => build(&placement.with_masters_only(&up).with_port_offset(offset), &up),
+        }
     };
     let frame = match word(&call.arguments[1]).as_str() {
         "SLOTS" => {
@@ -90,6 +97,11 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "NODES" => {
             subcommand_arity(call, 2..=2)?;
+            // Tools such as `redis-cli --cluster` ask each node this and then count its keys on the same connection. A
+            // library may do so on only one connection of its pool, and would then miss keys.
+            if call.session.client.texts().library.is_empty() {
+                call.session.client.scan_own_slots();
+            }
             describe(&|facts, advertised| Frame::Verbatim(nodes(facts, advertised)))
         }
         "INFO" => {
@@ -143,7 +155,7 @@ fn slots(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
             Frame::text(host),
             Frame::Integer(i64::from(port)),
             Frame::text(node_id(member.id)),
-            Frame::Array(Vec::new()),
+            Frame::Map(Vec::new()),
         ])
     };
     let range = |range: Range| {

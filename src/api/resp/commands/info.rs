@@ -2,17 +2,27 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
+use super::client::is_subscriber;
 use super::server::REDIS_VERSION;
-use super::{Command, LOADING, STALE, plain};
+use super::{Command, LOADING, STALE, barrier, plain};
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::keyspace::KeyCount;
 use crate::api::resp::plan::Plan;
+use crate::api::resp::pubsub::Topic;
 use crate::api::resp::session::Call;
+use crate::host::clock;
 use crate::wire::status::NodeStatus;
 
-pub const COMMANDS: &[Command] = &[plain("info", -1, LOADING | STALE, "server", "Report the node's status", info)];
+pub const COMMANDS: &[Command] =
+    &[barrier(plain("info", -1, LOADING | STALE, "server", "Report the node's status", info))];
+
+/// Changes at every start of the process, which is how monitoring tools detect a restart.
+static RUN_ID: LazyLock<String> =
+    LazyLock::new(|| (0..5).map(|_| format!("{:08x}", clock::random_u64() as u32)).collect());
 
 const SECTIONS: [&str; 8] =
     ["server", "clients", "memory", "persistence", "stats", "replication", "cluster", "keyspace"];
@@ -30,6 +40,11 @@ struct ServerFigures {
     wall_ms: u64,
     nodes_up: usize,
     nodes: usize,
+    subscribers: usize,
+    /// The number of channels, patterns and shard channels that have a subscriber.
+    subscribed: [usize; 3],
+    slow_subscribers: u64,
+    unsent_messages: u64,
 }
 
 fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -38,9 +53,10 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let everything = asked.is_empty() || ["default", "all", "everything"].iter().any(|word| asked.contains(*word));
     let server = call.server;
     let (layout, up) = call.facts.layout();
+    let clients = server.clients();
     let own = ServerFigures {
         port: server.port,
-        clients: server.clients().len(),
+        clients: clients.len(),
         clients_max: server.options.max_connections,
         buffer_bytes: server.memory.used(),
         buffer_bytes_max: server.memory.limit(),
@@ -50,15 +66,22 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         wall_ms: call.facts.wall_ms(),
         nodes_up: up.iter().filter(|up| **up).count(),
         nodes: layout.members.len(),
+        subscribers: clients.iter().filter(|client| is_subscriber(client)).count(),
+        subscribed: [Topic::Channel, Topic::Pattern, Topic::Shard].map(|topic| server.broker.name_count(topic)),
+        slow_subscribers: server.broker.disconnected.load(Ordering::Relaxed),
+        unsent_messages: server.node().map_or(0, |node| node.unsent_publications()),
     };
+    // The connection refreshes the counts before it runs this plan.
+    let counter = server.key_counter(call.session.client.scope());
     Ok(Plan::status(move |status| {
+        let keys = counter.latest();
         let wanted = SECTIONS.iter().filter(|section| everything || asked.contains(**section));
-        let texts: Vec<String> = wanted.map(|section| render_section(section, &own, &status)).collect();
+        let texts: Vec<String> = wanted.map(|section| render_section(section, &own, &status, &keys)).collect();
         Frame::Verbatim(texts.join("\r\n"))
     }))
 }
 
-fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> String {
+fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus, keys: &[KeyCount]) -> String {
     let mut out = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string cannot fail.
@@ -74,7 +97,7 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
             line("os", &std::env::consts::OS);
             line("arch_bits", &usize::BITS);
             line("process_id", &std::process::id());
-            line("run_id", &super::cluster::node_id(status.node));
+            line("run_id", &*RUN_ID);
             line("tcp_port", &own.port);
             line("server_time_usec", &own.wall_ms.saturating_mul(1_000));
             line("uptime_in_seconds", &(status.uptime_ms / 1_000));
@@ -85,6 +108,7 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
             line("connected_clients", &own.clients);
             line("maxclients", &own.clients_max);
             line("blocked_clients", &0);
+            line("pubsub_clients", &own.subscribers);
             line("tidewater_client_buffer_bytes", &own.buffer_bytes);
             line("tidewater_client_buffer_limit", &own.buffer_bytes_max);
             "# Clients"
@@ -105,6 +129,11 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
             line("total_connections_received", &own.connections);
             line("total_commands_processed", &own.commands);
             line("rejected_connections", &own.rejected);
+            line("pubsub_channels", &own.subscribed[Topic::Channel as usize]);
+            line("pubsub_patterns", &own.subscribed[Topic::Pattern as usize]);
+            line("pubsubshard_channels", &own.subscribed[Topic::Shard as usize]);
+            line("client_output_buffer_limit_disconnections", &own.slow_subscribers);
+            line("tidewater_pubsub_unsent_messages", &own.unsent_messages);
             line("tidewater_requests_under_way", &status.requests.under_way);
             for (word, count) in &status.requests.answers {
                 line(&format!("tidewater_answers_{}", word.to_ascii_lowercase()), count);
@@ -142,10 +171,9 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
             line("nodes_up", &own.nodes_up);
             "# Cluster"
         }
-        // The node keeps no running key count (`DBSIZE` scans), so this line appears only if the status has one.
         _ => {
-            if let Some(keys) = status.counters.get("keys") {
-                line("db0", &format!("keys={keys},expires=0,avg_ttl=0"));
+            for KeyCount { namespace, keys, expiring, average_ttl_ms } in keys {
+                line(&format!("db{namespace}"), &format!("keys={keys},expires={expiring},avg_ttl={average_ttl_ms}"));
             }
             "# Keyspace"
         }
@@ -155,7 +183,8 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus) -> St
 
 /// Returns the resident memory of this process, or 0 if the kernel does not report it.
 fn resident_bytes() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok();
-    let pages = pages.and_then(|text| text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()));
-    pages.unwrap_or(0).saturating_mul(4_096)
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
+    kib.unwrap_or(0).saturating_mul(1_024)
 }

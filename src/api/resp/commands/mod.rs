@@ -6,13 +6,17 @@
 
 pub mod client;
 pub mod cluster;
+mod copy;
 pub mod counters;
+mod databases;
 pub mod hashes;
 pub mod info;
 pub mod keys;
+mod pubsub;
 pub mod refused;
 pub mod scan;
 pub mod server;
+mod setrange;
 pub mod sets;
 pub mod strings;
 pub mod tidewater;
@@ -23,6 +27,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::Call;
 use crate::data::decimal::Decimal;
@@ -104,6 +109,7 @@ impl Command {
             "hash" => Some("@hash"),
             "generic" => Some("@keyspace"),
             "connection" => Some("@connection"),
+            "pubsub" => Some("@pubsub"),
             "transactions" => Some("@transaction"),
             _ => None,
         };
@@ -163,6 +169,10 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         sets::COMMANDS,
         hashes::COMMANDS,
         keys::COMMANDS,
+        copy::COMMANDS,
+        setrange::COMMANDS,
+        databases::COMMANDS,
+        pubsub::COMMANDS,
         scan::COMMANDS,
         server::COMMANDS,
         info::COMMANDS,
@@ -213,6 +223,12 @@ pub fn unknown(arguments: &[Bytes]) -> Refusal {
 pub fn unknown_subcommand(call: &Call<'_>) -> Refusal {
     let asked = String::from_utf8_lossy(&call.arguments[1][..call.arguments[1].len().min(128)]).into_owned();
     format!("ERR unknown subcommand '{asked}'. Try {} HELP.", call.name.to_ascii_uppercase()).into()
+}
+
+/// Returns the plan of a command that the connection runs itself, outside transactions (see `connection::jobs`).
+fn outside_transactions(call: &Call<'_>) -> Plan {
+    let name = call.name.to_ascii_uppercase();
+    Plan::Now(Frame::error(format!("ERR {name} is not allowed in a transaction or script: send it on its own")))
 }
 
 /// Returns true if `argument` equals `word`, ignoring ASCII case.

@@ -113,42 +113,23 @@ const REFUSED: &[(&[&str], &str)] = &[
         ],
         "a stream needs one order of its entries: use a hash with time-ordered fields (UUIDv7)",
     ),
-    (
-        &[
-            "SUBSCRIBE",
-            "UNSUBSCRIBE",
-            "PSUBSCRIBE",
-            "PUNSUBSCRIBE",
-            "PUBLISH",
-            "PUBSUB",
-            "SSUBSCRIBE",
-            "SUNSUBSCRIBE",
-            "SPUBLISH",
-            "MONITOR",
-        ],
-        "messages are not passed on between clients: this is a store of values",
-    ),
+    (&["MONITOR"], "each node sees only a part of the commands: use SLOWLOG, metrics or traces"),
     (
         &["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "SCRIPT", "FUNCTION", "FCALL", "FCALL_RO"],
         "a script reads and writes in one step, which needs a single leader: use counters, sets and hashes, which merge, or TW.PUT",
     ),
     (
-        &["MSETNX", "RENAME", "RENAMENX", "COPY", "MOVE", "SWAPDB", "SMOVE", "LCS", "SORT", "SORT_RO"],
+        &["MSETNX", "SWAPDB", "LCS", "SORT", "SORT_RO"],
         "its keys live on different nodes and cannot be changed or compared in one step: read, then write each key separately",
     ),
     (
-        &["SETRANGE", "SETBIT", "GETBIT", "BITCOUNT", "BITPOS", "BITOP", "BITFIELD", "BITFIELD_RO"],
+        &["SETBIT", "GETBIT", "BITCOUNT", "BITPOS", "BITOP", "BITFIELD", "BITFIELD_RO"],
         "a register is written whole, so that the later write wins whole: read, change and SET, or use a set of numbers for bits",
     ),
     (&["PFADD", "PFCOUNT", "PFMERGE", "PFDEBUG", "PFSELFTEST"], "sketches are not kept: use a set"),
     (
         &["DUMP", "RESTORE", "MIGRATE"],
         "a value's history of writes cannot leave its cluster: use `tidewater export` and `tidewater import`",
-    ),
-    (
-        &["FLUSHALL", "FLUSHDB"],
-        "deleting everything at once, on nodes that may be cut off, is usually a mistake: delete keys with SCAN and \
-         DEL, or stop the cluster and remove its data directories",
     ),
     (
         &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE"],

@@ -1,8 +1,8 @@
 //! Scans over the keys of the cluster, and helpers for scans over one set or hash.
 //!
 //! Scans are stateless: a cursor is a position in hash order, in which keys, members and fields are stored. An item
-//! that exists throughout a scan is returned at least once, and a key may be returned twice. An item added or removed
-//! during the scan may or may not be returned.
+//! that exists throughout a scan is returned once. An item added or removed during the scan may or may not be
+//! returned.
 
 use bytes::Bytes;
 

@@ -25,11 +25,10 @@ pub const COMMANDS: &[Command] = &[
     plain("auth", -2, FREE, "connection", "Authenticate", auth),
     plain("quit", -1, FREE | ENDS_MULTI, "connection", "Close the connection", quit),
     plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset),
-    plain("select", 2, LOADING | STALE | FAST, "connection", "Choose database 0, the only one", select),
     plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", readonly),
     plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
     plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", accept),
-    barrier(plain("wait", 3, NOSCRIPT, "generic", "Report how many replicas acknowledged recent writes", wait)),
+    barrier(plain("wait", 3, NOSCRIPT, "generic", "Wait until replicas have the recent writes", wait)),
     plain("time", 1, LOADING | STALE | FAST, "server", "Get the node's time", time),
     plain("lolwut", -1, READ | FAST, "server", "Show the version", lolwut),
     plain("command", -1, LOADING | STALE, "server", "Describe the commands", command),
@@ -183,15 +182,9 @@ fn reset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::Simple("RESET"))
 }
 
-fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    match integer(&call.arguments[1])? {
-        0 => now(Frame::OK),
-        _ => Err("ERR DB index is out of range".into()),
-    }
-}
-
-/// Implements `WAIT` without waiting. It returns how many replicas other than the coordinator had acknowledged the
-/// connection's recent writes when they were answered (see [`WriteAcks`](crate::api::resp::session::WriteAcks)).
+/// Returns how many replicas other than the coordinator had acknowledged the connection's recent writes when they were
+/// answered (see [`WriteAcks`](crate::api::resp::session::WriteAcks)). If those are too few, the connection then waits
+/// for more, except in a transaction (see `wait`).
 fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     integer(&call.arguments[1])?;
     if integer_or(&call.arguments[2], "ERR timeout is not an integer or out of range")? < 0 {
@@ -363,7 +356,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let settings = [
                 ("appendonly", "no".to_string()),
                 ("cluster-enabled", "yes".to_string()),
-                ("databases", "1".to_string()),
+                ("databases", super::databases::count(call.server).to_string()),
                 ("maxclients", options.max_connections.to_string()),
                 ("maxmemory", "0".to_string()),
                 ("maxmemory-policy", "noeviction".to_string()),

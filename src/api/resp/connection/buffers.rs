@@ -1,5 +1,6 @@
 //! Keeps the buffers of one connection within the node's client buffer budget (see `memory`).
 
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
@@ -42,7 +43,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let expected = if self.backpressure.is_admitted() { self.parser.wanted(self.buffer.len()) } else { 0 };
         let input = self.read_bytes + self.buffer.len() + self.parser.held_bytes() + expected + self.read_ahead.bytes();
         let held = self.held.as_ref().map_or(0, |(_, style)| style.queue_bytes);
-        self.backpressure.account.charge(input + held + self.queue_bytes + self.reply_bytes + self.out_peak);
+        let waiting = self.reply_bytes + self.subscriber_bytes();
+        let total = input + held + self.queue_bytes + waiting + self.out_peak;
+        self.backpressure.account.charge(total);
+        let state = &self.session.client.state;
+        state.input_bytes.store(self.buffer.len() + self.read_ahead.bytes(), Ordering::Relaxed);
+        state.output_bytes.store(waiting + self.out.len(), Ordering::Relaxed);
+        state.total_bytes.store(total, Ordering::Relaxed);
     }
 
     /// Checks the partly received command against the node's memory budget for client buffers, and lets it grow, pauses

@@ -1,0 +1,49 @@
+//! `SELECT`, `FLUSHDB` and `FLUSHALL`. A Redis database is a namespace.
+
+use super::{ADMIN, Command, FAST, LOADING, NOSCRIPT, STALE, WRITE, barrier, integer, is, plain};
+use crate::api::resp::error::{Refusal, SYNTAX};
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::Plan;
+use crate::api::resp::session::{Call, Server};
+use crate::data::id::Namespace;
+
+pub const COMMANDS: &[Command] = &[
+    plain("select", 2, LOADING | STALE | FAST | NOSCRIPT, "connection", "Choose a database from 0 to 15", select),
+    barrier(plain("flushdb", -1, WRITE | ADMIN | NOSCRIPT, "server", "Delete every key of the database", flush)),
+    barrier(plain("flushall", -1, WRITE | ADMIN | NOSCRIPT, "server", "Delete every key of all databases", flush)),
+];
+
+/// Parses the number of a database that the cluster can use.
+pub(super) fn parse(server: &Server, number: &[u8]) -> Result<Namespace, Refusal> {
+    let namespace = u64::try_from(integer(number)?).ok().and_then(Namespace::numbered);
+    let namespace = namespace.ok_or("ERR DB index is out of range")?;
+    server.node().map_or(Ok(()), |node| node.check_namespace(namespace))?;
+    Ok(namespace)
+}
+
+/// Returns the number of databases that the cluster can use.
+pub(super) fn count(server: &Server) -> u16 {
+    if parse(server, b"1").is_ok() { Namespace::COUNT } else { 1 }
+}
+
+fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    call.session.client.select(parse(call.server, &call.arguments[1])?);
+    Ok(Plan::Now(Frame::OK))
+}
+
+/// Checks a flush, which the connection then runs as a job (see `flush`). The plan runs only in a transaction.
+fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    match &call.arguments[1..] {
+        [] => {}
+        [mode] if is(mode, "SYNC") || is(mode, "ASYNC") => {}
+        _ => return Err(SYNTAX.into()),
+    }
+    let name = call.name.to_ascii_uppercase();
+    if !call.server.allows_flush {
+        return Err(format!("ERR {name} is turned off on this node: set resp.allow_flush = true to allow it").into());
+    }
+    if call.is_named {
+        return Err(format!("ERR {name} cannot have an operation ID: a repeated {name} also deletes newer keys").into());
+    }
+    Ok(super::outside_transactions(call))
+}

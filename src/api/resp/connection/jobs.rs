@@ -1,0 +1,111 @@
+//! Commands whose work a [`Plan`] cannot express: `WAIT`, flushes, the key counts of `INFO`, and subscriptions.
+//!
+//! Their handlers check the arguments like any other, and return the plan that applies inside a transaction. Outside a
+//! transaction, the connection adds a job or changes its subscriptions once the handler has accepted the command.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Connection;
+use super::pushes::subscription_change;
+use crate::api::backend::Backend;
+use crate::api::resp::budget::Budget;
+use crate::api::resp::commands::{integer, is};
+use crate::api::resp::dispatch::{self, Prepared, Resolved};
+use crate::api::resp::error::Refusal;
+use crate::api::resp::execute::{Done, execute};
+use crate::api::resp::flush;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::wait::Wait;
+
+/// Work that runs in place of `execute`. It receives the command's ticket, plan and budget.
+pub(super) type Job = Box<dyn FnOnce(u64, Plan, Budget) -> Pin<Box<dyn Future<Output = Done> + Send>> + Send>;
+
+/// The part of a command that its plan does not cover.
+pub(super) enum Extra {
+    None,
+    Job(Job),
+    /// The command's replies are queued as pushes, so its plan's reply must not be sent.
+    Pushed,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Runs a command's handler, and adds the work that its plan does not cover.
+    pub(super) fn prepare<B: Backend>(
+        &mut self,
+        resolved: Resolved,
+        backend: &B,
+    ) -> (Result<Prepared, Refusal>, Extra) {
+        self.watches_eof = false;
+        let name = resolved.name();
+        let change = subscription_change(name);
+        let is_special = change.is_some() || matches!(name, "wait" | "flushdb" | "flushall" | "info");
+        let arguments = (is_special && !self.session.in_transaction).then(|| resolved.arguments().to_vec());
+        if let Some(reply) = self.reply_while_subscribed(&resolved) {
+            return (Ok(Prepared { plan: Plan::Now(reply), terms: resolved.terms() }), Extra::None);
+        }
+        let prepared = dispatch::prepare(resolved, &mut self.session, &self.server, backend);
+        let (Ok(Prepared { plan, terms }), Some(arguments)) = (&prepared, arguments) else {
+            return (prepared, Extra::None);
+        };
+        let job = match (change, name) {
+            (Some(change), _) => {
+                return match self.change_subscriptions(change, &arguments[1..]) {
+                    Ok(()) => (prepared, Extra::Pushed),
+                    Err(refusal) => (Err(refusal), Extra::None),
+                };
+            }
+            (_, "wait") => self.wait_job(&arguments, plan, *terms),
+            (_, "info") => self.info_job(&arguments, *terms),
+            _ => Some(self.flush_job(name, *terms, backend.clone())),
+        };
+        self.watches_eof = job.is_some() && name != "info";
+        (prepared, job.map_or(Extra::None, Extra::Job))
+    }
+
+    /// Returns the job of a `WAIT`, unless the acknowledgements that its `plan` reports are enough.
+    fn wait_job(&mut self, arguments: &[Bytes], plan: &Plan, terms: RequestOptions) -> Option<Job> {
+        let writes = self.recent_writes.report();
+        let Plan::Now(Frame::Integer(known)) = plan else { return None };
+        let (wanted, timeout_ms) = (integer(&arguments[1]).ok()?, integer(&arguments[2]).ok()?);
+        let node = self.server.node().filter(|_| *known < wanted)?;
+        let timeout = Duration::from_millis(timeout_ms as u64);
+        let wait = Wait { writes, known: *known as usize, wanted: wanted as usize, timeout };
+        Some(Box::new(move |ticket, _, budget| {
+            Box::pin(async move {
+                let replicas = wait.run(&node, Duration::from_micros(terms.timeout_us), &budget.hung_up).await;
+                Done { ticket, frame: Frame::Integer(replicas as i64), receipt: None, mutation: false }
+            })
+        }))
+    }
+
+    /// Returns the job of an `INFO` that includes the keyspace section.
+    fn info_job(&self, arguments: &[Bytes], terms: RequestOptions) -> Option<Job> {
+        let names = |section: &str| arguments[1..].iter().any(|argument| is(argument, section));
+        let is_fresh = names("keyspace");
+        let is_wanted = is_fresh || arguments.len() == 1 || ["default", "all", "everything"].into_iter().any(names);
+        let node = self.server.node().filter(|_| is_wanted)?;
+        let scope = self.session.client.scope();
+        let counter = self.server.key_counter(scope);
+        Some(Box::new(move |ticket, plan, budget| {
+            Box::pin(async move {
+                counter.refresh(node.clone(), scope, terms, is_fresh).await;
+                execute(node, ticket, plan, terms, budget).await
+            })
+        }))
+    }
+
+    fn flush_job<B: Backend>(&self, name: &str, terms: RequestOptions, backend: B) -> Job {
+        let namespace = (name == "flushdb").then(|| self.session.client.namespace());
+        Box::new(move |ticket, _, budget| {
+            Box::pin(async move {
+                let frame = flush::run(&backend, namespace, terms, &budget).await;
+                Done { ticket, frame, receipt: None, mutation: true }
+            })
+        })
+    }
+}

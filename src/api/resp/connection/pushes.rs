@@ -1,0 +1,124 @@
+//! The part of a connection that serves its subscriptions: it changes them and writes their messages.
+//!
+//! Waiting messages are written before waiting replies. Commands that change subscriptions are barriers, so their
+//! confirmations, which travel with the messages, keep their place among the replies.
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{Connection, OUT_BYTES_HIGH};
+use crate::api::resp::dispatch::Resolved;
+use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::pubsub::{Subscriber, Topic};
+
+/// A change to the subscriptions of one kind.
+#[derive(Clone, Copy)]
+pub(super) enum Change {
+    Subscribe(Topic),
+    Unsubscribe(Topic),
+}
+
+/// Returns the change that the command `name` makes to the subscriptions, if any.
+pub(super) fn subscription_change(name: &str) -> Option<Change> {
+    Some(match name {
+        "subscribe" => Change::Subscribe(Topic::Channel),
+        "psubscribe" => Change::Subscribe(Topic::Pattern),
+        "ssubscribe" => Change::Subscribe(Topic::Shard),
+        "unsubscribe" => Change::Unsubscribe(Topic::Channel),
+        "punsubscribe" => Change::Unsubscribe(Topic::Pattern),
+        "sunsubscribe" => Change::Unsubscribe(Topic::Shard),
+        _ => return None,
+    })
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    pub(super) fn change_subscriptions(&mut self, change: Change, names: &[Bytes]) -> Result<(), Refusal> {
+        let subscriber = self
+            .subscriber
+            .get_or_insert_with(|| Subscriber::new(self.server.broker.clone(), self.session.client.clone()));
+        match change {
+            Change::Subscribe(topic) => {
+                let bytes = subscriber.subscription_bytes() + names.iter().map(Bytes::len).sum::<usize>();
+                if !self.backpressure.account.allows(bytes, Threshold::Reject) {
+                    return Err(memory::exhausted().into());
+                }
+                subscriber.subscribe(topic, names)
+            }
+            Change::Unsubscribe(topic) => {
+                subscriber.unsubscribe(topic, names);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the reply to a command that a subscribed connection treats differently. In RESP2 a message looks like a
+    /// reply, so such a connection can run only a few commands. `RESET` ends all subscriptions.
+    pub(super) fn reply_while_subscribed(&mut self, resolved: &Resolved) -> Option<Frame> {
+        let is_restricted = self.subscriber.as_ref()?.count() > 0 && self.session.version == Version::Two;
+        match (resolved.name(), resolved.arguments()) {
+            ("reset", _) => {
+                self.encode_pushes(usize::MAX);
+                self.subscriber = None;
+                None
+            }
+            (name, _) if !is_restricted || name == "quit" || subscription_change(name).is_some() => None,
+            ("ping", [_]) => Some(Frame::Array(vec![Frame::text("pong"), Frame::text("")])),
+            ("ping", [_, message]) => Some(Frame::Array(vec![Frame::text("pong"), Frame::Bulk(message.clone())])),
+            ("ping", _) => Some(Frame::Error(error::wrong_arity("ping"))),
+            (name, _) => Some(Frame::error(format!(
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed \
+                 in this context"
+            ))),
+        }
+    }
+
+    /// Returns false once a closing connection has encoded its last reply. A busy channel would keep it open otherwise.
+    fn takes_pushes(&self) -> bool {
+        !self.session.closing || !self.queue.is_empty()
+    }
+
+    /// Encodes waiting messages until the output buffer holds `out_bytes_max` bytes.
+    pub(super) fn encode_pushes(&mut self, out_bytes_max: usize) {
+        let Some(subscriber) = self.subscriber.as_ref().filter(|_| self.takes_pushes()) else { return };
+        while self.out.len() < out_bytes_max
+            && let Some(push) = subscriber.next_push()
+        {
+            push.encode(self.session.version, &mut self.out);
+        }
+    }
+
+    /// Returns the memory that the connection's subscriptions and waiting messages use.
+    pub(super) fn subscriber_bytes(&self) -> usize {
+        let bytes = |subscriber: &Subscriber| subscriber.subscription_bytes() + subscriber.waiting_bytes().unwrap_or(0);
+        self.subscriber.as_ref().map_or(0, bytes)
+    }
+
+    /// Returns `Ready(true)` if messages can be encoded, and `Ready(false)` if the connection must be closed because it
+    /// has fallen too far behind.
+    pub(super) fn poll_pushes(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        let Some(subscriber) = &self.subscriber else { return Poll::Pending };
+        subscriber.register(context.waker());
+        let account = &self.backpressure.account;
+        let fits = |bytes: &usize| *bytes < OUT_BYTES_HIGH || account.allows(*bytes, Threshold::Critical);
+        match subscriber.waiting_bytes().filter(fits) {
+            None => {
+                tracing::warn!(
+                    peer = self.session.client.peer,
+                    "closing a subscriber that reads its messages too slowly"
+                );
+                self.server.broker.note_disconnected();
+                Poll::Ready(false)
+            }
+            Some(0) => Poll::Pending,
+            Some(_) if self.out.len() < self.out_bytes_high() && self.takes_pushes() => Poll::Ready(true),
+            Some(_) => {
+                self.charge();
+                Poll::Pending
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! `FLUSHDB` and `FLUSHALL`: a key scan that deletes every key that it finds.
+//!
+//! Dropping a range of rows locally would be wrong, because anti-entropy would either restore the rows or never notice
+//! that the owners differ. A flush therefore consists of ordinary deletes. It keeps no state: repeating an interrupted
+//! flush deletes the keys that remain.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+
+use crate::api::backend::Backend;
+use crate::api::resp::budget::Budget;
+use crate::api::resp::execute::request;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::key_scan::{Scanner, Scope};
+use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::{error, paged_read};
+use crate::data::consistency::Level;
+use crate::data::id::Namespace;
+use crate::data::op::{Key, Op, Outcome, RequestError};
+
+const PARTITIONS_AT_ONCE: usize = 16;
+/// The number of concurrent deletes in each partition.
+const DELETES_AT_ONCE: usize = 8;
+const PAGE_KEYS: u32 = 256;
+/// How often a request is repeated if a node is overloaded.
+const RETRIES_MAX: u32 = 5;
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+
+struct Flush<'a, B> {
+    backend: &'a B,
+    scanner: Scanner<'a, B>,
+    terms: RequestOptions,
+    budget: &'a Budget,
+    /// The number of deletes that were applied, or may have been.
+    deleted: AtomicU64,
+}
+
+/// Deletes the keys of `namespace`, or of all namespaces if it is `None`.
+pub(super) async fn run<B: Backend>(
+    backend: &B,
+    namespace: Option<Namespace>,
+    terms: RequestOptions,
+    budget: &Budget,
+) -> Frame {
+    let mut scanner = Scanner::new(backend, Scope { namespace, has_own_slots_only: false }, &terms);
+    // A minority of the owners may lack acknowledged keys, which would survive a flush that reports success.
+    scanner.needs_majority = terms.consistency.read != Level::Count(1);
+    let partitions = scanner.partitions;
+    let flush = &Flush { backend, scanner, terms, budget, deleted: AtomicU64::new(0) };
+    let emptied = stream::iter(0..partitions).map(|partition| flush.empty(partition));
+    match emptied.buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await {
+        Ok(()) => Frame::OK,
+        Err(error) => {
+            let deleted = flush.deleted.load(Ordering::Relaxed);
+            let text = error::of(&if deleted > 0 { error.in_part() } else { error });
+            let (code, cause) = text.split_once(' ').unwrap_or(("ERR", ""));
+            Frame::error(format!("{code} the flush stopped after about {deleted} keys; repeat it to continue: {cause}"))
+        }
+    }
+}
+
+impl<B: Backend> Flush<'_, B> {
+    async fn empty(&self, partition: u16) -> Result<(), RequestError> {
+        let mut after = None;
+        loop {
+            let page = self.retrying(move || self.scanner.page(partition, after, PAGE_KEYS)).await?;
+            let deletes: Vec<_> = page.keys.into_iter().map(|(key, _)| self.delete(key)).collect();
+            stream::iter(deletes).buffer_unordered(DELETES_AT_ONCE).try_collect::<()>().await?;
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn delete(&self, key: Key) -> Result<(), RequestError> {
+        // The delete is counted first, because the failure of another one abandons it in flight.
+        self.deleted.fetch_add(1, Ordering::Relaxed);
+        let result = self.retrying(|| self.delete_once(key.clone())).await;
+        if result.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+            self.deleted.fetch_sub(1, Ordering::Relaxed);
+        }
+        result
+    }
+
+    async fn delete_once(&self, key: Key) -> Result<(), RequestError> {
+        let delete = request(self.backend, key, Op::Delete, &self.terms, 0);
+        paged_read::submit(self.backend, delete, self.budget).await.result.map(drop)
+    }
+
+    /// Runs one request, and repeats it after a pause if a node is overloaded. Fails once the client has given up,
+    /// because it may already be writing new keys through another connection.
+    async fn retrying<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RequestError>
+    where
+        F: Future<Output = Result<T, RequestError>>,
+    {
+        let mut retries = 0;
+        while !self.budget.hung_up.has_given_up() {
+            match attempt().await {
+                Err(RequestError::Overloaded(_)) if retries < RETRIES_MAX => {}
+                result => return result,
+            }
+            tokio::time::sleep(FIRST_PAUSE * (1 << retries)).await;
+            retries += 1;
+        }
+        Err(RequestError::given_up())
+    }
+}

@@ -1,0 +1,104 @@
+//! Publish/subscribe. Messages are never stored, and a subscriber receives each one at most once.
+//!
+//! ```text
+//!  PUBLISH -> Broker -> the inbox of each local subscriber -> its connection
+//!               '-> every other member (`host::handle::relay`) -> its Broker -> ...
+//! ```
+//!
+//! Subscriptions are local to their node, because every message goes to every member. A publisher never waits: a
+//! subscriber whose inbox overflows is disconnected.
+
+mod inbox;
+mod subscriber;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use bytes::Bytes;
+
+use crate::api::resp::frame::Frame;
+use crate::api::resp::glob::Matcher;
+use crate::host::handle::relay::Subscribers;
+use crate::wire::relay::Publication;
+
+use inbox::{Inbox, Push};
+pub(super) use subscriber::Subscriber;
+
+/// The kind of a subscription.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Topic {
+    Channel,
+    Pattern,
+    /// A channel of `SSUBSCRIBE` and `SPUBLISH`.
+    Shard,
+}
+
+/// The inboxes of the subscribers to each channel or pattern, by client ID.
+type Table = HashMap<Bytes, BTreeMap<u64, Arc<Inbox>>>;
+
+/// The subscriptions of all connections to one node.
+#[derive(Default)]
+pub(super) struct Broker {
+    /// Indexed by [`Topic`].
+    tables: RwLock<[Table; 3]>,
+    /// The number of subscribers that were disconnected because they read too slowly.
+    pub disconnected: AtomicU64,
+}
+
+impl Broker {
+    fn read(&self) -> RwLockReadGuard<'_, [Table; 3]> {
+        self.tables.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, [Table; 3]> {
+        self.tables.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the channels or patterns that have a subscriber.
+    pub fn names(&self, topic: Topic) -> Vec<Bytes> {
+        self.read()[topic as usize].keys().cloned().collect()
+    }
+
+    /// Returns the number of channels or patterns that have a subscriber.
+    pub fn name_count(&self, topic: Topic) -> usize {
+        self.read()[topic as usize].len()
+    }
+
+    /// Returns the number of subscribers to one channel.
+    pub fn subscriber_count(&self, topic: Topic, name: &[u8]) -> usize {
+        self.read()[topic as usize].get(name).map_or(0, BTreeMap::len)
+    }
+
+    /// Counts a subscriber that was disconnected because it read too slowly.
+    pub fn note_disconnected(&self) {
+        self.disconnected.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Subscribers for Broker {
+    fn deliver(&self, publication: &Publication) -> usize {
+        let Publication { is_sharded, channel, payload } = publication;
+        let (topic, word) = if *is_sharded { (Topic::Shard, "smessage") } else { (Topic::Channel, "message") };
+        let mut receivers = 0;
+        let mut send = |inboxes: &BTreeMap<u64, Arc<Inbox>>, mut words: Vec<Frame>| {
+            words.extend([Frame::Bulk(channel.clone()), Frame::Bulk(payload.clone())]);
+            let push = Push::new(words, Some(channel.clone()));
+            receivers += inboxes.values().filter(|inbox| inbox.push(push.clone())).count();
+        };
+        let tables = self.read();
+        if let Some(inboxes) = tables[topic as usize].get(channel) {
+            send(inboxes, vec![Frame::text(word)]);
+        }
+        if !is_sharded {
+            let mut matcher = Matcher::default();
+            for (pattern, inboxes) in &tables[Topic::Pattern as usize] {
+                // A pattern that exceeds the matcher's work limit does not match.
+                if matcher.matches(pattern, channel).unwrap_or(false) {
+                    send(inboxes, vec![Frame::text("pmessage"), Frame::Bulk(pattern.clone())]);
+                }
+            }
+        }
+        receivers
+    }
+}

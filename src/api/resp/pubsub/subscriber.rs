@@ -1,0 +1,144 @@
+//! The subscriptions of one connection.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use bytes::Bytes;
+
+use super::inbox::{Inbox, Push};
+use super::{Broker, Table, Topic};
+use crate::api::resp::error::Refusal;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::session::Client;
+
+/// The most channels and patterns to which one connection can subscribe.
+const SUBSCRIPTIONS_MAX: usize = 100_000;
+/// The limit on the total length of the channels and patterns of one connection.
+const NAME_BYTES_MAX: usize = 8 << 20;
+/// The most distinct patterns on one node. Every message is matched against all of them.
+const PATTERNS_MAX: usize = 10_000;
+/// The approximate memory that a subscription needs besides its name.
+const SUBSCRIPTION_BYTES: usize = 256;
+
+/// A connection's subscriptions and waiting messages. Dropping it ends the subscriptions.
+pub(in crate::api::resp) struct Subscriber {
+    broker: Arc<Broker>,
+    client: Arc<Client>,
+    inbox: Arc<Inbox>,
+    /// Indexed by [`Topic`].
+    names: [BTreeSet<Bytes>; 3],
+    name_bytes: usize,
+}
+
+impl Subscriber {
+    pub fn new(broker: Arc<Broker>, client: Arc<Client>) -> Self {
+        Self { broker, client, inbox: Arc::default(), names: Default::default(), name_bytes: 0 }
+    }
+
+    /// Returns the number of subscriptions of all kinds.
+    pub fn count(&self) -> usize {
+        self.names.iter().map(BTreeSet::len).sum()
+    }
+
+    /// Returns the approximate memory that the subscriptions use.
+    pub fn subscription_bytes(&self) -> usize {
+        self.name_bytes + self.count() * SUBSCRIPTION_BYTES
+    }
+
+    /// Returns the size of the waiting messages, or `None` if the subscriber has fallen too far behind.
+    pub fn waiting_bytes(&self) -> Option<usize> {
+        self.inbox.bytes()
+    }
+
+    /// Registers the task that the next message wakes.
+    pub fn register(&self, waker: &Waker) {
+        self.inbox.register(waker);
+    }
+
+    /// Removes and returns the oldest waiting message.
+    pub fn next_push(&self) -> Option<Arc<Push>> {
+        self.inbox.pop()
+    }
+
+    /// Subscribes to all of `names`, or to none if that would exceed a limit. Each name's confirmation is queued before
+    /// its first message.
+    pub fn subscribe(&mut self, topic: Topic, names: &[Bytes]) -> Result<(), Refusal> {
+        let own = &self.names[topic as usize];
+        let new: BTreeSet<&Bytes> = names.iter().filter(|name| !own.contains(*name)).collect();
+        if self.count() + new.len() > SUBSCRIPTIONS_MAX
+            || self.name_bytes + new.iter().map(|name| name.len()).sum::<usize>() > NAME_BYTES_MAX
+        {
+            return Err(format!(
+                "ERR a connection can have at most {SUBSCRIPTIONS_MAX} subscriptions, with names of {NAME_BYTES_MAX} \
+                 bytes together"
+            )
+            .into());
+        }
+        let broker = self.broker.clone();
+        let table = &mut broker.write()[topic as usize];
+        if topic == Topic::Pattern
+            && table.len() + new.iter().filter(|name| !table.contains_key(**name)).count() > PATTERNS_MAX
+        {
+            return Err(format!("ERR a node can have at most {PATTERNS_MAX} distinct patterns").into());
+        }
+        for name in names {
+            // A slice would keep the connection's whole input buffer in memory.
+            let name = Bytes::copy_from_slice(name);
+            if self.names[topic as usize].insert(name.clone()) {
+                self.name_bytes += name.len();
+                table.entry(name.clone()).or_default().insert(self.client.id, self.inbox.clone());
+            }
+            self.confirm(topic, ["subscribe", "psubscribe", "ssubscribe"], Some(name));
+        }
+        Ok(())
+    }
+
+    /// Ends the subscriptions to `names`, or all subscriptions of this kind if `names` is empty.
+    pub fn unsubscribe(&mut self, topic: Topic, names: &[Bytes]) {
+        const WORDS: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
+        let names =
+            if names.is_empty() { self.names[topic as usize].iter().cloned().collect() } else { names.to_vec() };
+        if names.is_empty() {
+            return self.confirm(topic, WORDS, None);
+        }
+        let broker = self.broker.clone();
+        let table = &mut broker.write()[topic as usize];
+        for name in names {
+            if self.names[topic as usize].remove(&name) {
+                self.name_bytes -= name.len();
+                remove(table, &name, self.client.id);
+            }
+            self.confirm(topic, WORDS, Some(name));
+        }
+    }
+
+    /// Queues the confirmation of a change. `words` is indexed by [`Topic`].
+    fn confirm(&self, topic: Topic, words: [&'static str; 3], name: Option<Bytes>) {
+        let of = |topic: Topic| self.names[topic as usize].len();
+        self.client.state.subscriptions[topic as usize].store(of(topic), Ordering::Relaxed);
+        // As in Redis, shard channels are counted apart from channels and patterns.
+        let count = if topic == Topic::Shard { of(topic) } else { of(Topic::Channel) + of(Topic::Pattern) };
+        let words = vec![Frame::text(words[topic as usize]), Frame::bulk(name), Frame::Integer(count as i64)];
+        self.inbox.push(Push::new(words, None));
+    }
+}
+
+fn remove(table: &mut Table, name: &Bytes, client: u64) {
+    if let Some(inboxes) = table.get_mut(name) {
+        inboxes.remove(&client);
+        if inboxes.is_empty() {
+            table.remove(name);
+        }
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        for (table, names) in self.broker.write().iter_mut().zip(&self.names) {
+            names.iter().for_each(|name| remove(table, name, self.client.id));
+        }
+        self.client.state.subscriptions.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    }
+}

@@ -1,0 +1,184 @@
+//! Carries the frontends' traffic between nodes: published messages, and the causal contexts that `WAIT` compares.
+//!
+//! None of it is stored or resent. It travels in the transfer class, whose priority is below that of replication, and
+//! it may fill only a fraction of that class's queue.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::Handle;
+use crate::data::context::Context;
+use crate::data::id::NodeId;
+use crate::data::op::Key;
+use crate::host::clock;
+use crate::ring::slot;
+use crate::wire::frame::Class;
+use crate::wire::peer_frame::PeerFrame;
+use crate::wire::relay::{Publication, RelayMessage};
+
+/// A relayed message is dropped if this many bytes, or `QUEUED_FRAMES_MAX` frames, already wait on the link to the
+/// peer.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+const QUEUED_FRAMES_MAX: usize = 24 << 10;
+/// The most requests for causal contexts that a node serves at once. It ignores further ones, and their senders repeat
+/// them.
+const SERVED_MAX: usize = 1_024;
+/// The number of causal contexts that one request reads from the lanes at once.
+const READS_AT_ONCE: usize = 32;
+
+/// A key for each slot. The slot function maps the two-byte keys onto all slots.
+static KEY_OF_SLOT: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
+    let mut keys = vec![[0; 2]; 1 << 14];
+    for key in (0..=u16::MAX).map(u16::to_be_bytes) {
+        keys[usize::from(slot::slot(&key))] = key;
+    }
+    keys
+});
+
+/// The subscribers of one node.
+pub(crate) trait Subscribers: Send + Sync {
+    /// Queues a message for each matching subscriber, and returns their number. Must not block.
+    fn deliver(&self, publication: &Publication) -> usize;
+}
+
+type Contexts = Vec<Option<Context>>;
+
+/// The state of a node's relay.
+pub(super) struct Relay {
+    subscribers: Mutex<Option<Weak<dyn Subscribers>>>,
+    /// The requests for causal contexts that wait for a reply, by peer and ticket.
+    pending: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<Contexts>>>,
+    serving: Arc<Semaphore>,
+    unsent: AtomicU64,
+}
+
+impl Default for Relay {
+    fn default() -> Self {
+        Self {
+            subscribers: Mutex::default(),
+            pending: Mutex::default(),
+            serving: Arc::new(Semaphore::new(SERVED_MAX)),
+            unsent: AtomicU64::new(0),
+        }
+    }
+}
+
+/// Forgets a request for causal contexts when its caller stops waiting.
+struct PendingAsk<'a> {
+    relay: &'a Relay,
+    id: (NodeId, u64),
+}
+
+impl Drop for PendingAsk<'_> {
+    fn drop(&mut self) {
+        lock(&self.relay.pending).remove(&self.id);
+    }
+}
+
+impl Handle {
+    /// Names the recipient of the messages that are published on other nodes.
+    pub(crate) fn set_subscribers(&self, subscribers: Weak<dyn Subscribers>) {
+        *lock(&self.inner.relay.subscribers) = Some(subscribers);
+    }
+
+    /// Sends a published message to every other member, at most once.
+    pub(crate) fn broadcast(&self, publication: Publication) {
+        let frame = PeerFrame::Relay(RelayMessage::Publish(publication)).encode();
+        for member in self.view().peers_of(self.me()) {
+            if !self.send_relayed(member.id, &frame) {
+                self.inner.relay.unsent.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns how often a published message was not sent to a member, because the link was down or busy.
+    pub(crate) fn unsent_publications(&self) -> u64 {
+        self.inner.relay.unsent.load(Ordering::Relaxed)
+    }
+
+    fn send_relayed(&self, to: NodeId, frame: &Bytes) -> bool {
+        self.inner.shared.peers.control_link(to).is_some_and(|link| {
+            let (bytes, frames) = link.waiting(Class::Transfer);
+            bytes < QUEUED_BYTES_MAX && frames < QUEUED_FRAMES_MAX && link.send(Class::Transfer, frame).is_ok()
+        })
+    }
+
+    /// Returns the causal contexts that `node` has for the partitions that contain `slots`, in the same order. The
+    /// result is empty if the node does not answer within `timeout`.
+    pub(crate) async fn contexts_at(&self, node: NodeId, slots: Vec<u16>, timeout: Duration) -> Vec<Option<Context>> {
+        if node == self.me() {
+            return tokio::time::timeout(timeout, self.own_contexts(slots)).await.unwrap_or_default();
+        }
+        let (reply, answer) = oneshot::channel();
+        let ticket = clock::random_u64();
+        let pending = PendingAsk { relay: &self.inner.relay, id: (node, ticket) };
+        lock(&pending.relay.pending).insert(pending.id, reply);
+        if !self.send_relayed(node, &PeerFrame::Relay(RelayMessage::AskContexts { ticket, slots }).encode()) {
+            return Vec::new();
+        }
+        tokio::time::timeout(timeout, answer).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn own_contexts(&self, slots: Vec<u16>) -> Contexts {
+        let mut contexts = Vec::with_capacity(slots.len());
+        for slots in slots.chunks(READS_AT_ONCE) {
+            let reads: Vec<_> = slots.iter().map(|slot| self.own_context(*slot)).collect();
+            contexts.extend(join_all(reads).await);
+        }
+        contexts
+    }
+
+    async fn own_context(&self, slot: u16) -> Option<Context> {
+        let key = Key::new(Bytes::copy_from_slice(KEY_OF_SLOT.get(usize::from(slot))?));
+        self.explain(key).await.ok().map(|status| status.seen)
+    }
+
+    /// Handles a message from a peer's relay. This runs on a network task.
+    pub(in crate::host) fn receive_relayed(&self, from: NodeId, message: RelayMessage) {
+        let relay = &self.inner.relay;
+        match message {
+            RelayMessage::Publish(publication) => {
+                let subscribers = lock(&relay.subscribers).as_ref().and_then(Weak::upgrade);
+                if let Some(subscribers) = subscribers {
+                    subscribers.deliver(&publication);
+                }
+            }
+            RelayMessage::AskContexts { ticket, mut slots } => {
+                let Ok(permit) = relay.serving.clone().try_acquire_owned() else { return };
+                slots.truncate(KEY_OF_SLOT.len());
+                let handle = self.clone();
+                tokio::spawn(async move {
+                    let contexts = handle.own_contexts(slots).await;
+                    handle.send_relayed(from, &PeerFrame::Relay(RelayMessage::Contexts { ticket, contexts }).encode());
+                    drop(permit);
+                });
+            }
+            RelayMessage::Contexts { ticket, contexts } => {
+                if let Some(reply) = lock(&relay.pending).remove(&(from, ticket)) {
+                    // The caller may have stopped waiting.
+                    drop(reply.send(contexts));
+                }
+            }
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_slot_has_a_key() {
+        assert!(KEY_OF_SLOT.iter().enumerate().all(|(at, key)| usize::from(slot::slot(key)) == at));
+    }
+}
