@@ -139,7 +139,8 @@ pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
 fn run_world(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
-    let mut world = World::start_all(seed, plan, trace, options.planted, options.aim == Aim::Moves);
+    let mut world =
+        World::start_all(seed, plan, trace, options.planted, matches!(options.aim, Aim::Moves | Aim::UnitMoves));
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);
     world.finish();

@@ -4,6 +4,9 @@
 use super::load::KINDS;
 use super::random::Random;
 
+/// The kinds of key in a run with transactions and scripts.
+const UNIT_KINDS: &[u8] = b"qqncdtsrhix";
+
 /// The kinds of fault that the simulator can inject. A plan may use only some of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
@@ -122,10 +125,14 @@ pub enum Aim {
     /// Chains of layout changes, with competing operators, aborts and evictions of dead members, under all other
     /// faults.
     Moves,
+    /// Transactions and scripts compete with plain commands for a few keys, in a healthy cluster or under faults.
+    Units,
+    /// The same workload during layout changes.
+    UnitMoves,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 15] = [
+    pub const ALL: [Aim; 17] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -141,6 +148,8 @@ impl Aim {
         Aim::Partitions,
         Aim::LostCopies,
         Aim::Moves,
+        Aim::Units,
+        Aim::UnitMoves,
     ];
 
     pub fn name(self) -> &'static str {
@@ -160,6 +169,8 @@ impl Aim {
             Aim::Partitions => "partitions",
             Aim::LostCopies => "lost_copies",
             Aim::Moves => "moves",
+            Aim::Units => "units",
+            Aim::UnitMoves => "unit_moves",
         }
     }
 }
@@ -263,6 +274,8 @@ impl Plan {
             Aim::Partitions => usual.of_partitions(&mut draw),
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
+            Aim::Units => usual.of_units(&mut draw),
+            Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
         }
     }
 
@@ -516,6 +529,36 @@ impl Plan {
             [fault.node, fault.other] = [0; 2].map(|_: usize| draw.below(nodes as u64) as usize);
         }
         Self { nodes, replicas: 3, ..self }
+    }
+
+    fn of_units(self, draw: &mut Random) -> Self {
+        let kinds = [
+            Kind::Isolate,
+            Kind::Cut,
+            Kind::CutOneWay,
+            Kind::Split,
+            Kind::Pause,
+            Kind::Suspect,
+            Kind::Kill,
+            Kind::Restart,
+            Kind::PowerCut,
+            Kind::LinkReset,
+        ];
+        let delay_max_us = *draw.pick(&[600, 5_000]);
+        let aimed = Self { kinds: UNIT_KINDS, ..self.aimed(draw, delay_max_us, &kinds) };
+        if draw.chance(650_000) {
+            return aimed;
+        }
+        // A healthy cluster, in which units must be exact. The run is short and busy.
+        Self {
+            kinds: *draw.pick(&[&b"q"[..], b"qnn", UNIT_KINDS]),
+            faults: Vec::new(),
+            weather: NetworkConditions { delay_max_us, ..NetworkConditions::FAIR },
+            hurt_us: 1_000_000,
+            rest_us: 2_000,
+            skew_ms: 0,
+            ..aimed
+        }
     }
 
     fn of_lost_copies(self, draw: &mut Random) -> Self {

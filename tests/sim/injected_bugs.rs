@@ -88,6 +88,9 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::EvictedNodesHeard, Aim::Moves, 3),
     (InjectedBug::OperationsLeft, Aim::Moves, 3),
     (InjectedBug::FirstOwnerTrusted, Aim::Moves, 64),
+    (InjectedBug::UnitsNotAwaited, Aim::Units, 0),
+    (InjectedBug::LostHoldsUsed, Aim::Units, 0),
+    (InjectedBug::ExpiryInsideUnits, Aim::Units, 0),
     (InjectedBug::DiscardReusesDots, Aim::Moves, 41),
 ];
 

@@ -31,6 +31,7 @@ pub mod rows;
 pub mod scans;
 pub mod sets;
 pub mod siblings;
+pub(crate) mod units;
 
 // The former module name, kept so that existing programs still compile.
 #[doc(hidden)]
@@ -59,6 +60,7 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
 /// Runs every checker of the replies that clients received during the run.
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
+    units::check(world).map_err(|message| ("units", message))?;
     late_writes::check(world).map_err(|message| ("late_writes", message))?;
     // This must precede the final requests, which write to every key.
     limiters::check(world, &objects(world)).map_err(|message| ("limiters", message))?;

@@ -83,7 +83,7 @@ impl World {
     }
 
     pub(super) fn begin_call(&mut self, client: usize) {
-        let follow_up = self.clients[client].follow_up.take();
+        let follow_up = self.clients[client].follow_up.take().or_else(|| self.draw_among_units(client));
         if follow_up.is_none() && (self.healed || self.now_us >= self.plan.hurt_us) {
             return;
         }
@@ -117,7 +117,7 @@ impl World {
             request.timeout_us = 2_000_000;
         }
         // Imitate a Redis client: the node chooses the operation ID, so the request cannot be retried.
-        let sole = !request.remember && !request.op.is_read();
+        let sole = self.units.adapt(number, &mut request) || !request.remember && !request.op.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
         self.clients[client].call = Some(number);
         self.send_try(number);
@@ -167,6 +167,7 @@ impl World {
         // Any later attempt is a retry of one that may have taken effect.
         held.request.fresh = false;
         request.timeout_us = held.request.timeout_us;
+        request.op = self.units.enclose(call, request.op);
         let ticket = ((call as u64) << 8) | u64::from(tries);
         let wait = self.net.between(50, 500);
         let timeout_us = request.timeout_us;
@@ -258,7 +259,7 @@ impl World {
             },
             1,
         );
-        let rest = self.load.below(self.plan.rest_us);
+        let rest = self.pause_in_unit(client).unwrap_or_else(|| self.load.below(self.plan.rest_us));
         self.after(rest, Event::Client { client });
     }
 }

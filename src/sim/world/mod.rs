@@ -13,6 +13,7 @@ mod nodes;
 mod operator;
 mod promises;
 mod scans;
+pub(crate) mod units;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -109,6 +110,7 @@ pub struct World {
     /// Set if the layout changes during the run.
     pub(crate) moves: Option<Moves>,
     pub history: History,
+    pub(crate) units: units::Units,
     pub ghost: Oracle,
     pub coverage: BTreeMap<String, u64>,
     pub trace: Trace,
@@ -208,6 +210,7 @@ impl World {
             base,
             moves,
             history: History::default(),
+            units: units::Units::default(),
             ghost: Oracle::default(),
             coverage: BTreeMap::new(),
             trace,
@@ -335,7 +338,7 @@ impl World {
 
     /// Returns true if any client still has an operation to finish.
     pub fn is_calling(&self) -> bool {
-        self.clients.iter().any(|client| client.call.is_some() || client.follow_up.is_some())
+        self.units.has_open() || self.clients.iter().any(|client| client.call.is_some() || client.follow_up.is_some())
     }
 
     pub fn count(&mut self, name: &str, count: u64) {
