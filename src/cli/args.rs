@@ -1,5 +1,6 @@
 //! The clap definitions and help texts of all subcommands.
 
+pub(super) mod database;
 pub mod faults;
 pub mod keys;
 pub(super) mod layout;
@@ -273,7 +274,7 @@ case, optionally with .gz) or if it starts with a valid record. Records are one 
   {\"key\":\"a\",\"string\":\"x\"}            {\"key\":\"n\",\"counter\":5}
   {\"key\":\"s\",\"set\":[\"x\",\"y\"]}         {\"key\":\"h\",\"hash\":{\"f\":\"v\"}}
   {\"key\":\"c\",\"siblings\":[\"x\",\"y\"]}    {\"key\":\"f\",\"flag\":true}
-Write binary data as {\"base64\":\"...\"} in place of any string.
+Write binary data as {\"base64\":\"...\"} in place of any string. \"db\":3 puts a key in database 3.
 
 Strings, hash fields and flags overwrite existing values. Counters, set members and siblings are added
 to them. A record fails if its key holds a different type, unless the record is a string (which replaces
@@ -351,6 +352,7 @@ pub(super) fn command() -> Command {
     let about = released.get_about().cloned().unwrap_or_default();
     // Deriving from a type also copies its doc comment into the help text.
     let command = layout::ClusterVerb::augment_subcommands(released).about(about).long_about(None);
+    let command = database::add_flags(command);
     command.mut_subcommand("import", |import| import.arg(format)).mut_subcommand("dev", start::Resize::add_flags)
 }
 

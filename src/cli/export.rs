@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use super::args::{ExportArgs, Output};
 use super::{CliError, EXIT_FAILED, connect, render};
+use crate::data::id::Namespace;
 use crate::transfer::export::{self, ExportOptions, ExportReport};
 
 /// The closing warning about keys with several types, which an application may see as one type only.
@@ -12,14 +13,24 @@ const MIXED: &str = "with values of several types, caused by writes on both side
 
 /// Exports the cluster's keys. The exit code is 0 only if every scanned key was written.
 pub async fn run(args: ExportArgs) -> Result<ExitCode, CliError> {
+    run_in(args, None).await
+}
+
+/// Like [`run`], with the value of `--db`.
+pub(super) async fn run_in(args: ExportArgs, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
     if args.connect.output == Output::Json {
         return Err(CliError::usage(
             "export always writes NDJSON: leave out --output (use --out FILE to write to a file)",
         ));
     }
     let client = connect::connect(&args.connect, args.reads.consistency()).await?;
-    let options =
-        ExportOptions { out: args.out, prefix: args.prefix, concurrency: args.concurrency, quiet: args.quiet };
+    let options = ExportOptions {
+        out: args.out,
+        prefix: args.prefix,
+        namespace,
+        concurrency: args.concurrency,
+        quiet: args.quiet,
+    };
     let ExportReport { keys, bytes, elapsed, mixed, unread, partial } = export::run(&client, options).await?;
     client.close();
     eprintln!("export: {}, {}, in {}", render::counted(keys, "key"), render::bytes(bytes), render::duration(elapsed));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use self::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
 use super::args::{ImportArgs, ImportFormat, Output};
 use super::{CliError, EXIT_FAILED, connect, print, render};
-use crate::data::id::hash64;
+use crate::data::id::{Namespace, hash64};
 use crate::net::entropy;
 #[doc(hidden)]
 pub use crate::transfer::import::sources;
@@ -19,21 +19,21 @@ use crate::transfer::journal::{self, EarlierRuns, Ending, Journal};
 
 /// Imports the given paths. The exit code is 0 only if every unexpired item was acknowledged.
 pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
-    run_as(args, ImportFormat::Auto).await
+    run_as(args, ImportFormat::Auto, Namespace::default()).await
 }
 
-/// Like [`run`], with the value of `--format`.
-pub(super) async fn run_as(args: ImportArgs, format: ImportFormat) -> Result<ExitCode, CliError> {
+/// Like [`run`], with the values of `--format` and `--db`.
+pub(super) async fn run_as(args: ImportArgs, format: ImportFormat, namespace: Namespace) -> Result<ExitCode, CliError> {
     let sources = classify(&args, format)?;
     sources.iter().try_for_each(Source::verify)?;
     let total = count(&args, &sources);
     let consistency = args.consistency.consistency();
-    let client = connect::connect(&args.connect, consistency).await?;
+    let client = connect::connect(&args.connect, consistency).await?.in_namespace(namespace);
     let client_large = connect::connect(&args.connect, consistency).await?;
     // Operation IDs contain a timestamp and are journalled before they are sent, so a client cannot replace an ID that
     // the nodes reject for clock skew. The clients therefore learn the cluster's time first.
     tokio::join!(client.learn_time(), client_large.learn_time());
-    let (journal, is_default) = open_journal(&args)?;
+    let (journal, is_default) = open_journal(&args, namespace)?;
     let journal_path = journal.path().to_owned();
     if let Some(earlier) = journal.before() {
         let ago = Duration::from_millis(entropy::wall_ms().saturating_sub(earlier.written_ms));
@@ -138,11 +138,14 @@ fn has_stream(paths: &[PathBuf]) -> bool {
 }
 
 /// Opens the import's journal. The flag is true if it is the default journal for this command.
-fn open_journal(args: &ImportArgs) -> Result<(Journal, bool), CliError> {
+fn open_journal(args: &ImportArgs, namespace: Namespace) -> Result<(Journal, bool), CliError> {
     // The CA certificate identifies the cluster independently of its addresses.
     let path = args.connect.tls_dir.join(connect::AUTHORITY);
     let authority = std::fs::read(&path).map_err(CliError::io(format!("reading {}", path.display())))?;
-    let default = default_journal(args, &authority, &[]);
+    let mut default = default_journal(args, &authority, &[]);
+    if namespace != Namespace::default() {
+        default.as_mut_os_string().push(format!("-db{}", namespace.0));
+    }
     if let Some(named) = &args.journal {
         return Ok((Journal::open(named, args.afresh)?, *named == default));
     }

@@ -19,6 +19,7 @@ use super::render::{self, Names, columns, json_bytes, text};
 use super::{CliError, EXIT_ABSENT, connect, print};
 use crate::client::{Answer, Client};
 use crate::data::decimal::Decimal;
+use crate::data::id::Namespace;
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
 
 /// Runs a key subcommand, prints its result and returns the exit code.
@@ -26,11 +27,17 @@ use crate::data::op::{Condition, Op, Reply, SetExpiry};
 /// # Errors
 /// Fails if the arguments are invalid, the cluster is unreachable or the request is rejected.
 pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
+    run_in(verb, Namespace::default()).await
+}
+
+/// Like [`run`], with the value of `--db`.
+pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace) -> Result<ExitCode, CliError> {
     check(&verb)?;
     let client = connect::for_request(verb.request()).await.map_err(|error| match verb.change_id() {
         Some(op_id) => CliError::NotSent { error: Box::new(error), op_id },
         None => error,
     })?;
+    let client = client.in_namespace(namespace);
     let done = match &verb {
         KeysVerb::Where(args) => whereabouts(&client, args).await,
         KeysVerb::Explain(args) => super::explain::run(&client, args).await,

@@ -109,12 +109,14 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         },
         Verb::Node(args) => node::run(args),
         Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches)),
-        Verb::Keys(verb) => wait(keys::run(verb)),
+        Verb::Keys(verb) => wait(keys::run_in(verb, args::database::of(matches).unwrap_or_default())),
         Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run(args)),
         Verb::Faults(args) => wait(faults::run(args)),
-        Verb::Import(args) => wait(import::run_as(args, ImportFormat::of(matches))),
-        Verb::Export(args) => wait(export::run(args)),
+        Verb::Import(args) => {
+            wait(import::run_as(args, ImportFormat::of(matches), args::database::of(matches).unwrap_or_default()))
+        }
+        Verb::Export(args) => wait(export::run_in(args, args::database::of(matches))),
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),
         Verb::Bench(args) => bench::run(args),

@@ -40,6 +40,7 @@ mod answer;
 mod calls;
 mod error;
 mod link;
+mod namespaces;
 mod options;
 mod owners;
 mod pool;
@@ -50,6 +51,7 @@ pub mod routing;
 pub(crate) mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,7 +63,7 @@ pub use options::ClientOptions;
 
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
-use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{
     Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest,
     SetExpiry,
@@ -110,6 +112,8 @@ struct Guide;
 pub struct Client {
     calls: Arc<Calls>,
     settings: CallSettings,
+    /// True once a node has reported a cluster version that allows namespaces.
+    has_namespaces: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +122,7 @@ struct CallSettings {
     timeout: Duration,
     name: Option<CallOpId>,
     mixes: bool,
+    namespace: Namespace,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -152,9 +157,14 @@ impl Client {
     }
 
     async fn connect_over(transport: Arc<dyn link::Transport>, options: ClientOptions) -> Result<Self, ClientError> {
-        let settings =
-            CallSettings { consistency: options.consistency, timeout: options.timeout, name: None, mixes: false };
-        Ok(Self { calls: Calls::connect(transport, options).await?, settings })
+        let settings = CallSettings {
+            consistency: options.consistency,
+            timeout: options.timeout,
+            name: None,
+            mixes: false,
+            namespace: Namespace::default(),
+        };
+        Ok(Self { calls: Calls::connect(transport, options).await?, settings, has_namespaces: Arc::default() })
     }
 
     /// Closes the connections of this client and all its clones, failing calls in flight. Dropping the last clone does
@@ -241,6 +251,7 @@ impl Client {
         let name = if op.is_read() {
             None
         } else {
+            self.check_namespace().await?;
             Some(self.settings.name.unwrap_or_else(|| CallOpId { op_id: self.next_op_id(), fresh: true }))
         };
         let mut request = Request {
@@ -249,7 +260,7 @@ impl Client {
             fresh: name.is_none_or(|name| name.fresh),
             remember: name.is_some(),
             mixes: self.settings.mixes,
-            ..Request::new(Key::new(Bytes::copy_from_slice(key.as_ref())), op)
+            ..Request::new(self.key(copy(&key)), op)
         };
         let began = entropy::instant();
         let left = || self.settings.timeout.saturating_sub(entropy::instant() - began);
@@ -506,12 +517,19 @@ impl Client {
 
     // The cluster.
 
-    /// Starts a scan of all keys, partition by partition, in pages of about `page` keys. It is not a snapshot: keys
+    /// Starts a scan of all keys in the namespace, partition by partition, in pages of about `page` keys. It is not a snapshot: keys
     /// written during the scan may or may not appear. Unless the read level is `one`, each page needs a majority of its
     /// owners.
     pub fn scan(&self, page: u32) -> Scan {
         let partitions = self.calls.map().layout.partitions;
-        Scan { client: self.clone(), limit: page.max(1), partition: 0, partitions, after: None }
+        Scan {
+            client: self.clone(),
+            namespace: Some(self.settings.namespace),
+            limit: page.max(1),
+            partition: 0,
+            partitions,
+            after: None,
+        }
     }
 
     /// Returns one page of one partition's keys, for callers that scan partitions in parallel. `after` is `None` for
@@ -522,14 +540,32 @@ impl Client {
         after: Option<u64>,
         limit: u32,
     ) -> Result<ScanPage, ClientError> {
+        self.scan_page_of(Some(self.settings.namespace), partition, after, limit).await
+    }
+
+    /// Like [`scan_page`](Client::scan_page), in `namespace`, or in all namespaces if it is `None`.
+    async fn scan_page_of(
+        &self,
+        namespace: Option<Namespace>,
+        partition: Partition,
+        after: Option<u64>,
+        limit: u32,
+    ) -> Result<ScanPage, ClientError> {
         let majority = self.settings.consistency.read != Level::Count(1);
         let scan = ScanRequest { partition, after, limit, timeout_us: 0, majority };
-        self.calls.scan(scan, self.settings.timeout).await
+        let scan = match namespace {
+            Some(namespace) => scan.in_namespace(namespace),
+            None => scan.in_every_namespace(),
+        };
+        let mut page = self.calls.scan(scan.clone(), self.settings.timeout).await?;
+        // A node of the first release ignores the selection.
+        page.keys.retain(|(key, _)| scan.selects(key));
+        Ok(page)
     }
 
     /// Returns a key's slot, partition, owners and fallback nodes.
     pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<KeyLocation, ClientError> {
-        let key = Key::new(copy(key));
+        let key = self.key(copy(key));
         let build_message = |ticket| ClientMessage::Where { ticket, key: key.clone() };
         let read = |message| match message {
             ServerMessage::Where { whereabouts, .. } => Ok(whereabouts),
@@ -574,7 +610,7 @@ impl Client {
 
     /// Returns the rows, causal context and hints that `node` stores for a key.
     pub async fn explain(&self, node: NodeId, key: impl Into<Bytes>) -> Result<KeyStatus, ClientError> {
-        let key = Key::new(key.into());
+        let key = self.key(key.into());
         let build_message = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
         match self.calls.ask_node(node, build_message, self.settings.timeout).await? {
             ServerMessage::Explained { known: Ok(known), .. } => Ok(*known),
@@ -607,6 +643,8 @@ impl Client {
 /// A scan of all keys in the cluster, started by [`Client::scan`].
 pub struct Scan {
     client: Client,
+    /// `None` selects every namespace.
+    namespace: Option<Namespace>,
     limit: u32,
     partition: u16,
     partitions: u16,
@@ -620,7 +658,7 @@ impl Scan {
         if self.partition >= self.partitions {
             return Ok(None);
         }
-        let page = self.client.scan_page(Partition(self.partition), self.after, self.limit).await?;
+        let page = self.client.scan_page_of(self.namespace, Partition(self.partition), self.after, self.limit).await?;
         self.after = page.next;
         if page.next.is_none() {
             self.partition += 1;

@@ -22,7 +22,8 @@ use crate::admin::lock::FolderLock;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::{Client, ClientError};
-use crate::data::op::{Kind, RequestError};
+use crate::data::id::Namespace;
+use crate::data::op::{Key, Kind, RequestError};
 use crate::wire::message::PAGE_PLACES;
 
 /// The number of keys requested per scan page.
@@ -38,6 +39,8 @@ pub(crate) struct ExportOptions {
     pub out: Option<PathBuf>,
     /// Only keys with this prefix are exported.
     pub prefix: Option<Bytes>,
+    /// Only this namespace is exported; `None` for all.
+    pub namespace: Option<Namespace>,
     /// The number of keys read concurrently.
     pub concurrency: u16,
     /// Hides the progress display.
@@ -68,7 +71,10 @@ pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<Expor
         unread: 0,
         mixed: 0,
     };
-    let mut scan = client.scan(PAGE_KEYS);
+    let mut scan = match options.namespace {
+        Some(namespace) => client.in_namespace(namespace).scan(PAGE_KEYS),
+        None => client.scan_every_namespace(PAGE_KEYS),
+    };
     while let Some(page) = scan.next_page().await? {
         for (key, kind) in page {
             if options.prefix.as_ref().is_some_and(|prefix| !key.bytes.starts_with(prefix)) {
@@ -78,10 +84,10 @@ pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<Expor
             while export.reading.len() >= usize::from(options.concurrency) {
                 export.write_next().await?;
             }
-            let (client, sender) = (client.clone(), sender.clone());
+            let (client, sender) = (client.in_namespace(key.namespace), sender.clone());
             export.reading.spawn(async move {
                 let read = read(&client, &key.bytes, kind, &sender).await;
-                (key.bytes, read)
+                (key, read)
             });
         }
     }
@@ -103,7 +109,7 @@ pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<Expor
 /// The state of a running export.
 struct Export {
     /// One task per key being read. A task finishes after sending all of its key's lines.
-    reading: JoinSet<(Bytes, Result<Sent, ClientError>)>,
+    reading: JoinSet<(Key, Result<Sent, ClientError>)>,
     lines: mpsc::Receiver<String>,
     out: Destination,
     progress: Progress,
@@ -143,9 +149,10 @@ impl Export {
 
     /// Prints `warning` for `key`, unless `earlier`, the number of previous warnings of this kind, has reached
     /// [`REPORTED_MAX`]. `category` completes the final message, "further keys that ... are only counted".
-    fn warn(&self, earlier: u64, key: &[u8], warning: &str, category: &str) {
+    fn warn(&self, earlier: u64, key: &Key, warning: &str, category: &str) {
         if earlier < REPORTED_MAX {
-            self.progress.say(&format!("export: {}: {warning}", format::text(key)));
+            let place = if key.namespace.0 == 0 { String::new() } else { format!(" in database {}", key.namespace.0) };
+            self.progress.say(&format!("export: {}{place}: {warning}", format::text(&key.bytes)));
         } else if earlier == REPORTED_MAX {
             self.progress.say(&format!("export: further keys that {category} are only counted"));
         }
@@ -217,7 +224,7 @@ async fn send(
         let (part, next) = read;
         let Some(item) = part.and_then(|part| item(key, part, mixes, deadline)) else { break };
         // An empty page yields no lines.
-        for line in item.pieces().into_iter().map(|piece| piece.line()) {
+        for line in item.pieces().into_iter().map(|piece| piece.line_in(client.namespace())) {
             bytes += line.len() as u64 + 1;
             // A closed channel means that the export has failed and this task is about to be aborted.
             let _ = lines.send(line).await;

@@ -5,7 +5,10 @@
 //!  {"key":"s","set":["x","y"]}                  {"key":"h","hash":{"f":"v"}}
 //!  {"key":"c","siblings":["x","y"]}             {"key":"f","flag":true}
 //!  {"key":"a","string":"x","expire_at_ms":1790000000000}
+//!  {"db":3,"key":"a","string":"x"}
 //! ```
+//!
+//! `"db"` is the key's namespace. An export omits it for namespace 0.
 //!
 //! Bytes that are not UTF-8 are written as `{"base64":"..."}` wherever a string is allowed. A hash with such a field
 //! name is written as pairs: `"hash":[[field, value], ...]`. An integer may replace its decimal string. One record may
@@ -25,6 +28,7 @@ use serde_json::{Map, Value};
 
 use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
+use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
@@ -74,8 +78,17 @@ pub struct Step {
 }
 
 impl Item {
-    /// Parses one JSON record. The error message names the invalid field and the accepted forms.
+    /// Parses one JSON record. The error message names the invalid field and the accepted forms. An item has no
+    /// namespace, so a record of a namespace other than 0 is an error.
     pub fn parse(line: &str) -> Result<Self, String> {
+        match Self::parse_with_namespace(line)? {
+            (None | Some(Namespace(0)), item) => Ok(item),
+            _ => Err("db: only `tidewater import` reads records of other databases than 0".into()),
+        }
+    }
+
+    /// Like [`Item::parse`], and also returns the namespace if the record names one.
+    pub(crate) fn parse_with_namespace(line: &str) -> Result<(Option<Namespace>, Self), String> {
         // The parser sees only this record, so its "line 1" would contradict the caller's line number.
         let invalid = |error: serde_json::Error| format!("invalid JSON: {error}").replace(" line 1 column", " column");
         let value: Value = serde_json::from_str(line).map_err(invalid)?;
@@ -89,7 +102,7 @@ impl Item {
         item.key = named("key", bytes_of_json(key))?;
         for (name, value) in &fields {
             let part = match name.as_str() {
-                "key" => continue,
+                "key" | "db" => continue,
                 "expire_at_ms" => {
                     let at_ms = value.as_u64().ok_or("expire_at_ms: use whole milliseconds since 1970")?;
                     item.expire_at_ms = Some(at_ms);
@@ -108,7 +121,7 @@ impl Item {
                 other => {
                     return Err(format!(
                         "\"{other}\" is not a known field: use key, string, counter, set, hash, siblings, flag, \
-                         mixes, expire_at_ms"
+                         mixes, expire_at_ms, db"
                     ));
                 }
             };
@@ -121,12 +134,21 @@ impl Item {
         item.parts.sort_by_key(|part| !matches!(part, Part::String(_)));
         let first = item.parts[0].kind();
         item.mixes |= item.parts.iter().any(|part| part.kind() != first);
-        Ok(item)
+        let namespace = |db: &Value| db.as_u64().and_then(Namespace::numbered).ok_or("db: use a number from 0 to 15");
+        Ok((fields.get("db").map(namespace).transpose()?, item))
     }
 
     /// Serialises the record as one line of JSON, without a line terminator.
     pub fn line(&self) -> String {
+        self.line_in(Namespace::default())
+    }
+
+    /// Like [`Item::line`], for a key in `namespace`.
+    pub(crate) fn line_in(&self, namespace: Namespace) -> String {
         let mut fields = Map::new();
+        if namespace != Namespace::default() {
+            fields.insert("db".into(), namespace.0.into());
+        }
         fields.insert("key".into(), json_bytes(&self.key));
         for part in &self.parts {
             let (name, value) = match part {

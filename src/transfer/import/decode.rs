@@ -106,7 +106,7 @@ impl Decoder {
             return false;
         }
         let mut json = serde_json::Deserializer::from_reader(b"{".as_slice().chain(text));
-        Value::deserialize(&mut json).is_ok_and(|value| Item::parse(&value.to_string()).is_ok())
+        Value::deserialize(&mut json).is_ok_and(|value| Item::parse_with_namespace(&value.to_string()).is_ok())
     }
 
     /// Returns true if the start of the text contains the quoted field names of a record, valid or not.

@@ -36,7 +36,9 @@ use super::ndjson::{Item, Part};
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::Client;
-use crate::data::id::hash64;
+use crate::data::id::Namespace;
+use crate::data::op::Key;
+use crate::data::path::key_hash;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The memory budget for items in flight, in KiB. A larger item takes the whole budget and is written alone.
@@ -141,7 +143,8 @@ impl ImportReport {
 }
 
 /// Imports all items and closes the clients and the journal. `client_large` must have its own connections; it carries
-/// the items that may exceed a node's frame limit. Both clients must have called [`Client::learn_time`].
+/// the items that may exceed a node's frame limit. Both clients must have called [`Client::learn_time`]. Files, and
+/// records that name no namespace, go to the namespace of `client`.
 ///
 /// Ctrl-C stops the import after the items in flight; a second Ctrl-C stops it immediately.
 pub(crate) async fn run(
@@ -239,10 +242,11 @@ async fn read_file(import: &Arc<Import>, options: &ImportOptions, path: &Path, i
             // Without the suffix, a one-line file would have the same ID as its record and be skipped if an earlier run
             // had imported it as a record.
             let suffix = if options.values_forced { "\0value" } else { "" };
-            let id = ItemId::new(&[&key[..], suffix.as_bytes()].concat(), &value);
+            let namespace = import.writer.client.namespace();
+            let id = ItemId::new(&[&key[..], suffix.as_bytes(), id_suffix(namespace).as_bytes()].concat(), &value);
             let parts = vec![Part::String(Bytes::from(value))];
             let item = Item { key, parts, mixes: false, expire_at_ms: None };
-            import.start(label, id, item, size, reservation, in_flight).await;
+            import.start(label, id, (namespace, item), size, reservation, in_flight).await;
         }
         Err(error) => import.fail_to_read(&label, &error, size),
     }
@@ -252,6 +256,7 @@ async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFligh
     let file = if is_stdin(path) { File::from(io::stdin().as_fd().try_clone_to_owned()?) } else { File::open(path)? };
     let (framing, mut lines) = stream::open(file).await?;
     let source = path.to_string_lossy();
+    let default_namespace = import.writer.client.namespace();
     let (mut has_valid, mut has_invalid) = (false, false);
     for number in 1_u64.. {
         let label = match framing {
@@ -270,11 +275,13 @@ async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFligh
         let size = line.len() as u64;
         match parse_line(&line) {
             Ok(None) => {}
-            Ok(Some((text, item))) => {
+            Ok(Some((text, (named, item)))) => {
                 has_valid = true;
                 let reservation = import.reserve(size).await;
-                let id = record_id(&import.writer.journal, &source, text);
-                import.start(label, id, item, size, reservation, in_flight).await;
+                // The ID covers the text, and with it a namespace that the record names.
+                let suffix = if named.is_some() { String::new() } else { id_suffix(default_namespace) };
+                let id = record_id(&import.writer.journal, &format!("{source}{suffix}"), text);
+                import.start(label, id, (named.unwrap_or(default_namespace), item), size, reservation, in_flight).await;
             }
             Err(why) => {
                 has_invalid = true;
@@ -290,16 +297,24 @@ async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFligh
     Ok(())
 }
 
+/// Returns the text that distinguishes the journal entries of one item that is imported into several namespaces.
+fn id_suffix(namespace: Namespace) -> String {
+    if namespace == Namespace::default() { String::new() } else { format!("\0db {}", namespace.0) }
+}
+
+/// An item and the namespace that its record names, if any.
+type Record = (Option<Namespace>, Item);
+
 /// Parses one line and returns its text and its record, or `None` if the line is blank.
-fn parse_line(line: &[u8]) -> Result<Option<(&str, Item)>, String> {
+fn parse_line(line: &[u8]) -> Result<Option<(&str, Record)>, String> {
     let text = std::str::from_utf8(line).map_err(|_| "the line is not valid UTF-8: save the file as UTF-8")?;
     // Concatenating files leaves their byte order marks at the start of later lines.
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     if text.trim().is_empty() {
         return Ok(None);
     }
-    match Item::parse(text) {
-        Ok(item) => Ok(Some((text, item))),
+    match Item::parse_with_namespace(text) {
+        Ok(record) => Ok(Some((text, record))),
         Err(why) if text.trim().contains('\r') => Err(format!("{why} (lines must end with LF or CRLF, not CR alone)")),
         Err(why) => Err(why),
     }
@@ -328,16 +343,20 @@ struct InFlight {
     written: BTreeMap<u64, bool>,
 }
 
+fn hash_of(namespace: Namespace, item: &Item) -> u64 {
+    key_hash(&Key { namespace, bytes: item.key.clone() })
+}
+
 impl InFlight {
-    fn note_written(&mut self, item: &Item) {
-        *self.written.entry(hash64(&item.key)).or_default() |= item.order_matters();
+    fn note_written(&mut self, namespace: Namespace, item: &Item) {
+        *self.written.entry(hash_of(namespace, item)).or_default() |= item.order_matters();
     }
 
     /// Returns true if `item`, which is skipped because an earlier run of the import wrote it, is now out of order:
     /// this run has written an item that precedes it in the input, has the same key, and does not commute with it.
     /// Additions (increments, set members, siblings) commute with each other.
-    fn is_overtaken(&self, item: &Item) -> bool {
-        self.written.get(&hash64(&item.key)).is_some_and(|matters| *matters || item.order_matters())
+    fn is_overtaken(&self, namespace: Namespace, item: &Item) -> bool {
+        self.written.get(&hash_of(namespace, item)).is_some_and(|matters| *matters || item.order_matters())
     }
 
     /// Waits for all tasks in flight. The second Ctrl-C of the import aborts them.
@@ -378,25 +397,25 @@ impl Import {
         self: &Arc<Self>,
         label: String,
         id: ItemId,
-        item: Item,
+        (namespace, item): (Namespace, Item),
         size: u64,
         reservation: OwnedSemaphorePermit,
         in_flight: &mut InFlight,
     ) {
         let Some(pending) = self.writer.journal.take_up(id) else {
-            if in_flight.is_overtaken(&item) && !self.writer.has_ended(&item) {
+            if in_flight.is_overtaken(namespace, &item) && !self.writer.has_ended(&item) {
                 return self.fail(&label, &Failure::of(Fault::Overtaken, &OVERTAKEN), size);
             }
             self.counts.skipped.fetch_add(1, Ordering::Relaxed);
             return self.writer.progress.advance(size);
         };
         if self.writer.journal.knows_more() && !self.writer.has_ended(&item) {
-            in_flight.note_written(&item);
+            in_flight.note_written(namespace, &item);
         }
         let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
         // Reap finished tasks so that the set stays small.
         while in_flight.tasks.try_join_next().is_some() {}
-        let mut ticket = in_flight.order.enqueue(&item.key);
+        let mut ticket = in_flight.order.enqueue(&hash_of(namespace, &item).to_be_bytes());
         let import = self.clone();
         in_flight.tasks.spawn(async move {
             let (_slot, _reservation) = (slot, reservation);
@@ -407,7 +426,7 @@ impl Import {
             let written = if ticket.follows_a_failure() {
                 Err(Failure::of(Fault::Blocked, &BLOCKED))
             } else {
-                import.writer.write(pending, &item, size).await
+                import.writer.write(pending, namespace, &item, size).await
             };
             match written {
                 Ok(written) => {
@@ -469,8 +488,9 @@ mod tests {
             (&string, &other, false),
         ] {
             let mut in_flight = InFlight::default();
-            in_flight.note_written(written);
-            assert_eq!(in_flight.is_overtaken(skipped), wanted, "{written:?} {skipped:?}");
+            in_flight.note_written(Namespace(1), written);
+            assert!(!in_flight.is_overtaken(Namespace(2), skipped));
+            assert_eq!(in_flight.is_overtaken(Namespace(1), skipped), wanted, "{written:?} {skipped:?}");
         }
     }
 }

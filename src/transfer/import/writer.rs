@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::admin::format;
 use crate::admin::progress::Progress;
 use crate::client::routing::backoff;
 use crate::client::{Client, ClientError};
 use crate::data::decimal::Decimal;
-use crate::data::id::OpId;
-use crate::data::op::{DeadlineCondition, Kind, Op, Outcome, Reply, RequestError};
+use crate::data::id::{Namespace, OpId};
+use crate::data::op::{DeadlineCondition, Key, Kind, Op, Outcome, Reply, RequestError};
 use crate::net::entropy;
 use crate::transfer::journal::{Journal, PendingItem};
 use crate::transfer::ndjson::{Item, Step};
@@ -50,7 +48,14 @@ impl Writer {
 
     /// Sends the write requests of `item` that `pending` does not show as acknowledged, and journals the result. `size`
     /// is the item's size in the input, in bytes. Returns false, without writing, if the item has expired.
-    pub(super) async fn write(&self, mut pending: PendingItem, item: &Item, size: u64) -> Result<bool, Failure> {
+    pub(super) async fn write(
+        &self,
+        mut pending: PendingItem,
+        namespace: Namespace,
+        item: &Item,
+        size: u64,
+    ) -> Result<bool, Failure> {
+        let key = &Key { namespace, bytes: item.key.clone() };
         if self.has_ended(item) {
             if pending.is_first() {
                 self.progress.say(&format!(
@@ -62,7 +67,7 @@ impl Writer {
             return Ok(false);
         }
         let was_first = pending.is_first();
-        let end_ms = self.prepare_expiry(&mut pending, item).await?;
+        let end_ms = self.prepare_expiry(&mut pending, key, item).await?;
         let large = size > ORDINARY_BYTES_MAX;
         for (at, step) in (0..).zip(item.steps(end_ms)).skip(pending.next_step() as usize) {
             let new = self.client.next_op_id();
@@ -71,7 +76,7 @@ impl Writer {
             } else {
                 (new, true)
             };
-            if let Err(failure) = self.send(&item.key, &step, name, large).await {
+            if let Err(failure) = self.send(key, &step, name, large).await {
                 let is_none_done = at == pending.next_step() && failure.outcome == Outcome::NotApplied;
                 // Keep a `first` entry from an earlier run, because that run's writes may have been applied.
                 if is_none_done && pending.is_first() && !was_first {
@@ -97,20 +102,20 @@ impl Writer {
     /// An item that may be stored alongside other types (`Item::mixes`) always uses the key's current state, even when
     /// resumed. A value without an expiry may be a string that another client wrote since, and it must not expire with
     /// the item. The item then gets no expiry either, and a warning is printed.
-    async fn prepare_expiry(&self, pending: &mut PendingItem, item: &Item) -> Result<Option<u64>, Failure> {
+    async fn prepare_expiry(&self, pending: &mut PendingItem, key: &Key, item: &Item) -> Result<Option<u64>, Failure> {
         let Some(at_ms) = item.shared_deadline() else { return Ok(None) };
         if pending.is_first() && !item.mixes {
             return Ok(Some(at_ms));
         }
-        match self.ask(&item.key, Op::Deadline).await? {
+        match self.ask(key, Op::Deadline).await? {
             Reply::Deadline(None) => {
                 self.journal.note_first(pending).await.map_err(|error| Failure::new(&error))?;
                 Ok(Some(at_ms))
             }
             Reply::Deadline(Some(Some(current_ms))) => {
-                if current_ms < at_ms && self.would_accept(item).await? {
+                if current_ms < at_ms && self.would_accept(key, item).await? {
                     let prolong = Op::SetDeadline { at_ms: Some(at_ms), condition: DeadlineCondition::Greater };
-                    self.ask(&item.key, prolong).await?;
+                    self.ask(key, prolong).await?;
                 }
                 // A value added alongside a string has no expiry until the last step. Journal this, so that a run
                 // resumed after an interruption prints the warning.
@@ -135,27 +140,27 @@ impl Writer {
 
     /// Returns true if the key's current value can accept the item. An item that will be rejected must not extend the
     /// key's expiry.
-    async fn would_accept(&self, item: &Item) -> Result<bool, Failure> {
-        let held = self.ask(&item.key, Op::Kind).await?;
+    async fn would_accept(&self, key: &Key, item: &Item) -> Result<bool, Failure> {
+        let held = self.ask(key, Op::Kind).await?;
         let fits = matches!(held, Reply::Kind(Some(kind)) if item.fits(kind));
         // A counter added alongside another type starts from zero, so only a string needs to be numeric.
         if !fits || !item.counts() || held != Reply::Kind(Some(Kind::String)) {
             return Ok(fits);
         }
-        let number = self.ask(&item.key, Op::Get).await?;
+        let number = self.ask(key, Op::Get).await?;
         Ok(matches!(number, Reply::Value(Some(value)) if Decimal::parse(&value).is_some()))
     }
 
     /// Sends an idempotent request under a new operation ID.
-    async fn ask(&self, key: &Bytes, op: Op) -> Result<Reply, Failure> {
+    async fn ask(&self, key: &Key, op: Op) -> Result<Reply, Failure> {
         self.send(key, &Step { op, once: false, mixes: false }, (self.client.next_op_id(), true), false).await
     }
 
     /// Sends one request, retrying with the same operation ID. `new` is true if no earlier run of the import can have
     /// sent that ID; `large` selects the separate connections for items that may exceed a node's frame limit.
-    async fn send(&self, key: &Bytes, step: &Step, (op_id, new): (OpId, bool), large: bool) -> Result<Reply, Failure> {
+    async fn send(&self, key: &Key, step: &Step, (op_id, new): (OpId, bool), large: bool) -> Result<Reply, Failure> {
         let client = if large { &self.client_large } else { &self.client };
-        let client = client.mixing_kinds(step.mixes);
+        let client = client.mixing_kinds(step.mixes).in_namespace(key.namespace);
         let mut outcome = if new { Outcome::NotApplied } else { Outcome::Unknown };
         let mut attempt = 0;
         loop {
@@ -163,7 +168,7 @@ impl Writer {
                 Outcome::NotApplied => client.freshly_named(op_id),
                 Outcome::Unknown => client.named(op_id),
             };
-            let error = match named.request(key, step.op.clone()).await {
+            let error = match named.request(&key.bytes, step.op.clone()).await {
                 Ok(answer) => return Ok(answer.value),
                 Err(error) => error,
             };
@@ -235,6 +240,8 @@ fn why(error: &ClientError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::client::tests::Cluster;
     use crate::transfer::journal::ItemId;
@@ -264,7 +271,7 @@ mod tests {
                 .world(|world| world.deadlines = current.map(|current| (key.clone(), current)).into_iter().collect());
             let mut pending = writer.journal.take_up(ItemId::new(b"file", b"line")).expect("it is not done");
             writer.journal.note_first(&mut pending).await.expect("noted");
-            assert!(matches!(writer.write(pending, &item, 1).await, Ok(true)));
+            assert!(matches!(writer.write(pending, Namespace::default(), &item, 1).await, Ok(true)));
             let ends = cluster.world(|world| world.deadlines.get(&key).copied().flatten());
             assert_eq!(ends, wanted, "{mixes} {current:?}");
         }

@@ -1,0 +1,26 @@
+//! The `--db` flag of the key subcommands, `import` and `export`.
+
+use clap::{Arg, ArgMatches, Command, Subcommand};
+
+use super::keys::KeysVerb;
+use crate::data::id::Namespace;
+
+/// Adds the flag to the subcommands of `command` that have it.
+pub(super) fn add_flags(command: Command) -> Command {
+    command.mut_subcommands(|subcommand| {
+        let help = match subcommand.get_name() {
+            "import" => "Database for files, and for records that name none: 0 to 15 [default: 0]",
+            "export" => "Export only this database: 0 to 15 [default: all]",
+            name if KeysVerb::has_subcommand(name) => "Database of the key, as in Redis's SELECT: 0 to 15 [default: 0]",
+            _ => return subcommand,
+        };
+        let number = clap::value_parser!(u16).range(0..i64::from(Namespace::COUNT));
+        let flag = Arg::new("db").long("db").value_name("NUMBER").value_parser(number).global(true);
+        subcommand.arg(flag.help(help).help_heading(None::<&str>))
+    })
+}
+
+/// Returns the database that a parsed command line names. Its subcommand must have the flag.
+pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Namespace> {
+    matches.subcommand()?.1.get_one("db").copied().map(Namespace)
+}

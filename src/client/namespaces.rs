@@ -1,0 +1,53 @@
+//! The client's support for namespaces, which Redis calls databases.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::{CallSettings, Client, ClientError, Scan, refused};
+use crate::data::id::Namespace;
+use crate::data::op::{Key, RequestError};
+use crate::ring::record::FIRST_VERSION;
+use crate::wire::client::{ClientMessage, ServerMessage};
+use crate::wire::counters::CLUSTER_VERSION;
+
+impl Client {
+    /// Returns a clone whose keys and scans are in `namespace`, like a Redis connection after `SELECT`. Namespaces other
+    /// than 0 can be written only after `tidewater upgrade finalize`.
+    pub fn in_namespace(&self, namespace: Namespace) -> Self {
+        Self { settings: CallSettings { namespace, ..self.settings }, ..self.clone() }
+    }
+
+    /// Returns the namespace of this client's keys.
+    pub fn namespace(&self) -> Namespace {
+        self.settings.namespace
+    }
+
+    /// Like [`scan`](Client::scan), for the keys of all namespaces.
+    pub fn scan_every_namespace(&self, page: u32) -> Scan {
+        Scan { namespace: None, ..self.scan(page) }
+    }
+
+    pub(super) fn key(&self, bytes: Bytes) -> Key {
+        Key { namespace: self.settings.namespace, bytes }
+    }
+
+    /// Fails unless the cluster can store keys in this client's namespace. Current nodes check this themselves, but a
+    /// node of the first release would store the key and then list it in namespace 0.
+    pub(super) async fn check_namespace(&self) -> Result<(), ClientError> {
+        if self.settings.namespace == Namespace::default() || self.has_namespaces.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let read = |message| match message {
+            ServerMessage::Status { status, .. } => Ok(status.counters.get(CLUSTER_VERSION).copied()),
+            other => Err(Box::new(other)),
+        };
+        let ask = |ticket| ClientMessage::Status { ticket };
+        let version = self.calls.ask_any(None, ask, "a status", read, self.settings.timeout).await?;
+        if version.is_none_or(|version| version <= u64::from(FIRST_VERSION)) {
+            return Err(refused(RequestError::namespaces_not_finalized()));
+        }
+        self.has_namespaces.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
