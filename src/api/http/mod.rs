@@ -1,10 +1,11 @@
 //! The HTTP frontend: health probes, metrics, the dashboard and the data API.
 //!
 //! ```text
-//!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /  /status  /where
+//!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /status  /where
 //!                                                       -> health  /live  /health  /ready -> the node
 //!                                                       -> metrics /metrics
 //!                                                       -> v1      /v1/...  /openapi.json
+//!                                                       -> dashboard  /  /dashboard/...
 //! ```
 //! This module drives hyper itself, because `axum::serve` can limit neither the wait for a request nor the number of
 //! connections. Every connection ends, regardless of the client's behaviour:
@@ -19,6 +20,7 @@
 
 mod admin;
 mod connection;
+mod dashboard;
 mod health;
 mod metrics;
 mod response;
@@ -276,7 +278,7 @@ struct AppState<B> {
 fn router<B: Backend>(node: B, options: HttpOptions, api: Option<Api>) -> Router {
     let state = AppState { node, key_size_max: options.key_size_max };
     let router = Router::new()
-        .route("/", get(admin::index::<B>))
+        .route("/", if api.is_some() { get(dashboard::index) } else { get(admin::index::<B>) })
         .route("/live", get(health::live::<B>))
         .route("/health", get(health::health::<B>))
         .route("/ready", get(health::ready::<B>))
@@ -288,7 +290,7 @@ fn router<B: Backend>(node: B, options: HttpOptions, api: Option<Api>) -> Router
         .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))
         .with_state(state);
     match api {
-        Some(api) => router.merge(api.router()),
+        Some(api) => router.merge(api.router()).merge(dashboard::files()),
         None => router,
     }
 }

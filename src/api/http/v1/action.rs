@@ -13,6 +13,7 @@ use super::output::{self, Field, Output, Shape};
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, TTL};
 use crate::data::decimal::Decimal;
+use crate::data::extended::is_reserved_context;
 use crate::data::op::{Condition, Op, RequestError, SetExpiry};
 use crate::host::clock;
 
@@ -156,7 +157,8 @@ impl Action {
             }
             Self::SiblingsGet { key } => (key, Op::SiblingsGet, output::siblings),
             Self::SiblingsPut { key, value, context } => {
-                let context = hex::decode(context.unwrap_or_default()).map_err(|_| RequestError::BadContext)?;
+                let context = hex::decode(context.unwrap_or_default()).ok();
+                let context = context.filter(|bytes| !is_reserved_context(bytes)).ok_or(RequestError::BadContext)?;
                 let context = (!context.is_empty()).then(|| context.into());
                 (key, Op::SiblingsPut { value: value.0, context }, output::sibling_written)
             }

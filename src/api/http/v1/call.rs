@@ -64,6 +64,7 @@ impl Call {
             Some(encoded) => query::decode(encoded)?,
             None => Bytes::new(),
         };
+        let namespace = query.number(&query::DB).and_then(|db| Namespace::numbered(db.into())).unwrap_or_default();
         let consistency = query.consistency(api.config.consistency)?;
         let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
         let idempotency_key = idempotency_key(&head, route)?;
@@ -86,7 +87,7 @@ impl Call {
             query,
             key,
             body,
-            namespace: Namespace::default(),
+            namespace,
             charge,
             connection,
             consistency,

@@ -109,14 +109,14 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
 async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestError> {
     let majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
     let (partition, timeout_us) = (Partition(at.partition), call.time_left_us()?);
-    call.api.node.scan(ScanRequest { partition, after: at.after, limit, timeout_us, majority }).await
+    let scan = ScanRequest { partition, after: at.after, limit, timeout_us, majority };
+    call.api.node.scan(scan.in_namespace(call.namespace)).await
 }
 
 /// Returns the keys of `page` that the request asks for.
 fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
     let wanted = call.query.text(&TYPE);
-    let keys = page.keys.into_iter().filter(|(key, _)| key.namespace == call.namespace);
-    let keys = keys.map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
+    let keys = page.keys.into_iter().map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
     let keys = keys.filter(|listed| wanted.as_ref().is_none_or(|wanted| wanted == listed.kind));
     let matching = matcher.filter(call.query.bytes(&MATCH), keys, |listed| &listed.key.0);
     matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))

@@ -5,6 +5,7 @@ use percent_encoding::percent_decode_str;
 
 use super::problem::Problem;
 use crate::data::consistency::{Consistency, Level};
+use crate::data::id::Namespace;
 
 /// The longest timeout of a request.
 pub(super) const TIMEOUT_MAX_MS: u64 = 60_000;
@@ -58,6 +59,8 @@ pub(super) const TIMEOUT: Parameter = parameter(
     DURATION,
     "The time limit of the whole request, as `250ms` or `2s`; at most `60s`. Default: `consistency.timeout`.",
 );
+pub(super) const DB: Parameter =
+    parameter("db", Values::Range(0, Namespace::COUNT as u32 - 1), "The database, as in `SELECT`. Default: 0.");
 pub(super) const VIA: Parameter =
     parameter("via", Values::Text, "The name of a member. This node passes the request on to that member.");
 pub(super) const TTL: Parameter = parameter("ttl", DURATION, "The time until the value expires, as `30s` or `7d`.");

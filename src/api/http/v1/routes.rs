@@ -15,7 +15,7 @@ use super::output::{
 };
 use super::problem::Problem;
 use super::query::{
-    CURSOR, DURABLE, LIMIT, MATCH, OWNERS, Parameter, READ, RING, SCAN_READ, TIMEOUT, TTL, TYPE, VIA, WRITE, ZONES,
+    CURSOR, DB, DURABLE, LIMIT, MATCH, OWNERS, Parameter, READ, RING, SCAN_READ, TIMEOUT, TTL, TYPE, VIA, WRITE, ZONES,
 };
 use super::replica::Replica;
 
@@ -90,9 +90,10 @@ impl Route {
     /// Returns every query parameter that the route takes.
     pub fn parameters(&self) -> Vec<&'static Parameter> {
         let common: &'static [Parameter] = match self.handler {
-            Handler::Action(_) if !self.verb.is_write() => &[READ, OWNERS, TIMEOUT, VIA],
-            Handler::Action(_) | Handler::Batch => &[READ, WRITE, DURABLE, ZONES, OWNERS, TIMEOUT, VIA],
-            Handler::Keys | Handler::Replica | Handler::Faults => &[TIMEOUT, VIA],
+            Handler::Action(_) if !self.verb.is_write() => &[READ, OWNERS, DB, TIMEOUT, VIA],
+            Handler::Action(_) | Handler::Batch => &[READ, WRITE, DURABLE, ZONES, OWNERS, DB, TIMEOUT, VIA],
+            Handler::Keys | Handler::Replica => &[DB, TIMEOUT, VIA],
+            Handler::Faults => &[TIMEOUT, VIA],
             Handler::Cluster => &[],
         };
         self.extra.iter().chain(common).collect()

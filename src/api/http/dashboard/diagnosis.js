@@ -1,0 +1,140 @@
+// Turns the members' reports into sentences about the state of the cluster. It does not touch the page.
+
+import { counted, listed, sum } from "./dom.js";
+
+/** @import { Cluster, Member } from "./api.js" */
+/** @typedef {{tone: "good" | "warn" | "bad", title: string, lines: string[]}} Finding */
+
+export const PHASES = ["copy", "dual", "catch-up", "switch", "drain", "release"];
+
+/** Lag below this many writes per node is normal while clients are writing. */
+const LAG_NORMAL = 1000;
+
+/**
+ * Returns how `from` sees `to`. A node can be up without a link when only other nodes reach it.
+ * @param {Member} from @param {Member} to
+ * @returns {"up" | "no link" | "down" | "unknown"}
+ */
+export function opinion(from, to) {
+  const peer = from.status?.peers.find((peer) => peer.name === to.name);
+  if (!peer) return "unknown";
+  if (!peer.up) return "down";
+  return peer.connected ? "up" : "no link";
+}
+
+/** Returns the state of the link between two members, by the worse of their opinions. @param {Member} one @param {Member} other */
+export function linkState(one, other) {
+  const opinions = [opinion(one, other), opinion(other, one)];
+  return /** @type {const} */ (["down", "no link", "up"]).find((state) => opinions.includes(state)) ?? "unknown";
+}
+
+/** Returns the groups of reporting members that reach each other, largest first. @param {Member[]} members */
+export function sides(members) {
+  /** @type {Member[][]} */
+  let groups = [];
+  for (const member of members.filter((member) => member.status)) {
+    const joined = groups.filter((group) => group.some((other) => linkState(member, other) === "up"));
+    groups = [...groups.filter((group) => !joined.includes(group)), [...joined.flat(), member]];
+  }
+  return groups.sort((one, other) => other.length - one.length);
+}
+
+/** Returns the number of writes that some owner has not received yet, counted once per owner. @param {Member[]} members */
+export const undelivered = (members) =>
+  sum(members.map(({ status }) => (status ? sum(Object.values(status.peer_lag)) + status.hints : 0)));
+
+/** @param {Member[]} members */
+const names = (members) => listed(members.map((member) => member.name));
+
+/** @param {Member[]} side @param {Cluster} cluster */
+function abilities(side, cluster) {
+  const quorum = Math.floor(Math.min(cluster.replicas, cluster.members.length) / 2) + 1;
+  return side.length >= quorum
+    ? `${names(side)} can still form a quorum of ${quorum}.`
+    : `${names(side)} cannot form a quorum of ${quorum}, so only requests at a lower level succeed there.`;
+}
+
+/** @param {Cluster} cluster @returns {Finding[]} */
+function outages(cluster) {
+  const { members } = cluster;
+  const groups = sides(members);
+  const silent = members.filter((member) => !member.status);
+  const down = silent.filter((member) => !members.some((other) => opinion(other, member) === "up"));
+  const waiting = `${counted(undelivered(members), "update")} waiting`;
+  /** @type {Finding[]} */
+  const findings = [];
+  if (groups.length > 1) {
+    findings.push({
+      tone: "bad",
+      title: `Network partition: ${groups.map((side) => side.map((member) => member.name).join(", ")).join(" | ")}`,
+      lines: [
+        `The nodes are running, but these groups cannot reach each other. ${groups.map((side) => abilities(side, cluster)).join(" ")}`,
+        `Each side misses the other's writes, so their copies drift apart (${waiting}). They merge when the network heals.`,
+      ],
+    });
+  }
+  if (down.length > 0) {
+    const why = `${names(down)} may have stopped or be cut off: no node that answers here can reach ${down.length > 1 ? "them" : "it"}.`;
+    const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster) : ""}`, `Missed writes are kept and delivered later (${waiting}).`];
+    findings.push({ tone: "bad", title: `Unreachable: ${names(down)}`, lines });
+  }
+  for (const member of silent.filter((member) => !down.includes(member))) {
+    const lines = [`Other nodes still see ${member.name} as up, but its HTTP port gave no status: ${member.error}.`];
+    findings.push({ tone: "warn", title: `No report from ${member.name}`, lines });
+  }
+  const broken = groups.flatMap((side) =>
+    side.flatMap((one, at) => side.slice(0, at).filter((other) => linkState(one, other) !== "up").map((other) => names([other, one]))),
+  );
+  if (broken.length > 0) {
+    const lines = [`There is no working link between ${broken.join("; between ")}.`];
+    findings.push({ tone: "warn", title: "Some links are down", lines });
+  }
+  return findings;
+}
+
+/** @param {Member} member @returns {Finding[]} */
+function nodeProblems({ name, status }) {
+  const problems = [
+    status?.fenced && `${name} has stopped using its store: ${status.fenced}.`,
+    status?.counters.disk_low && `${name} is low on disk space and refuses writes other than removals.`,
+    status?.counters.layout_outvoted && `${name} refuses requests because most members have a different layout.`,
+    status?.counters.lanes_silent && `${name} has a lane that does not respond; its disk may be hanging.`,
+  ];
+  return problems.flatMap((line) => (line ? [{ tone: "bad", title: `${name} needs attention`, lines: [line] }] : []));
+}
+
+/** @param {Cluster} cluster @param {boolean} isRecovering @returns {Finding[]} */
+function repairs({ members }, isRecovering) {
+  const statuses = members.flatMap(({ status }) => (status ? [status] : []));
+  const phase = Math.max(0, ...statuses.map((status) => status.counters.layout_phase ?? 0));
+  const waiting = undelivered(members);
+  if (phase > 0) {
+    const lines = [`Partitions are moving to their new owners: phase ${phase} of ${PHASES.length}, ${PHASES[phase - 1]}.`];
+    return [{ tone: "warn", title: "The layout is changing", lines }];
+  }
+  const isSyncing = statuses.some((status) => status.sync.under_way + status.unheard + status.hints > 0);
+  if (isSyncing || waiting > (isRecovering ? 0 : LAG_NORMAL * members.length)) {
+    const lines = [`The owners are comparing their copies and fetching what they missed (${counted(waiting, "update")} waiting).`];
+    return [{ tone: "warn", title: "Catching up", lines }];
+  }
+  return [];
+}
+
+/**
+ * Returns the findings, most serious first; never none.
+ * @param {Cluster} cluster
+ * @param {boolean} isRecovering true soon after an outage, when even a small lag is left over from it
+ * @returns {Finding[]}
+ */
+export function diagnose(cluster, isRecovering) {
+  const findings = [...cluster.members.flatMap(nodeProblems), ...outages(cluster)];
+  if (findings.length === 0) findings.push(...repairs(cluster, isRecovering));
+  if (findings.length > 0) return findings;
+  const copies = Math.min(cluster.replicas, cluster.members.length);
+  const waiting = undelivered(cluster.members);
+  const lines = [
+    `Every node reaches every other, and each key is stored on ${counted(copies, "node")}.`,
+    waiting > 0 ? `${counted(waiting, "recent update")} not yet confirmed, which is normal.` : "All copies are in sync.",
+  ];
+  return [{ tone: "good", title: "Healthy", lines }];
+}

@@ -1,0 +1,74 @@
+// The buttons that inject and heal faults, for nodes that allow it.
+
+import { call, problemOf } from "./api.js";
+import { byId, html, listed, nodeLabel, show } from "./dom.js";
+
+/** @import { Cluster, Member } from "./api.js" */
+
+const DELAY_MS = 200;
+const PAUSE_MS = 8000;
+
+/** @type {Member[]} */
+let members = [];
+
+/** @param {string} via @param {object} fault */
+const inject = (via, fault) => call("v1/faults", { via }, fault);
+
+/** Carries out a button's action and returns a sentence about it. @param {string} action @param {string} name */
+async function act(action, name) {
+  const peers = members.map((member) => member.name).filter((peer) => peer !== name);
+  if (action === "cut") {
+    await inject(name, { fault: "cut", peers });
+    return `You cut ${name} off from the other nodes.`;
+  }
+  if (action === "delay") {
+    await inject(name, { fault: "delay", peers, ms: DELAY_MS });
+    return `You delayed the packets from ${name} by ${DELAY_MS} ms.`;
+  }
+  if (action === "pause") {
+    await inject(name, { fault: "pause", ms: PAUSE_MS });
+    return `You paused ${name} for ${PAUSE_MS / 1000} s.`;
+  }
+  // A node without a report may have faults too.
+  const targets = members.filter(({ status }) => !status || status.faults);
+  await Promise.all(targets.map((member) => inject(member.name, { fault: "heal" })));
+  return "You healed the network.";
+}
+
+/** @param {(sentence: string) => void} onDone */
+export function startFaults(onDone) {
+  byId("fault-controls").addEventListener("click", async ({ target }) => {
+    if (!(target instanceof HTMLButtonElement)) return;
+    show("fault-error");
+    try {
+      onDone(await act(target.dataset.action ?? "", target.dataset.node ?? ""));
+    } catch (error) {
+      show("fault-error", problemOf(error).detail);
+    }
+  });
+}
+
+/** Returns a sentence for each kind of fault that is active at a member. @param {Member} member */
+export function activeFaults({ name, status }) {
+  /** @type {Map<string, Set<string>>} */
+  const peersByKind = new Map();
+  for (const { name: peer, fault } of status?.faults?.network ?? []) {
+    const kind = typeof fault === "string" ? "is cut off from" : "Delay" in fault ? "delays its packets to" : "disturbs its packets to";
+    peersByKind.set(kind, (peersByKind.get(kind) ?? new Set()).add(peer));
+  }
+  return [...peersByKind].map(([kind, peers]) => `Injected fault: ${name} ${kind} ${listed([...peers])}.`);
+}
+
+/** @param {Cluster} cluster */
+export function showFaults(cluster) {
+  members = cluster.members;
+  byId("faults").hidden = !cluster.data_api || !members.some(({ status }) => status?.faults);
+  const rows = members.map(({ name, status }, at) => {
+    /** @param {string} action @param {string} text */
+    const button = (action, text) =>
+      html("button", { "data-action": action, "data-node": name, "aria-label": `${text}: ${name}`, ...(status?.faults ? {} : { disabled: "" }) }, text);
+    const buttons = [button("cut", "Cut off"), button("delay", `Delay ${DELAY_MS} ms`), button("pause", `Pause ${PAUSE_MS / 1000} s`)];
+    return html("div", { class: "fault-row" }, nodeLabel(name, at), ...buttons);
+  });
+  show("fault-controls", ...rows, html("button", { "class": "primary", "data-action": "heal" }, "Heal the network"));
+}

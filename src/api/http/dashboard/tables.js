@@ -1,0 +1,68 @@
+// The table of each node's opinion of the others, and the table of replication and repair.
+
+import { PHASES, opinion } from "./diagnosis.js";
+import { badge, counted, html, muted, nodeLabel, show, table } from "./dom.js";
+
+/** @import { Cluster, Status } from "./api.js" */
+
+const OPINION_TONES = /** @type {const} */ ({ "up": "good", "no link": "warn", "down": "bad", "unknown": "muted" });
+
+/** @param {Cluster} cluster */
+export function showLiveness({ members }) {
+  const rows = members.map((from, at) => [
+    html("span", {}, nodeLabel(from.name, at), muted(" sees")),
+    ...members.map((to) => {
+      const state = opinion(from, to);
+      return from === to ? muted(from.status ? "itself" : "no report") : badge(OPINION_TONES[state], state);
+    }),
+  ]);
+  show("liveness", table(["", ...members.map(({ name }, at) => nodeLabel(name, at))], rows));
+}
+
+/** @param {number} done @param {number} all @param {string} text */
+const progress = (done, all, text) => html("span", {}, html("progress", { value: done, max: Math.max(all, 1) }), text);
+
+/** @param {Record<string, number>} counts by node name */
+function perNode(counts) {
+  const parts = Object.entries(counts).flatMap(([name, count]) => (count > 0 ? [`${count.toLocaleString("en")} for ${name}`] : []));
+  return parts.length > 0 ? badge("warn", parts.join(", ")) : muted("none");
+}
+
+/** @param {Status} status */
+function antiEntropy({ behind, unheard, counters }) {
+  const fetched = `${counted(counters.exchange_rows_taken_total ?? 0, "write")} fetched`;
+  if (behind > 0) return badge("warn", `${behind.toLocaleString("en")} to fetch, ${fetched}`);
+  return unheard > 0 ? badge("warn", `${counted(unheard, "partition")} not compared`) : muted(fetched);
+}
+
+/** @param {Status} status */
+function fullSync({ sync }) {
+  if (sync.under_way + sync.waiting === 0) return muted("idle");
+  return progress(sync.permille, 1000, `${sync.under_way} running, ${sync.waiting} waiting`);
+}
+
+/** @param {Status} status */
+function scrubState({ scrub }) {
+  const found = counted(scrub.findings, "difference");
+  if (scrub.running) return progress(scrub.partitions_done, scrub.partitions, `${scrub.partitions_done} of ${scrub.partitions}, ${found}`);
+  return muted(scrub.partitions > 0 ? `done, ${found}` : "not run");
+}
+
+/** @param {Status} status */
+function layoutChange({ counters }) {
+  const phase = counters.layout_phase ?? 0;
+  if (phase === 0) return muted("none");
+  return progress(phase - 1, PHASES.length, `${PHASES[phase - 1]}, ${counted(counters.layout_partitions_left ?? 0, "partition")} left`);
+}
+
+/** @param {Cluster} cluster */
+export function showRepair({ members }) {
+  const headings = ["Node", "Updates not yet confirmed", "Hints", "Anti-entropy", "Full sync", "Scrub", "Layout change"];
+  const rows = members.map(({ name, status }, at) => [
+    nodeLabel(name, at),
+    ...(status
+      ? [perNode(status.peer_lag), perNode(status.hints_for), antiEntropy(status), fullSync(status), scrubState(status), layoutChange(status)]
+      : headings.slice(1).map(() => muted("no report"))),
+  ]);
+  show("repair", table(headings, rows));
+}
