@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use super::CliError;
+use crate::data::acl::{NAME_FORM, user_name};
 use crate::net::entropy;
 use crate::net::tls::{ClusterAuthority, Identity, IssuedCertificate, Role, write_certificate, write_key};
 
@@ -106,6 +107,24 @@ pub(crate) fn issue_admin_certificate(
     force: bool,
 ) -> Result<(), CliError> {
     let issued = authority.issue_admin(name, hosts, days, entropy::wall_ms()).map_err(failed)?;
+    write_issued(authority, out, name, &issued, force)
+}
+
+/// Like [`issue_certificate`], for a client that has only the rights of `user`.
+pub(crate) fn issue_user_certificate(
+    authority: &ClusterAuthority,
+    out: &Path,
+    subject: CertSubject,
+    user: &str,
+    is_admin: bool,
+    force: bool,
+) -> Result<(), CliError> {
+    let CertSubject { name, role, hosts, days } = subject;
+    if role != Role::Client || !hosts.is_empty() {
+        return Err(CliError::usage("only a client or admin certificate without --host can name a user"));
+    }
+    let user = user_name(user.as_bytes()).ok_or_else(|| CliError::usage(format!("--user: {NAME_FORM}")))?;
+    let issued = authority.issue_for_user(name, user, is_admin, days, entropy::wall_ms()).map_err(failed)?;
     write_issued(authority, out, name, &issued, force)
 }
 

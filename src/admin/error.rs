@@ -85,6 +85,7 @@ impl CliError {
             CliError::Usage { .. } => EXIT_USAGE,
             CliError::Client { error } if error.outcome() == Outcome::Unknown => EXIT_UNKNOWN,
             CliError::NotSent { .. } => EXIT_UNKNOWN,
+            CliError::Client { error } if error.refusal().is_some_and(RequestError::is_denied) => EXIT_FAILED,
             CliError::Client { error } if matches!(error.refusal(), Some(RequestError::BadConsistency(_))) => {
                 EXIT_USAGE
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::host::access::Access;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::paged_delete::StepExecutor;
@@ -76,6 +77,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn as_handle(&self) -> Option<&Handle> {
         None
+    }
+
+    /// Returns the node's access rules. A mock has only the user `default`, with every right.
+    #[doc(hidden)]
+    fn access(&self) -> Access {
+        self.as_handle().map_or_else(|| Access::standalone(&[]), |node| node.access().clone())
     }
 
     /// Returns this node's ID.

@@ -108,7 +108,7 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             None => wait(dev::run(args)),
         },
         Verb::Node(args) => node::run(args),
-        Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches)),
+        Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches), args::tls::issued_user(matches)),
         Verb::Keys(verb) => wait(keys::run_in(verb, args::database::of(matches).unwrap_or_default())),
         Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run(args)),

@@ -14,24 +14,24 @@ use serde_json::json;
 
 #[doc(hidden)]
 pub use crate::admin::certificates::CertSubject as Bearer;
-use crate::admin::certificates::{CertSubject, issue_admin_certificate};
+use crate::admin::certificates::{CertSubject, issue_admin_certificate, issue_user_certificate};
 pub use crate::admin::certificates::{create_authority, issue_certificate, open_authority};
 use crate::host::clock;
-use crate::net::tls::{Identity, Role, hosts_of};
+use crate::net::tls::{Identity, Role, hosts_of, user_in};
 
 use super::args::Output;
 use super::args::tls::{TlsArgs, TlsInitArgs, TlsIssueArgs, TlsRole, TlsShowArgs, TlsVerb};
 use super::{CliError, EXIT_FAILED, print};
 
 pub fn run(args: TlsArgs) -> Result<ExitCode, CliError> {
-    run_as(args, false)
+    run_as(args, false, None)
 }
 
-/// Runs the subcommand. If `is_admin` is true, `issue` makes an admin certificate.
-pub(super) fn run_as(args: TlsArgs, is_admin: bool) -> Result<ExitCode, CliError> {
+/// Runs the subcommand. If `is_admin` is true, `issue` makes an admin certificate. `user` is the value of `--user`.
+pub(super) fn run_as(args: TlsArgs, is_admin: bool, user: Option<String>) -> Result<ExitCode, CliError> {
     match args.verb {
         TlsVerb::Init(args) => init(&args),
-        TlsVerb::Issue(args) => issue(&args, is_admin),
+        TlsVerb::Issue(args) => issue(&args, is_admin, user),
         TlsVerb::Show(args) => show(&args),
     }
 }
@@ -49,20 +49,24 @@ fn init(args: &TlsInitArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn issue(args: &TlsIssueArgs, is_admin: bool) -> Result<ExitCode, CliError> {
+fn issue(args: &TlsIssueArgs, is_admin: bool, user: Option<String>) -> Result<ExitCode, CliError> {
     let authority = open_authority(&args.dir)?;
     let folder = args.out.as_ref().unwrap_or(&args.dir);
     let hosts = hosts(args, folder)?;
-    if is_admin {
+    let subject = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
+    let user = if user.is_some() { user } else { renewed_user(args, folder)? };
+    if let Some(user) = &user {
+        issue_user_certificate(&authority, folder, subject, user, is_admin, args.force)?;
+    } else if is_admin {
         issue_admin_certificate(&authority, folder, &args.name, &hosts, args.days, args.force)?;
     } else {
-        let subject = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
         issue_certificate(&authority, folder, subject, args.force)?;
     }
     let (name, out, days) = (&args.name, folder.display(), args.days);
     let hosts = if hosts.is_empty() { String::new() } else { format!("Hosts: {}.\n", hosts.join(", ")) };
+    let user = user.map(|user| format!("User: {user}.\n")).unwrap_or_default();
     print(&format!(
-        "{out}/{name}.crt and {out}/{name}.key are good for {days} days; use them with {out}/ca.crt.\n{hosts}"
+        "{out}/{name}.crt and {out}/{name}.key are good for {days} days; use them with {out}/ca.crt.\n{hosts}{user}"
     ))?;
     let file = |extension: &str| folder.join(format!("{name}.{extension}"));
     let wall_ms = clock::wall_ms();
@@ -97,6 +101,19 @@ fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
     })
 }
 
+/// Returns the user of the client certificate being renewed. Dropping that user would grant every right.
+fn renewed_user(args: &TlsIssueArgs, out: &Path) -> Result<Option<String>, CliError> {
+    let replaced = out.join(format!("{}.crt", args.name));
+    if !args.force || args.role != TlsRole::Client || !replaced.exists() {
+        return Ok(None);
+    }
+    user_in(&replaced).map_err(|error| {
+        CliError::failed(format!(
+            "{error}\nThe user of the old certificate cannot be read: give --user, or remove the file"
+        ))
+    })
+}
+
 fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
     let authority = args.dir.join("ca.crt");
     let mut found = Vec::new();
@@ -123,6 +140,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
                         "file": path.display().to_string(),
                         "name": identity.bearer().name(),
                         "role": role_name(identity),
+                        "user": identity.user(),
                         "cluster": identity.cluster(),
                         "days_left": identity.days_left(wall_ms),
                     "outlives_authority": identity.outlives_authority(),
@@ -144,12 +162,13 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
             for (path, identity) in &shown {
                 text += &match identity {
                     Ok(identity) => format!(
-                        "{:<20} {:<8} {:<20} {:<10} {}\n",
+                        "{:<20} {:<8} {:<20} {:<10} {}{}\n",
                         identity.bearer().name(),
                         role_name(identity),
                         identity.cluster(),
                         format!("{} days", identity.days_left(wall_ms)),
-                        identity.fingerprint()
+                        identity.fingerprint(),
+                        identity.user().map(|user| format!(" (user {})", user.escape_default())).unwrap_or_default()
                     ),
                     Err(error) => format!("{}: {error}\n", path.display()),
                 };

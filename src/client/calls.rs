@@ -829,6 +829,12 @@ fn refused(error: RequestError, outcome: Outcome, op_id: Option<OpId>, receipt: 
 
 pub(crate) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientError {
     let kind = match got {
+        // A node refuses in this form the messages whose own replies cannot carry an error.
+        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
+            if error.outcome() == Outcome::NotApplied =>
+        {
+            return refused(error.clone(), Outcome::NotApplied, None, Receipt::default(), 1);
+        }
         ServerMessage::Response { .. } => "a response",
         ServerMessage::ScanPage { .. } => "a page of a scan",
         ServerMessage::Where { .. } => "a key location",

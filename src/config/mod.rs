@@ -278,6 +278,9 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
     extra.resp_cluster_port_offset =
         reader.or(&resp, "cluster_port_offset", whole(0, offset_max), extra.resp_cluster_port_offset);
 
+    let acl = reader.section(root, "acl");
+    extra.host.restores_default_user = reader.or(&acl, "restore_default", switch(), false);
+
     let http = reader.section(root, "http");
     config.http.listen = reader.or(&http, "listen", listen(), config.http.listen);
     extra.http = http::read(reader, &http);

@@ -18,11 +18,13 @@
 // The client API exposes these types.
 #![warn(missing_docs)]
 
+pub(crate) mod acl;
 pub mod clock;
 pub mod consistency;
 pub mod context;
 pub mod decimal;
 pub(crate) mod extended;
+pub(crate) mod glob;
 pub mod id;
 #[doc(hidden)]
 pub mod mutation;

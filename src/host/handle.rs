@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use crate::data::consistency::Receipt;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::host::access::Access;
 use crate::host::control::ControlPort;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
@@ -72,6 +73,7 @@ struct Inner {
     view: RwLock<Arc<View>>,
     shared: Arc<LaneShared>,
     control: Arc<ControlPort>,
+    access: Access,
     requests_max: usize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
@@ -92,8 +94,8 @@ impl Handle {
         lanes: Vec<LaneSender>,
         control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
-        requests_max: usize,
-        waiting_bytes_max: usize,
+        access: Access,
+        (requests_max, waiting_bytes_max): (usize, usize),
     ) -> Self {
         let view = Arc::new(control.snapshot().view.with_up(me, true));
         let inner = Inner {
@@ -106,6 +108,7 @@ impl Handle {
             view: RwLock::new(view),
             shared,
             control,
+            access,
             requests_max,
             waiting_bytes_max,
             starting: AtomicBool::new(true),
@@ -330,6 +333,11 @@ impl Handle {
 
     pub(super) fn control(&self) -> &ControlPort {
         &self.inner.control
+    }
+
+    /// Returns the node's access rules. The handle itself checks none; each frontend does before it submits a request.
+    pub(crate) fn access(&self) -> &Access {
+        &self.inner.access
     }
 
     /// The current layout and the members this node believes to be up.

@@ -5,12 +5,14 @@
 //!  QuicDispatcher <--QUIC-- peers and native clients: frames go to lanes, datagrams to gossip
 //!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
 //!  control (tasks): the cluster record -> gossip; admin requests
+//!  access (task): the users -> the checks of all frontends
 //!  disk_monitor (threads): periodic fsync, free space, hung-disk detection
 //! ```
 //!
 //! This layer owns the clock, the threads and the lifetime of sockets. It never interprets an operation: `node` makes
 //! those decisions and `net` moves the bytes.
 
+pub(crate) mod access;
 pub(crate) mod admission;
 pub mod blocking;
 pub mod breaker;
@@ -83,6 +85,7 @@ use crate::storage::{
 };
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
+use access::{RunningUsersTask, UsersTask};
 use blocking::StoreCalls;
 use control::{ControlPort, ControlTasks};
 use disk_monitor::DiskMonitor;
@@ -133,6 +136,7 @@ pub struct Host {
     gossip: gossip::GossipSender,
     lanes: Vec<tokio::task::JoinHandle<()>>,
     control: ControlTasks,
+    users: RunningUsersTask,
     disk_monitor: DiskMonitor,
 }
 
@@ -181,6 +185,7 @@ impl Host {
         // rule out a restored snapshot. In both cases its latest writes may be missing.
         let tail_lost = resumed.is_none() && !start.first;
         let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
+        let (access, users) = UsersTask::load(config, settings, &*store)?;
         let identity = identity.with_layout(state.record.origin);
         let net = NetOptions {
             stream_window_bytes: settings.stream_window_bytes.try_into().unwrap_or(u32::MAX),
@@ -237,12 +242,14 @@ impl Host {
         }
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
-        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), requests_max, waiting_bytes_max);
+        let limits = (requests_max, waiting_bytes_max);
+        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), access, limits);
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
         dispatcher.ready(&handle);
         let folder = Arc::new(folder);
         let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), start.first);
+        let users = users.start(handle.clone(), shared.clone()).await;
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
         // The gossip task takes the members from the record, and starts accepting connections.
@@ -254,7 +261,18 @@ impl Host {
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
         tokio::spawn(watch_certificate(endpoint.identity().clone()));
-        Ok(Self { handle, folder, incarnation, shared, endpoint, gossip: gossip_sender, lanes, control, disk_monitor })
+        Ok(Self {
+            handle,
+            folder,
+            incarnation,
+            shared,
+            endpoint,
+            gossip: gossip_sender,
+            lanes,
+            control,
+            users,
+            disk_monitor,
+        })
     }
 
     pub fn handle(&self) -> &Handle {
@@ -269,7 +287,7 @@ impl Host {
     /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
     /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
-        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, control, disk_monitor } = self;
+        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, control, users, disk_monitor } = self;
         let (done, left) = oneshot::channel();
         if gossip.send(GossipInput::Leave(done)).await.is_ok() {
             drop(tokio::time::timeout(Duration::from_millis(500), left).await);
@@ -279,6 +297,7 @@ impl Host {
         tokio::time::sleep(Duration::from_millis(200)).await;
         let ended = async {
             control.stop().await;
+            users.stop().await;
             for lane in handle.lanes() {
                 lane.tell(LaneInput::Stop);
             }

@@ -84,11 +84,17 @@ pub(crate) struct HostSettings {
     pub join: Vec<String>,
     /// `quic.stream_window`: the flow-control window of each stream.
     pub stream_window_bytes: u64,
+    /// `acl.restore_default`: this node ignores the stored changes to the user `default`.
+    pub restores_default_user: bool,
 }
 
 impl Default for HostSettings {
     fn default() -> Self {
-        Self { join: Vec::new(), stream_window_bytes: NetOptions::default().stream_window_bytes.into() }
+        Self {
+            restores_default_user: false,
+            join: Vec::new(),
+            stream_window_bytes: NetOptions::default().stream_window_bytes.into(),
+        }
     }
 }
 

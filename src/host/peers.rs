@@ -289,6 +289,11 @@ impl Peers {
         link.filter(|link| link.protocol() == Protocol::PeerV6)
     }
 
+    /// Returns true if the link to a member has version 5, so that the member runs the first release.
+    pub(super) fn has_v5_link(&self, to: NodeId) -> bool {
+        self.0.peer(to).and_then(|peer| peer.current()).is_some_and(|link| !link.protocol().is_v6())
+    }
+
     /// Closes all peer links of version 5 and refuses new ones.
     pub(super) fn refuse_v5_peers(&self) {
         self.0.endpoint.identity().refuse_v5_peers();

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::data::id::NodeId;
+use crate::host::access::quic as access;
 use crate::host::faults;
 use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
@@ -88,12 +89,18 @@ impl QuicDispatcher {
     fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8]) -> Result<(), String> {
         if codec::is_v6(frame) && link.protocol().is_v6() {
             match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
-                AdminFrame::Request { ticket, request } => handle.control().ask(link, ticket, request),
+                AdminFrame::Request { ticket, request } => {
+                    if access::admit_admin(handle.access(), link, ticket, &request) {
+                        handle.control().ask(link, ticket, request);
+                    }
+                }
                 AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
             }
         } else if link.peer().role() == Role::Client {
             let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
-            self.handle_client_message(handle, link, message);
+            if access::admit(handle.access(), link, &message) {
+                self.handle_client_message(handle, link, message);
+            }
         } else {
             return Err("a node certificate allows only admin requests on a client link".to_owned());
         }
@@ -104,6 +111,9 @@ impl QuicDispatcher {
         match message {
             ClientMessage::Request { ticket, request } => {
                 handle.submit_to(request, link.clone(), ticket);
+            }
+            ClientMessage::Scan { ticket, scan } if link.user().is_some() => {
+                self.runtime.spawn(access::scan_for_user(handle.clone(), link.clone(), ticket, scan));
             }
             ClientMessage::Scan { ticket, scan } => {
                 handle.scan_to(scan, ScanReplyTo::Native { link: link.clone(), ticket });
@@ -176,6 +186,7 @@ impl Inbound for QuicDispatcher {
                 }
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),
+                Ok(PeerFrame::Users(message)) => handle.access().receive(from, message),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");
@@ -194,6 +205,7 @@ impl Inbound for QuicDispatcher {
         self.send_to_gossip(GossipInput::LinkUp(node));
         if let Some(handle) = self.handle() {
             handle.control().greet(node);
+            handle.access().greet(node);
         }
     }
 

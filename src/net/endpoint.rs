@@ -22,7 +22,7 @@ use super::options::NetOptions;
 use super::resolve::Resolver;
 use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
-use super::tls::{Identity, PeerIdentity, Protocol, Role, TlsError, is_admin};
+use super::tls::{Identity, PeerIdentity, Protocol, Role, TlsError, is_admin, user_of};
 
 /// Placeholder for the expected node name when any node of the cluster is acceptable.
 const ANY: &str = "(any)";
@@ -470,7 +470,8 @@ fn identify(connection: &Connection, identity: &Identity) -> Result<Negotiated, 
     let selected = agreed.as_ref().and_then(|agreed| agreed.protocol.as_deref()).unwrap_or_default();
     let negotiated = match chain.as_deref().and_then(|chain| chain.first()) {
         Some(certificate) => identity.identify(certificate).and_then(|peer| {
-            Ok(Negotiated { protocol: identity.negotiated(&peer, selected)?, is_admin: is_admin(certificate), peer })
+            let protocol = identity.negotiated(&peer, selected)?;
+            Ok(Negotiated { protocol, is_admin: is_admin(certificate), user: user_of(certificate), peer })
         }),
         None => Err(TlsError::Setup { why: "the handshake ended without the peer's certificate".to_owned() }),
     };

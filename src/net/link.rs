@@ -148,6 +148,8 @@ pub(super) struct Negotiated {
     pub protocol: Protocol,
     /// True if the peer has an admin certificate.
     pub is_admin: bool,
+    /// The user that the peer's certificate names.
+    pub user: Option<String>,
 }
 
 /// A shared handle to a link. Dropping all handles does not close the link; call [`Link::close`].
@@ -225,6 +227,11 @@ impl Link {
     /// Returns true if the peer has an admin certificate.
     pub(crate) fn is_admin(&self) -> bool {
         self.0.negotiated.is_admin
+    }
+
+    /// Returns the user that the peer's certificate names, if any.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.0.negotiated.user.as_deref()
     }
 
     /// Returns true if this side opened the link.

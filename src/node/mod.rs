@@ -13,6 +13,7 @@
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
 //! commands ───── control              agrees on the cluster record and advances layout changes
+//! ACL changes ── users                replicates the users and their rights
 //! datagrams ──┬── membership           detects which members are up (SWIM)
 //!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
@@ -42,6 +43,7 @@ pub mod scan;
 pub(crate) mod script_cache;
 pub mod scrub;
 pub mod shard;
+pub(crate) mod users;
 
 // Former module names, kept so that existing programs still compile.
 #[doc(hidden)]

@@ -55,7 +55,21 @@ const DIFFERENCES_LISTED_MAX: usize = 8;
 
 /// Entries allowed in a directory that has no marker yet: leftovers of an interrupted first start or of a wiped node,
 /// `lost+found`, and the configuration and log files that operators keep there.
-const HARMLESS: [&str; 8] = [LOCK, MARKER_NEW, WIPE, "node.pid", "node.pid.new", "lost+found", "node.toml", "node.log"];
+const HARMLESS: [&str; 10] = [
+    LOCK,
+    MARKER_NEW,
+    WIPE,
+    "node.pid",
+    "node.pid.new",
+    "lost+found",
+    "node.toml",
+    "node.log",
+    AUDIT_LOG,
+    AUDIT_LOG_OLD,
+];
+/// The audit log, and its previous contents after a rotation.
+pub(crate) const AUDIT_LOG: &str = "audit.log";
+pub(crate) const AUDIT_LOG_OLD: &str = "audit.log.1";
 
 /// A node's data directory, locked by this process until the value is dropped.
 #[derive(Debug)]

@@ -8,6 +8,7 @@ use super::status::{
 /// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
 /// gauges.
 pub const COUNTERS: &[(&str, &str)] = &[
+    ("access_denied_total", "requests refused because their user lacks a right"),
     ("background_sent_bytes_total", "bytes of background traffic (anti-entropy, hints, repair) sent to other nodes"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
@@ -62,6 +63,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
         "anti-entropy rounds in which the replication log was too long to keep for unreachable owners",
     ),
     (IS_MEMBER, "1 if this node is a member, and 0 if it waits to be added or has been removed"),
+    ("logins_failed_total", "logins refused for a wrong password, or for a missing or disabled user"),
     ("members_fenced_total", "members fenced for exceeding the maximum downtime (horizon)"),
     ("messages_dropped_total", "peer messages dropped because a lane's queue was full"),
     ("messages_refused_total", "peer messages rejected because their partition does not exist"),

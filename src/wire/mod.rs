@@ -23,3 +23,4 @@ pub(crate) mod relay;
 pub mod status;
 pub(crate) mod transit;
 pub(crate) mod unit;
+pub(crate) mod users;

@@ -10,6 +10,7 @@ use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
 use super::message::PeerMessage;
 use super::relay::RelayMessage;
+use super::users::UsersMessage;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -25,6 +26,7 @@ pub(crate) enum PeerFrame {
     },
     Control(ControlMessage),
     Relay(RelayMessage),
+    Users(UsersMessage),
 }
 
 impl PeerFrame {
@@ -51,7 +53,7 @@ impl PeerFrame {
             Self::Handover { message, .. } => {
                 matches!(&message.body, HandoverBody::State(state) if !state.operations.is_empty())
             }
-            Self::Control(_) | Self::Relay(_) => false,
+            Self::Control(_) | Self::Relay(_) | Self::Users(_) => false,
         }
     }
 }

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::key_scan::Scope;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
+use crate::data::acl::Action;
 use crate::data::op::{Op, Reply, RequestError};
+use crate::host::access::Caller;
 use crate::host::reply::HungUp;
 use crate::wire::message::PAGE_BYTES;
 
@@ -36,6 +38,8 @@ pub struct Budget {
     pub hung_up: Arc<HungUp>,
     /// The keys that the command may list. A key scan's plan has no field for its namespace.
     pub(super) key_scope: Scope,
+    /// The user whose rights limit the command's requests and scans.
+    caller: Option<Caller>,
 }
 
 /// After a command has received this many responses, its later ones are assumed to be at most `LARGER_BY` times the
@@ -58,12 +62,29 @@ impl Budget {
             is_denied: AtomicBool::new(false),
             hung_up,
             key_scope: Scope::default(),
+            caller: None,
         }
     }
 
     /// Makes the command's key scans cover `key_scope`.
     pub(super) fn scanning(self, key_scope: Scope) -> Self {
         Self { key_scope, ..self }
+    }
+
+    /// Limits the command to the rights of `caller`.
+    pub(super) fn for_caller(self, caller: Option<Caller>) -> Self {
+        Self { caller, ..self }
+    }
+
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        self.caller.as_ref()
+    }
+
+    /// Checks one step of the command against its user's current rights.
+    pub(super) fn authorize(&self, action: Action<'_>) -> Result<(), RequestError> {
+        let what = if matches!(action, Action::Read(_)) { "read" } else { "write" };
+        let checked = self.caller.as_ref().map_or(Ok(()), |caller| caller.authorize(action, what));
+        checked.map_err(|denial| denial.into_request_error())
     }
 
     /// Makes the collected data also count against the node's client buffer budget.

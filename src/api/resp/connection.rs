@@ -33,6 +33,7 @@ use tokio::task::unconstrained;
 use tokio::time::Sleep;
 
 use crate::api::backend::Backend;
+use crate::api::resp::access::{self, Deferred};
 use crate::api::resp::backpressure::Backpressure;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::dispatch::{self, Prepared, Resolved};
@@ -170,6 +171,8 @@ struct Connection<S> {
     recent_writes: RecentWrites,
     /// True if the latest command is a long job that must stop when the client disconnects.
     watches_eof: bool,
+    /// A login or a change to users that has not finished. No later command starts before it has.
+    awaited: Option<(Deferred, ReplyStyle)>,
 }
 
 /// Serves one connection until it closes or fails, or until `stop` becomes true. On `stop`, commands in flight are
@@ -182,7 +185,8 @@ where
     let read_ahead = ReadAhead::new(server.clone(), client.clone());
     let cluster_client = ClusterClient::new(client.since_ms);
     let backpressure = Backpressure::new(Account::new(server.memory.clone()), server.tick);
-    let session = Session::new(client, &server.options);
+    let mut session = Session::new(client, &server.options);
+    access::start(&mut session, &server, || backend.access());
     let mut connection = Connection {
         stream,
         parser: Parser::new(server.parser_limits()),
@@ -213,6 +217,7 @@ where
         subscriber: None,
         recent_writes: RecentWrites::default(),
         watches_eof: false,
+        awaited: None,
         // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
         checked_outage_us: backend
             .last_away()
@@ -282,7 +287,7 @@ where
             if let Poll::Ready(alive) = connection.poll_backpressure(context) {
                 return Poll::Ready(alive);
             }
-            let mut progress = false;
+            let mut progress = connection.poll_awaited(context).is_ready();
             in_flight.mailbox.take(context, &mut delivered);
             for response in delivered.drain(..) {
                 connection.receive(response, &backend, &mut started);
@@ -392,7 +397,7 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
             plan => {
                 let backend = backend.clone();
                 let budget = Budget::new(self.value_bytes_max, self.hung_up.clone()).charged_to(self.memory.clone());
-                let budget = budget.scanning(self.client.scope());
+                let budget = budget.scanning(self.client.scope()).for_caller(self.client.caller());
                 let done = async move {
                     let done = match job {
                         Some(job) => job(ticket, plan, budget).await,
@@ -515,6 +520,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let pipeline_max =
             if self.session.authenticated { pipeline_max } else { pipeline_max.min(UNAUTHENTICATED_PIPELINE_MAX) };
         self.exclusive
+            || self.awaited.is_some()
             || (self.held.is_some() && !self.queue.is_empty())
             || self.queue.len() >= pipeline_max
             || self.out.len() >= self.out_bytes_high()
@@ -567,7 +573,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         style.silent |= matches!(extra, Extra::Pushed);
         let job = if let Extra::Job(job) = extra { Some(job) } else { None };
         match prepared {
-            Err(refusal) => self.answer(Frame::Error(refusal), style),
+            Err(refusal) => match access::take_deferred(&self.session.client, &refusal) {
+                Some(work) => self.awaited = Some((work, style)),
+                None => self.answer(Frame::Error(refusal), style),
+            },
             Ok(Prepared { plan: Plan::Now(frame), .. }) if job.is_none() => self.answer(frame, style),
             Ok(Prepared { plan, .. }) if self.lacks_memory_for(&plan) => {
                 self.answer(error::frame(&memory::exhausted()), style)
@@ -590,6 +599,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 started.extend(self.queue.push_work(Work { plan, terms, style, job }, touched));
             }
         }
+    }
+
+    /// Returns `Ready` when the awaited command has finished and its reply is queued.
+    fn poll_awaited(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some((work, _)) = &mut self.awaited else { return Poll::Pending };
+        let finish = ready!(work.as_mut().poll(context));
+        if let Some((_, mut style)) = self.awaited.take() {
+            let frame = finish(&mut self.session).unwrap_or_else(Frame::Error);
+            style.version = self.session.version;
+            self.answer(frame, style);
+        }
+        Poll::Ready(())
     }
 
     /// Queues a reply that needed no request.
@@ -710,7 +731,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn is_over(&self) -> bool {
-        let quiet = self.queue.is_empty() && self.out.is_empty() && !self.unflushed;
+        let quiet = self.queue.is_empty() && self.awaited.is_none() && self.out.is_empty() && !self.unflushed;
         quiet && (self.session.closing || (self.ended && self.held.is_none() && !self.blocked))
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use crate::api::resp::access;
 use crate::api::resp::commands::{self, Command, tidewater, transactions};
 use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::namespace;
@@ -76,8 +77,8 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
     }
 }
 
-/// Runs the command's handler to build its plan. Handlers change session state here, so changes happen in command
-/// order.
+/// Checks the user's rights, and runs the command's handler to build its plan. Handlers change session state here, so
+/// changes happen in command order.
 pub fn prepare(
     resolved: Resolved,
     session: &mut Session,
@@ -86,6 +87,7 @@ pub fn prepare(
 ) -> Result<Prepared, Refusal> {
     let Resolved { command, place, arguments, offset, terms, oversize } = resolved;
     session.client.command.store(place, Ordering::Relaxed);
+    let restricted = access::check_command(command, &arguments[offset..], session, server)?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {
         return Err(transactions::refused());
     }
@@ -95,6 +97,9 @@ pub fn prepare(
     let arguments = &arguments[offset..];
     let is_named = terms.op_id.is_some();
     let plan = (command.handler)(&mut Call { name: command.name, arguments, is_named, session, server, facts })?;
+    if let Some(caller) = restricted {
+        access::check_plan(&caller, command.name, &plan)?;
+    }
     plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| error::of(&error))?;
     Ok(Prepared { plan: namespace::apply(command.name, plan, session.client.namespace()), terms })
 }

@@ -3,7 +3,7 @@
 //!
 //! | Error code | Meaning |
 //! |---|---|
-//! | `ERR`, `WRONGTYPE`, `NOAUTH`, `WRONGPASS`, `NOPROTO` | as in Redis |
+//! | `ERR`, `WRONGTYPE`, `NOAUTH`, `WRONGPASS`, `NOPERM`, `NOPROTO` | as in Redis |
 //! | `NOREPLICAS` | too few replicas are reachable for the consistency level; nothing was written |
 //! | `TIMEOUT` | too few replicas answered by the deadline |
 //! | `OVERLOADED` | a limit was reached; nothing was written; retry after a pause |
@@ -52,6 +52,7 @@ pub fn invalid_expire(command: &str) -> Refusal {
 pub fn of(error: &RequestError) -> Refusal {
     let word = error.word();
     match error.outcome() {
+        _ if error.is_denied() => error.to_string().into(),
         Outcome::NotApplied => format!("{word} {error}").into(),
         Outcome::Unknown => format!("{word} {error} {MAY_HAVE_HAPPENED}").into(),
     }

@@ -7,6 +7,7 @@ use crate::api::resp::budget::{self, Budget};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::{key_scan, paged_read};
+use crate::data::acl::Action;
 use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
@@ -100,6 +101,9 @@ async fn submit<B: Backend>(
     number: u64,
     budget: &Budget,
 ) -> Response {
+    if let Err(error) = budget.authorize(Action::of(&key, &op)) {
+        return Response { result: Err(error), receipt: Receipt::default() };
+    }
     if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() {
         return Response { result: Err(RequestError::given_up()), receipt: Receipt::default() };
     }

@@ -13,9 +13,11 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
+use crate::data::acl::{Action, Denial};
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
+use crate::host::access::Caller;
 
 /// Maximum number of partitions that a scan queries concurrently.
 const PARTITIONS_AT_ONCE: usize = 32;
@@ -49,6 +51,8 @@ pub(super) struct Scanner<'a, B> {
     namespace: Option<Namespace>,
     /// For each partition, whether the scope includes it. `None` if it includes all.
     included: Option<Vec<bool>>,
+    /// If set, pages contain only the keys that this user may read.
+    caller: Option<&'a Caller>,
     timeout_us: u64,
     pub partitions: u16,
     /// See [`ScanRequest::majority`].
@@ -66,6 +70,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
             backend,
             namespace: scope.namespace,
             included,
+            caller: None,
             timeout_us: terms.timeout_us,
             partitions: backend.layout().0.partitions,
             needs_majority: false,
@@ -83,7 +88,12 @@ impl<'a, B: Backend> Scanner<'a, B> {
             Some(namespace) => scan.in_namespace(namespace),
             None => scan.in_every_namespace(),
         };
-        self.backend.scan(scan).await
+        let mut page = self.backend.scan(scan).await?;
+        if let Some(caller) = self.caller.filter(|caller| !caller.is_unrestricted()) {
+            caller.authorize(Action::Scan, "scan").map_err(Denial::into_request_error)?;
+            page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+        }
+        Ok(page)
     }
 
     /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.
@@ -106,7 +116,7 @@ pub(super) async fn run<B: Backend>(
     terms: &RequestOptions,
     budget: &Budget,
 ) -> Result<Frame, Refusal> {
-    let scanner = Scanner::new(backend, budget.key_scope, terms);
+    let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, budget.key_scope, terms) };
     match key_scan.goal {
         Goal::Page { cursor, count } => page(&scanner, key_scan, cursor, count).await,
         Goal::Any { seed } => any(&scanner, seed).await,

@@ -13,6 +13,7 @@
 //! rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts, siblings and
 //! operation IDs.
 
+mod access;
 mod backpressure;
 pub mod budget;
 mod client_state;

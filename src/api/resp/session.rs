@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use crate::api::backend::Backend;
+use crate::api::resp::access::Login;
 use crate::api::resp::client_state::ClientState;
 use crate::api::resp::error::Refusal;
 use crate::api::resp::failover::CutOffCache;
@@ -23,6 +24,7 @@ use crate::api::resp::{RespOptions, ServerSettings};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation};
+use crate::host::access::Access;
 use crate::host::handle::{Handle, WeakHandle};
 use crate::ring::layout::Layout;
 
@@ -101,6 +103,8 @@ pub struct Server {
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
     node: OnceLock<WeakHandle>,
+    /// The node's access rules, from the first connection on.
+    pub(super) access: OnceLock<Access>,
 }
 
 /// The maximum number of connections, rejected at the connection limit, that stay open until the client has read the
@@ -121,6 +125,7 @@ pub struct Client {
     /// True after `READONLY`, which a cluster client sends before it reads from replicas.
     pub(super) reads_replicas: AtomicBool,
     pub(super) state: ClientState,
+    pub(super) login: Login,
 }
 
 /// The name, library and protocol version that a client has declared.
@@ -178,6 +183,7 @@ impl Server {
             broker: Arc::default(),
             key_counters: Default::default(),
             node: OnceLock::new(),
+            access: OnceLock::new(),
         }
     }
 
@@ -222,6 +228,7 @@ impl Server {
             texts: Mutex::default(),
             reads_replicas: AtomicBool::new(false),
             state: ClientState::default(),
+            login: Login::default(),
         });
         clients.insert(id, client.clone());
         self.memory.set_connections(clients.len());

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{ArgMatches, Args, Subcommand, ValueEnum};
+use clap::{Arg, ArgMatches, Args, Subcommand, ValueEnum};
 
 use super::Output;
 
@@ -14,6 +14,7 @@ Examples:
   tidewater tls init --dir ca --cluster shop
   tidewater tls issue --dir ca --name n1 --role node --host n1.example.net
   tidewater tls issue --dir ca --name client --role client
+  tidewater tls issue --dir ca --name shop --role client --user shop    only the rights of that user
   tidewater tls issue --dir ca --name admin --role admin          for `layout` and `upgrade`
   tidewater tls issue --dir ca --name n1 --role node --force      renew it, for the same hosts
   tidewater tls show --dir ca
@@ -49,6 +50,7 @@ pub struct TlsInitArgs {
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(arg = user_flag())]
 pub struct TlsIssueArgs {
     /// Directory that holds ca.crt and ca.key
     #[arg(long, value_name = "DIR")]
@@ -89,6 +91,17 @@ fn role_parser() -> impl TypedValueParser<Value = TlsRole> {
         PossibleValue::new(ADMIN_ROLE).help("A client that may also change the layout and finalize an upgrade"),
     ];
     PossibleValuesParser::new(roles).map(|role| if role == "node" { TlsRole::Node } else { TlsRole::Client })
+}
+
+/// `--user`, for which the released [`TlsIssueArgs`] has no field.
+fn user_flag() -> Arg {
+    let help = "Give the certificate only the rights of this user (see ACL SETUSER); --force keeps the old one's user";
+    Arg::new("user").long("user").value_name("USER").help(help)
+}
+
+/// Returns the value of `--user` if the command line is `tidewater tls issue`.
+pub(crate) fn issued_user(matches: &ArgMatches) -> Option<String> {
+    matches.subcommand_matches("tls")?.subcommand_matches("issue")?.get_one::<String>("user").cloned()
 }
 
 /// Returns true if the command line is `tidewater tls issue --role admin`.

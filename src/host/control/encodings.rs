@@ -5,10 +5,12 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
+use crate::data::acl::user::User;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::node::control::ControlState;
+use crate::node::users::UsersState;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
 use crate::storage::{MemoryStore, Space, Storage};
@@ -18,6 +20,7 @@ use crate::wire::control::{Ballot, ControlBody, ControlMessage, HandoverBody, Ha
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Publication, RelayMessage};
+use crate::wire::users::UsersMessage;
 
 const GOLDEN: &str = include_str!("../../../tests/compat/version-6/encodings.txt");
 const BALLOT: Ballot = Ballot { round: 11, proposer: NodeId(12) };
@@ -135,6 +138,20 @@ fn relay_frames() -> [(&'static str, PeerFrame); 3] {
     .map(|(name, message)| (name, PeerFrame::Relay(message)))
 }
 
+fn users_encodings() -> [(&'static str, Bytes); 4] {
+    let mut state = UsersState { is_complete: true, ..UsersState::default() };
+    let entries = vec![("a".to_owned(), state.table.write(8, "a", User::initial_default()))];
+    let store = MemoryStore::new();
+    store.commit(&state.batch(), true).unwrap();
+    let frame = |message| PeerFrame::Users(message).encode();
+    [
+        ("stored-users", store.get(Space::Meta, b"U").unwrap().expect("the key is part of the format")),
+        ("users-summary", frame(UsersMessage::Summary { digest: 7, is_complete: true, is_reply: false })),
+        ("users-entries", frame(UsersMessage::Entries { ticket: Some(7), entries })),
+        ("users-stored", frame(UsersMessage::Stored { ticket: 7 })),
+    ]
+}
+
 fn stored_state() -> Bytes {
     let (store, state) =
         (MemoryStore::new(), ControlState { record: record(), vote: vote(), may_vote: true, is_retired: false });
@@ -155,6 +172,7 @@ fn version_6_keeps_its_encodings() {
         encoded.push((name, codec::encode_v6(&frame)));
     }
     encoded.extend(relay_frames().map(|(name, frame)| (name, frame.encode())));
+    encoded.extend(users_encodings());
     let mut actual = String::new();
     for (name, bytes) in encoded {
         let _ = writeln!(actual, "{name} {bytes:x}");

@@ -105,6 +105,7 @@ impl ControlTask {
     fn submit(&mut self, caller: AdminCaller, command: Command, out: &mut ControlOutbox) {
         let described = describe_command(&command, self.control.record());
         tracing::info!(client = caller.link.peer().name(), "command: {described}");
+        self.handle.access().link(&caller.link).audit("cluster command", &described);
         match self.control.submit(clock::mono_us(), command, out) {
             Ok(()) => self.caller = Some(caller),
             Err(error) => caller.reply(AdminReply::Refused(error)),

@@ -83,10 +83,12 @@ impl Handle {
         counters.extend(self.record_gauges().map(|(name, value)| (name.to_owned(), value)));
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
-        let traffic = &shared.traffic;
+        let (traffic, (failed_logins, refused_actions)) = (&shared.traffic, self.access().denial_counts());
         for (name, count) in [
             ("foreground_sent_bytes_total", traffic.foreground_sent_bytes.load(Ordering::Relaxed)),
             ("background_sent_bytes_total", traffic.background_sent_bytes.load(Ordering::Relaxed)),
+            ("logins_failed_total", failed_logins),
+            ("access_denied_total", refused_actions),
             ("links_accepted_total", net.links_accepted),
             ("handshakes_failed_total", net.handshakes_failed),
             ("clients_refused_total", clients),

@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 
 use super::pem::{certificates, certified, private_key, read};
 use super::subject::{check_name, cluster_of_authority, subject_name};
-use super::{ADMIN_UNIT, BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, VALID_DAYS_MAX};
+use super::{ADMIN_UNIT, BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, USER_UNIT, VALID_DAYS_MAX};
 
 /// A certificate and its private key, both in PEM form.
 #[derive(Clone)]
@@ -102,6 +102,22 @@ impl ClusterAuthority {
     ) -> Result<IssuedCertificate, TlsError> {
         let mut params = self.params(name, Role::Client, hosts, valid_days, wall_ms)?;
         params.distinguished_name.push(DnType::OrganizationalUnitName, ADMIN_UNIT);
+        self.sign(params)
+    }
+
+    /// Issues a client certificate that has only the rights of `user`, which must be a valid user name.
+    pub(crate) fn issue_for_user(
+        &self,
+        name: &str,
+        user: &str,
+        is_admin: bool,
+        valid_days: u32,
+        wall_ms: u64,
+    ) -> Result<IssuedCertificate, TlsError> {
+        let mut params = self.params(name, Role::Client, &[], valid_days, wall_ms)?;
+        // rcgen keeps one value per attribute type, so both marks share one unit.
+        let unit = if is_admin { format!("{ADMIN_UNIT},{USER_UNIT}{user}") } else { format!("{USER_UNIT}{user}") };
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         self.sign(params)
     }
 

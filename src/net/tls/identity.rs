@@ -14,7 +14,7 @@ use rustls::{CertificateError, RootCertStore};
 use super::config::provider;
 use super::error::{bad_certificate, setup_error};
 use super::pem::{certificates, certified, parsed, private_key, read};
-use super::subject::{check_name, cluster_of_authority, is_admin, subject_name, subject_of};
+use super::subject::{check_name, cluster_of_authority, is_admin, subject_name, subject_of, user_of};
 use super::{PeerIdentity, Role, SECONDS_A_DAY, TlsError};
 use crate::net::fingerprint::Fingerprint;
 
@@ -164,6 +164,11 @@ impl Identity {
     /// Returns true if this identity has an admin certificate.
     pub(crate) fn is_admin(&self) -> bool {
         is_admin(&self.credentials().certified.cert[0])
+    }
+
+    /// Returns the user that this identity's certificate names, if any.
+    pub(crate) fn user(&self) -> Option<String> {
+        user_of(&self.credentials().certified.cert[0])
     }
 
     pub fn cluster(&self) -> &str {

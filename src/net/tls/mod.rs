@@ -15,6 +15,9 @@
 //! An admin certificate is a client certificate whose subject has the organizational unit `admin`. Nodes of the first
 //! release ignore that unit, and see an ordinary client.
 //!
+//! A client certificate with the unit `user:NAME` has only the rights of that user. An admin certificate that names a
+//! user has the unit `admin,user:NAME`.
+//!
 //! Keys are ECDSA P-256. Ed25519 would work for QUIC, but the RESP listener uses the same certificate, and some Redis
 //! clients do not support Ed25519. Links are few and long-lived, so signature cost does not matter.
 //!
@@ -36,8 +39,9 @@ pub use config::{TlsAcceptor, TlsStream, resp_server_config};
 pub use error::TlsError;
 pub use identity::Identity;
 pub use pem::{write_certificate, write_key};
-pub(super) use subject::is_admin;
+pub(crate) use subject::user_in;
 pub use subject::{PeerIdentity, Role, hosts_of};
+pub(super) use subject::{is_admin, user_of};
 
 /// The oldest wire protocol version that nodes and clients speak. Later versions are negotiated by ALPN.
 pub const PROTOCOL: u32 = 5;
@@ -45,6 +49,8 @@ pub const PROTOCOL: u32 = 5;
 const DOMAIN: &str = "tidewater";
 /// The organizational unit that marks an admin certificate.
 const ADMIN_UNIT: &str = "admin";
+/// The start of an organizational unit that names a user.
+const USER_UNIT: &str = "user:";
 const SECONDS_A_DAY: u64 = 86_400;
 /// Certificates are valid from two days before their creation, because clocks can differ by many hours when local time
 /// is mistaken for UTC.

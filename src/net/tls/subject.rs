@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 
 use super::pem::{certificates, parsed, read};
-use super::{ADMIN_UNIT, DOMAIN, TlsError};
+use super::{ADMIN_UNIT, DOMAIN, TlsError, USER_UNIT};
 
 /// The kind of process that a certificate identifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,10 +108,34 @@ pub(super) fn subject_of(certificate: &CertificateDer<'_>, origin: &str) -> Resu
     Err(TlsError::NoBearer { origin: origin.to_owned(), found })
 }
 
+/// Returns the organizational units of the certificate's subject, split at commas. Returns `None` if any is unreadable.
+fn units(certificate: &CertificateDer<'_>) -> Option<Vec<String>> {
+    let certificate = parsed(certificate, "").ok()?;
+    let mut units = Vec::new();
+    for unit in certificate.subject().iter_organizational_unit() {
+        units.extend(unit.as_str().ok()?.split(',').map(str::to_owned));
+    }
+    Some(units)
+}
+
 /// Returns true if the certificate allows its holder to change the cluster record.
 pub(in crate::net) fn is_admin(certificate: &CertificateDer<'_>) -> bool {
-    let Ok(certificate) = parsed(certificate, "") else { return false };
-    certificate.subject().iter_organizational_unit().any(|unit| unit.as_str() == Ok(ADMIN_UNIT))
+    units(certificate).is_some_and(|units| units.iter().any(|unit| unit == ADMIN_UNIT))
+}
+
+/// Returns the user that the certificate names. If it names several, or its units are unreadable, the result is an
+/// empty name, which no user has.
+pub(in crate::net) fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    let Some(units) = units(certificate) else { return Some(String::new()) };
+    let mut users = units.iter().filter_map(|unit| unit.strip_prefix(USER_UNIT));
+    let first = users.next()?;
+    Some(if users.next().is_none() { first.to_owned() } else { String::new() })
+}
+
+/// Returns the user that the certificate at `path` names.
+pub(crate) fn user_in(path: &Path) -> Result<Option<String>, TlsError> {
+    let chain = certificates(&read("the certificate", path)?, &path.display().to_string())?;
+    Ok(user_of(&chain[0]))
 }
 
 pub(super) fn cluster_of_authority(certificate: &CertificateDer<'_>, origin: &str) -> Result<String, TlsError> {

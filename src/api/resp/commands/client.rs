@@ -12,6 +12,7 @@ use crate::api::resp::error::{Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Call, Client, ReplyMode};
+use crate::data::acl::DEFAULT_USER;
 
 pub const COMMANDS: &[Command] =
     &[plain("client", -2, LOADING | STALE, "connection", "Inspect and configure connections", client)];
@@ -147,11 +148,13 @@ fn line(client: &Client, now_ms: u64) -> String {
     let [sub, psub, ssub] = state.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed));
     let [qbuf, omem, total] =
         [&state.input_bytes, &state.output_bytes, &state.total_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+    let caller = client.caller();
+    let user = caller.as_ref().map_or(DEFAULT_USER, |caller| caller.name());
     let flags = if is_subscriber(client) { "P" } else { "N" };
     format!(
         "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} \
          multi=-1 qbuf={qbuf} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={omem} tot-mem={total} \
-         events=r cmd={command} user=default redir=-1 resp={} lib-name={} lib-ver={}",
+         events=r cmd={command} user={user} redir=-1 resp={} lib-name={} lib-ver={}",
         client.id,
         client.peer,
         client.local,

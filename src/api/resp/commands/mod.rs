@@ -4,6 +4,7 @@
 //! positions, which cluster clients route by). Semantics and texts follow Redis 7. Commands that Tidewater cannot
 //! support are listed in `refused.rs` with the reason.
 
+mod acl;
 pub mod client;
 pub mod cluster;
 mod copy;
@@ -177,6 +178,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         server::COMMANDS,
         info::COMMANDS,
         client::COMMANDS,
+        acl::COMMANDS,
         cluster::COMMANDS,
         tidewater::COMMANDS,
         transactions::COMMANDS,

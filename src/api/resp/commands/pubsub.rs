@@ -13,6 +13,7 @@ use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::pubsub::Topic;
 use crate::api::resp::session::Call;
+use crate::data::acl::Action;
 use crate::data::op::RequestError;
 use crate::host::handle::relay::Subscribers;
 use crate::wire::relay::Publication;
@@ -77,15 +78,20 @@ fn publish(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn pubsub(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let (broker, subcommand) = (&call.server.broker, word(&call.arguments[1]));
     let topic = if subcommand.starts_with("SHARD") { Topic::Shard } else { Topic::Channel };
+    let caller = call.session.client.caller();
+    let is_visible = |name: &Bytes| caller.as_ref().is_none_or(|caller| caller.allows(Action::Channel(name)));
     let frame = match subcommand.as_str() {
         "CHANNELS" | "SHARDCHANNELS" => {
             subcommand_arity(call, 2..=3)?;
             let mut names = Matcher::default().filter(call.arguments.get(2), broker.names(topic), |name| name)?;
+            names.retain(is_visible);
             names.sort_unstable();
             Frame::Array(Frame::bulks(names))
         }
         "NUMSUB" | "SHARDNUMSUB" => {
-            let count = |name: &Bytes| Frame::Integer(broker.subscriber_count(topic, name) as i64);
+            let count = |name: &Bytes| {
+                Frame::Integer(if is_visible(name) { broker.subscriber_count(topic, name) as i64 } else { 0 })
+            };
             Frame::Array(call.arguments[2..].iter().flat_map(|name| [Frame::Bulk(name.clone()), count(name)]).collect())
         }
         "NUMPAT" => {

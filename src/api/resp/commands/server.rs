@@ -9,11 +9,13 @@ use super::{
     Command, ENDS_MULTI, FAST, LOADING, NO_AUTH, NOSCRIPT, READ, STALE, all, barrier, find, integer, integer_or, is,
     plain, subcommand_arity, unknown_subcommand, word,
 };
-use crate::api::resp::error::{self, Refusal, SYNTAX, WRONG_PASSWORD};
+use crate::api::resp::access;
+use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, Client};
+use crate::api::resp::session::{Call, Client, Session};
+use crate::data::acl::DEFAULT_USER;
 
 /// The Redis version reported to clients, which use it to detect features.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -21,10 +23,11 @@ pub const REDIS_VERSION: &str = "7.2.4";
 pub const COMMANDS: &[Command] = &[
     plain("ping", -1, FAST, "connection", "Check that the server responds", ping),
     plain("echo", 2, LOADING | STALE | FAST, "connection", "Return the argument", echo),
-    plain("hello", -1, FREE, "connection", "Choose the protocol, authenticate, set a name", hello),
-    plain("auth", -2, FREE, "connection", "Authenticate", auth),
+    // A change of user is a barrier, so that every step of a command runs as the user who sent it.
+    barrier(plain("hello", -1, FREE, "connection", "Choose the protocol, authenticate, set a name", hello)),
+    barrier(plain("auth", -2, FREE, "connection", "Authenticate", auth)),
     plain("quit", -1, FREE | ENDS_MULTI, "connection", "Close the connection", quit),
-    plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset),
+    barrier(plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset)),
     plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", readonly),
     plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
     plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", accept),
@@ -67,38 +70,24 @@ fn echo(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::Bulk(call.arguments[1].clone()))
 }
 
-/// Compares two passwords in a time that does not depend on the position of the first difference.
-fn equal(given: &[u8], wanted: &[u8]) -> bool {
-    let mut difference = given.len() ^ wanted.len();
-    for (at, byte) in given.iter().enumerate() {
-        difference |= usize::from(byte ^ wanted.get(at).copied().unwrap_or(0));
-    }
-    difference == 0
-}
-
-/// Marks the session as authenticated if the user and password are valid.
-fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Refusal> {
-    let passwords = &call.server.options.passwords;
-    // Compare with every password, so that the timing does not reveal which one matched.
-    let fits = passwords.iter().fold(false, |fits, wanted| fits | equal(password, wanted.as_bytes()));
-    if user != b"default" || !(fits || passwords.is_empty()) {
-        return Err(WRONG_PASSWORD.into());
-    }
-    call.session.authenticated = true;
-    Ok(())
-}
-
 fn auth(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    match call.arguments {
-        [_, _] if call.server.options.passwords.is_empty() => {
-            Err("ERR AUTH <password> called without any password configured for the default user. Are you sure your \
-                 configuration is correct?"
-                .into())
+    let is_open = || match call.server.access.get() {
+        Some(access) => access.anonymous(call.session.client.origin()).is_ok(),
+        None => call.server.options.passwords.is_empty(),
+    };
+    let (user, password) = match call.arguments {
+        [_, _] if is_open() => {
+            return Err(
+                "ERR AUTH <password> called without any password configured for the default user. Are you sure \
+                        your configuration is correct?"
+                    .into(),
+            );
         }
-        [_, password] => authenticate(call, b"default", password).and_then(|()| now(Frame::OK)),
-        [_, user, password] => authenticate(call, user, password).and_then(|()| now(Frame::OK)),
-        _ => Err(SYNTAX.into()),
-    }
+        [_, password] => (Bytes::from(DEFAULT_USER), password),
+        [_, user, password] => (user.clone(), password),
+        _ => return Err(SYNTAX.into()),
+    };
+    access::log_in(call, user, password.clone(), Box::new(|_: &mut Session| Ok(Frame::OK)))
 }
 
 fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -129,25 +118,32 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             };
         }
     }
+    let name = name.cloned();
     if let Some((user, password)) = credentials {
-        authenticate(call, user, password)?;
+        let finish = move |session: &mut Session| finish_hello(session, version, name);
+        return access::log_in(call, user.clone(), password.clone(), Box::new(finish));
     }
-    if !call.session.authenticated {
+    finish_hello(call.session, version, name).map(Plan::Now)
+}
+
+/// Applies the options of `HELLO` that follow the login, and builds the reply.
+fn finish_hello(session: &mut Session, version: Version, name: Option<Bytes>) -> Result<Frame, Refusal> {
+    if !session.authenticated {
         return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
                     <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
                     same time"
             .into());
     }
     if let Some(name) = name {
-        set_name(&call.session.client, name)?;
+        set_name(&session.client, &name)?;
     }
-    call.session.version = version;
-    call.session.client.update_texts(|texts| texts.three = version == Version::Three);
-    now(Frame::map(vec![
+    session.version = version;
+    session.client.update_texts(|texts| texts.three = version == Version::Three);
+    Ok(Frame::map(vec![
         ("server", Frame::text("redis")),
         ("version", Frame::text(REDIS_VERSION)),
         ("proto", Frame::Integer(if version == Version::Three { 3 } else { 2 })),
-        ("id", Frame::Integer(call.session.client.id as i64)),
+        ("id", Frame::Integer(session.client.id as i64)),
         ("mode", Frame::text("cluster")),
         ("role", Frame::text("master")),
         ("modules", Frame::Array(Vec::new())),
@@ -179,6 +175,7 @@ fn quit(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 fn reset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     call.session.reset(&call.server.options);
+    access::reset(call.session, call.server);
     now(Frame::Simple("RESET"))
 }
 
@@ -389,19 +386,5 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "HELP" => now(Frame::Array(vec![Frame::Simple("CONFIG GET <pattern>")])),
         _ => Err(unknown_subcommand(call)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::equal;
-
-    #[test]
-    fn password_comparison_rejects_prefixes_and_extensions() {
-        assert!(equal(b"secret", b"secret"));
-        for other in [&b"secre"[..], b"secrets", b"Secret", b""] {
-            assert!(!equal(other, b"secret"));
-        }
-        assert!(!equal(b"secret\0", b"secret"));
     }
 }

@@ -14,6 +14,7 @@ use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{self, Threshold};
 use crate::api::resp::pubsub::{Subscriber, Topic};
+use crate::data::acl::Action;
 
 /// A change to the subscriptions of one kind.
 #[derive(Clone, Copy)]
@@ -84,10 +85,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Encodes waiting messages until the output buffer holds `out_bytes_max` bytes.
     pub(super) fn encode_pushes(&mut self, out_bytes_max: usize) {
         let Some(subscriber) = self.subscriber.as_ref().filter(|_| self.takes_pushes()) else { return };
+        let caller = self.session.client.caller();
+        let may_receive =
+            |channel: &Bytes| caller.as_ref().is_some_and(|caller| caller.allows(Action::Channel(channel)));
         while self.out.len() < out_bytes_max
             && let Some(push) = subscriber.next_push()
         {
-            push.encode(self.session.version, &mut self.out);
+            // The user may have lost the right since it subscribed.
+            if push.channel.as_ref().is_none_or(may_receive) {
+                push.encode(self.session.version, &mut self.out);
+            }
         }
     }
 

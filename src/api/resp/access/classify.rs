@@ -1,0 +1,78 @@
+//! The right that each command needs. A command that neither its flags nor this file classify needs `@admin`.
+
+use bytes::Bytes;
+
+use crate::api::resp::commands::{self, ADMIN, Command, MOVABLE, READ, WRITE, is};
+use crate::data::acl::Category;
+
+/// The right that a command needs before its handler runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Need {
+    /// Any valid login.
+    Connect,
+    Monitor,
+    Read,
+    Write,
+    /// `@read` or `@write`. Each command of the script is checked as well.
+    Script,
+    /// `@pubsub`, and the channels in the first `count` arguments.
+    Channels {
+        count: usize,
+        are_patterns: bool,
+    },
+    /// `is_audited` is false for commands that change nothing, or that write their own audit line.
+    Admin {
+        is_audited: bool,
+    },
+}
+
+/// Classifies a command. `arguments` starts with the command's name, and may be empty.
+pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
+    let is_one_of = |words: &[&str]| arguments.get(1).is_some_and(|first| words.iter().any(|word| is(first, word)));
+    let has_keys = command.keys.0 > 0 || command.has(MOVABLE);
+    match command.name {
+        _ if command.has(ADMIN) && command.name != "slowlog" => Need::Admin { is_audited: true },
+        "tw.flag" if arguments.len() == 2 => Need::Read,
+        "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => Need::Script,
+        "script" if is_one_of(&["load", "exists", "help"]) => Need::Script,
+        "watch" => Need::Read,
+        "publish" | "spublish" => Need::Channels { count: 1, are_patterns: false },
+        "subscribe" | "ssubscribe" => Need::Channels { count: usize::MAX, are_patterns: false },
+        "psubscribe" => Need::Channels { count: usize::MAX, are_patterns: true },
+        "pubsub" => Need::Channels { count: 0, are_patterns: false },
+        _ if command.has(WRITE) && has_keys => Need::Write,
+        _ if command.has(WRITE) => Need::Admin { is_audited: true },
+        _ if command.has(READ) => Need::Read,
+        "auth" | "hello" | "quit" | "reset" | "ping" | "echo" | "select" | "readonly" | "readwrite" | "asking"
+        | "wait" | "time" | "command" | "multi" | "exec" | "discard" | "unwatch" | "unsubscribe" | "punsubscribe"
+        | "sunsubscribe" | "tw.consistency" | "tw.with" | "tw.id" | "tw.receipt" | "tw.help" => Need::Connect,
+        "acl" if is_one_of(&["whoami", "cat", "genpass", "help"]) => Need::Connect,
+        "acl" => Need::Admin { is_audited: false },
+        "client" if is_one_of(&["list"]) => Need::Admin { is_audited: false },
+        "client" if is_one_of(&CLIENT_SELF) => Need::Connect,
+        "cluster" if is_one_of(&["slots", "shards", "nodes", "info", "myid", "myshardid", "keyslot", "help"]) => {
+            Need::Connect
+        }
+        "info" => Need::Monitor,
+        "config" if is_one_of(&["get", "help"]) => Need::Monitor,
+        "slowlog" => Need::Admin { is_audited: is_one_of(&["reset"]) },
+        _ => Need::Admin { is_audited: true },
+    }
+}
+
+/// The subcommands of `CLIENT` that concern only the client's own connection.
+const CLIENT_SELF: [&str; 9] = ["id", "getname", "setname", "setinfo", "info", "reply", "no-evict", "no-touch", "help"];
+
+/// Returns the commands that need `category`, for `ACL CAT`. A command with subcommands counts by its strictest one.
+pub(in crate::api::resp) fn commands_of(category: Category) -> Vec<&'static str> {
+    let has = |command: &Command| match need(command, &[]) {
+        Need::Connect => false,
+        Need::Monitor => category == Category::Monitor,
+        Need::Read => category == Category::Read,
+        Need::Write => category == Category::Write,
+        Need::Script => matches!(category, Category::Read | Category::Write),
+        Need::Channels { .. } => category == Category::PubSub,
+        Need::Admin { .. } => category == Category::Admin,
+    };
+    commands::all().iter().filter(|command| has(command)).map(|command| command.name).collect()
+}

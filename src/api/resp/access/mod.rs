@@ -1,0 +1,187 @@
+//! Applies the access rules to RESP commands.
+//!
+//! A command is checked three times: by its category and declared keys before its handler runs, by the requests of its
+//! plan before any of them is sent, and by each later request of a plan with several steps.
+
+mod classify;
+#[cfg(test)]
+mod tests;
+
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use super::commands::{self, Command};
+use super::error::{self, Refusal};
+use super::frame::Frame;
+use super::plan::Plan;
+use super::session::{Call, Client, Server, Session};
+use crate::data::acl::{Action, Category, Denial};
+use crate::host::access::{Access, Caller, Origin, Protocol};
+
+pub(super) use classify::commands_of;
+use classify::{Need, need};
+
+/// The error of a handler that has left its work in [`Login::deferred`]. A connection awaits that work instead of
+/// sending the error; a transaction or script cannot.
+const DEFERRED: &str = "ERR this command must be sent on its own, outside a transaction or script";
+
+/// The last step of a deferred command, which may change the session and builds the reply.
+pub(super) type Finish = Box<dyn FnOnce(&mut Session) -> Result<Frame, Refusal> + Send>;
+/// The work of a command that waits for a login or for other nodes. No later command starts before it has finished.
+pub(super) type Deferred = Pin<Box<dyn Future<Output = Finish> + Send>>;
+
+/// The access state of one connection.
+#[derive(Default)]
+pub(super) struct Login {
+    caller: Mutex<Option<Caller>>,
+    deferred: Mutex<Option<Deferred>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Client {
+    /// Returns the connection's user, or `None` before it has authenticated.
+    pub(crate) fn caller(&self) -> Option<Caller> {
+        lock(&self.login.caller).clone()
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        Origin { protocol: Protocol::Resp, address: self.peer.parse().ok() }
+    }
+}
+
+impl From<Denial> for Refusal {
+    fn from(denial: Denial) -> Self {
+        format!("{} {denial}", denial.word()).into()
+    }
+}
+
+/// Connects `server` to its node's rules, if this is its first connection, and logs the session in as `default` if that
+/// user needs no password.
+pub(super) fn start(session: &mut Session, server: &Server, access: impl FnOnce() -> Access) {
+    server.access.get_or_init(|| access().with_passwords(&server.options.passwords));
+    reset(session, server);
+}
+
+/// Returns the session to the login of a new connection.
+pub(super) fn reset(session: &mut Session, server: &Server) {
+    if let Some(access) = server.access.get() {
+        let caller = access.anonymous(session.client.origin()).ok();
+        set_caller(session, caller);
+    }
+}
+
+fn set_caller(session: &mut Session, caller: Option<Caller>) {
+    session.authenticated = caller.is_some();
+    *lock(&session.client.login.caller) = caller;
+}
+
+/// Ends a handler whose reply comes from `work`. The work does not start unless the connection takes it.
+pub(super) fn defer(call: &Call<'_>, work: impl Future<Output = Finish> + Send + 'static) -> Result<Plan, Refusal> {
+    *lock(&call.session.client.login.deferred) = Some(Box::pin(work));
+    Err(DEFERRED.into())
+}
+
+/// Returns the deferred work of the command that has just failed with `refusal`, if it left any.
+pub(super) fn take_deferred(client: &Client, refusal: &Refusal) -> Option<Deferred> {
+    lock(&client.login.deferred).take().filter(|_| refusal == DEFERRED)
+}
+
+/// Ends a handler that logs in, and then builds its reply with `then`. A failed login leaves the session unchanged.
+pub(super) fn log_in(call: &Call<'_>, user: Bytes, password: Bytes, then: Finish) -> Result<Plan, Refusal> {
+    let access =
+        call.server.access.get().cloned().unwrap_or_else(|| Access::standalone(&call.server.options.passwords));
+    let origin = call.session.client.origin();
+    defer(call, async move {
+        let caller = access.login(&user, &password, origin).await;
+        let finish: Finish = Box::new(move |session: &mut Session| {
+            set_caller(session, Some(caller?));
+            then(session)
+        });
+        finish
+    })
+}
+
+/// Checks a command before its handler runs, and audits it if it is administrative. `arguments` starts with the
+/// command's name. Returns the caller if the command's plan must be checked too.
+pub(super) fn check_command(
+    command: &Command,
+    arguments: &[Bytes],
+    session: &mut Session,
+    server: &Server,
+) -> Result<Option<Caller>, Refusal> {
+    let caller = session.client.caller();
+    let is_restricted = !caller.as_ref().is_some_and(Caller::is_unrestricted);
+    if is_restricted && caller.as_ref().is_some_and(|caller| !caller.allows(Action::Connect)) {
+        // The client keeps its caller, which refuses the remaining steps of commands in flight.
+        session.authenticated = false;
+        if !command.has(commands::NO_AUTH) {
+            // Client libraries authenticate only when they connect.
+            session.closing = true;
+            return Err(Denial::Revoked.into());
+        }
+    }
+    let caller = match caller {
+        _ if command.has(commands::NO_AUTH) => return Ok(None),
+        Some(caller) => caller,
+        // A server without a node has no users, and `resolve` has checked the session.
+        None if server.access.get().is_none() => return Ok(None),
+        None => {
+            session.authenticated = false;
+            return Err(error::NO_AUTH.into());
+        }
+    };
+    let need = need(command, arguments);
+    if is_restricted {
+        authorize(&caller, need, command, arguments)?;
+    }
+    if need == (Need::Admin { is_audited: true }) {
+        // Further arguments may be secret.
+        caller.audit(command.name, &arguments.get(1).map(|first| commands::word(first)).unwrap_or_default());
+    }
+    Ok(is_restricted.then_some(caller))
+}
+
+fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]) -> Result<(), Denial> {
+    let check = |action| caller.authorize(action, command.name);
+    // The positions of movable keys are not declared; the check of the plan covers them.
+    let is_key = |at: usize| !command.has(commands::MOVABLE) && command.is_key(at);
+    let mut keys = arguments.iter().enumerate().filter(|(at, _)| is_key(*at)).map(|(_, key)| &key[..]);
+    match need {
+        Need::Connect => check(Action::Connect),
+        Need::Monitor => check(Action::Monitor),
+        Need::Read => {
+            check(Action::Use(Category::Read)).and_then(|()| keys.try_for_each(|key| check(Action::Read(key))))
+        }
+        Need::Write => {
+            check(Action::Use(Category::Write)).and_then(|()| keys.try_for_each(|key| check(Action::Touch(key))))
+        }
+        Need::Script if caller.allows(Action::Use(Category::Write)) => Ok(()),
+        Need::Script => check(Action::Use(Category::Read)),
+        Need::Channels { count, are_patterns } => {
+            check(Action::Use(Category::PubSub))?;
+            arguments.iter().skip(1).take(count).try_for_each(|name| {
+                check(if are_patterns { Action::ChannelPattern(name) } else { Action::Channel(name) })
+            })
+        }
+        Need::Admin { .. } => check(Action::Admin),
+    }
+}
+
+/// Checks every request that a plan is known to make, so that a refused command has no effect.
+pub(super) fn check_plan(caller: &Caller, name: &str, plan: &Plan) -> Result<(), Denial> {
+    match plan {
+        Plan::Now(_) => Ok(()),
+        Plan::One(key, op, _) => caller.authorize(Action::of(key, op), name),
+        Plan::Many(many) => {
+            many.parts.iter().try_for_each(|(key, op)| caller.authorize(Action::of(key, op), name))?;
+            many.later.iter().try_for_each(|key| caller.authorize(Action::Write(key), name))
+        }
+        Plan::Walk(_) => caller.authorize(Action::Scan, name),
+        Plan::Status(_) => caller.authorize(Action::Monitor, name),
+    }
+}

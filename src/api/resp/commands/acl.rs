@@ -1,0 +1,175 @@
+//! `ACL`: manages the users of the whole cluster, and lists this node's refusals.
+
+use bytes::Bytes;
+
+use super::{
+    Command, LOADING, NOSCRIPT, STALE, barrier, integer, is, plain, subcommand_arity, unknown_subcommand, word,
+};
+use crate::api::resp::access::{self, Finish};
+use crate::api::resp::error::{NO_AUTH, Refusal};
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::Plan;
+use crate::api::resp::session::{Call, Session};
+use crate::data::acl::user::User;
+use crate::data::acl::{Category, rules, user_name};
+use crate::host::access::{Access, Caller, ChangeError, DenialEntry};
+use crate::host::clock;
+
+pub(super) const COMMANDS: &[Command] =
+    &[barrier(plain("acl", -2, NOSCRIPT | LOADING | STALE, "server", "Manage users and their rights", acl))];
+
+const HELP: [&str; 9] = [
+    "ACL SETUSER <user> [<rule> ...]",
+    "ACL DELUSER <user> [<user> ...]",
+    "ACL GETUSER <user>",
+    "ACL LIST",
+    "ACL USERS",
+    "ACL WHOAMI",
+    "ACL LOG [<count> | RESET]",
+    "ACL CAT [<category>]",
+    "ACL GENPASS [<bits>]",
+];
+/// The number of entries that `ACL LOG` returns by default.
+const LOG_ENTRIES: usize = 10;
+/// The default and the maximum strength of `ACL GENPASS`. The maximum gives the longest password that a rule accepts.
+const PASSWORD_BITS: i64 = 256;
+const PASSWORD_BITS_MAX: i64 = 2_048;
+
+fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    let caller = call.session.client.caller().ok_or(NO_AUTH)?;
+    let (access, rest) = (caller.access().clone(), call.arguments[2..].to_vec());
+    let frame = match word(&call.arguments[1]).as_str() {
+        "SETUSER" => {
+            subcommand_arity(call, 3..)?;
+            let work = async move { reply(access.set_user(&caller, &rest[0], &rest[1..]).await.map(|()| Frame::OK)) };
+            return access::defer(call, work);
+        }
+        "DELUSER" => {
+            subcommand_arity(call, 3..)?;
+            let work =
+                async move { reply(access.delete_users(&caller, &rest).await.map(|count| number(count as u64))) };
+            return access::defer(call, work);
+        }
+        "GETUSER" => {
+            subcommand_arity(call, 3..=3)?;
+            let users = access.users();
+            let found = user_name(&rest[0]).and_then(|name| users.get_key_value(name));
+            found.map_or(Frame::Null, |(name, user)| described(&access, name, user))
+        }
+        "LIST" => {
+            subcommand_arity(call, 2..=2)?;
+            Frame::Array(access.users().iter().map(|(name, user)| Frame::text(line(&access, name, user))).collect())
+        }
+        "USERS" => {
+            subcommand_arity(call, 2..=2)?;
+            Frame::Array(access.users().into_keys().map(Frame::text).collect())
+        }
+        "WHOAMI" => {
+            subcommand_arity(call, 2..=2)?;
+            Frame::text(caller.name().to_owned())
+        }
+        "LOG" => {
+            subcommand_arity(call, 2..=3)?;
+            log(&caller, rest.first(), call.facts.wall_ms())?
+        }
+        "CAT" => {
+            subcommand_arity(call, 2..=3)?;
+            Frame::Array(categories(rest.first())?.into_iter().map(Frame::text).collect())
+        }
+        "GENPASS" => {
+            subcommand_arity(call, 2..=3)?;
+            Frame::text(generate_password(rest.first())?)
+        }
+        "SAVE" | "LOAD" => {
+            return Err("ERR there is no ACL file: every node stores each change to users at once".into());
+        }
+        "HELP" => Frame::Array(HELP.into_iter().map(Frame::Simple).collect()),
+        _ => return Err(unknown_subcommand(call)),
+    };
+    Ok(Plan::Now(frame))
+}
+
+fn reply(result: Result<Frame, ChangeError>) -> Finish {
+    Box::new(move |_: &mut Session| result.map_err(|error| format!("{} {error}", error.word()).into()))
+}
+
+fn number(value: u64) -> Frame {
+    Frame::Integer(i64::try_from(value).unwrap_or(i64::MAX))
+}
+
+fn flags(access: &Access, name: &str, user: &User) -> Vec<&'static str> {
+    let mut flags = vec![if user.is_enabled { "on" } else { "off" }];
+    flags.extend(access.needs_no_password(name, user).then_some("nopass"));
+    flags.extend(access.has_configured_passwords(name, user).then_some("resp.passwords"));
+    flags
+}
+
+fn fingerprints(user: &User) -> impl Iterator<Item = String> {
+    user.passwords.iter().map(|hash| hex::encode(hash.fingerprint()))
+}
+
+/// Builds the reply to `ACL GETUSER`.
+fn described(access: &Access, name: &str, user: &User) -> Frame {
+    Frame::map(vec![
+        ("flags", Frame::Set(flags(access, name, user).into_iter().map(Frame::text).collect())),
+        ("passwords", Frame::Array(fingerprints(user).map(Frame::text).collect())),
+        ("commands", Frame::text(rules::describe(&user.category_rules()))),
+        ("keys", Frame::text(rules::describe(&user.key_rules()))),
+        ("channels", Frame::text(rules::describe(&user.channel_rules()))),
+        ("selectors", Frame::Array(Vec::new())),
+    ])
+}
+
+/// Formats one line of `ACL LIST`.
+fn line(access: &Access, name: &str, user: &User) -> String {
+    let passwords: String = fingerprints(user).map(|fingerprint| " #".to_owned() + &fingerprint).collect();
+    let rights = [user.key_rules(), user.channel_rules(), user.category_rules()].concat();
+    format!("user {name} {}{passwords} {}", flags(access, name, user).join(" "), rules::describe(&rights))
+}
+
+fn log(caller: &Caller, option: Option<&Bytes>, now_ms: u64) -> Result<Frame, Refusal> {
+    let count = match option {
+        None => LOG_ENTRIES,
+        Some(option) if is(option, "RESET") => {
+            caller.audit("acl log reset", "");
+            caller.access().clear_denials();
+            return Ok(Frame::OK);
+        }
+        Some(count) => usize::try_from(integer(count)?).map_err(|_| "ERR value is out of range, must be positive")?,
+    };
+    let entries = caller.access().denials().into_iter().take(count);
+    Ok(Frame::Array(entries.map(|entry| log_entry(entry, now_ms)).collect()))
+}
+
+fn log_entry(entry: DenialEntry, now_ms: u64) -> Frame {
+    let age_ms = now_ms.saturating_sub(entry.last_ms);
+    Frame::map(vec![
+        ("count", number(entry.count)),
+        ("reason", Frame::text(entry.reason.name())),
+        ("context", Frame::text("toplevel")),
+        ("object", Frame::text(entry.object)),
+        ("username", Frame::text(entry.user)),
+        ("age-seconds", Frame::text(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
+        ("client-info", Frame::text(entry.origin.to_string())),
+        ("entry-id", number(entry.id)),
+        ("timestamp-created", number(entry.first_ms)),
+        ("timestamp-last-updated", number(entry.last_ms)),
+    ])
+}
+
+/// Returns the names of the categories, or the commands of the category `name`.
+fn categories(name: Option<&Bytes>) -> Result<Vec<&'static str>, Refusal> {
+    let Some(name) = name else { return Ok(Category::ALL.map(Category::name).to_vec()) };
+    let category = Category::ALL.into_iter().find(|category| is(name, category.name()));
+    category.map(access::commands_of).ok_or_else(|| format!("ERR Unknown category '{}'", word(name)).into())
+}
+
+fn generate_password(bits: Option<&Bytes>) -> Result<String, Refusal> {
+    let bits = bits.map_or(Ok(PASSWORD_BITS), |bits| integer(bits))?;
+    if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
+        return Err(format!("ERR ACL GENPASS takes a number of bits from 1 to {PASSWORD_BITS_MAX}").into());
+    }
+    let mut digits = hex::encode(clock::random_bytes::<{ PASSWORD_BITS_MAX as usize / 8 }>());
+    digits.truncate((bits as usize).div_ceil(4));
+    Ok(digits)
+}

@@ -1,0 +1,158 @@
+//! An authenticated client, and the check of its actions.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use super::denials::Reason;
+use super::{Access, Origin, lock};
+use crate::data::acl::user::User;
+use crate::data::acl::{Action, Denial, Missing, printable};
+
+/// The longest part of a key or channel name that an error message or a log shows.
+const OBJECT_BYTES_MAX: usize = 128;
+
+/// How a client proved its identity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Proof {
+    /// The user needed no password.
+    Nothing,
+    /// A password from the node's configuration.
+    ConfiguredPassword,
+    /// One of the user's stored passwords.
+    Password,
+    /// A certificate that names the user.
+    UserCertificate,
+    /// A certificate that names no user. Its rights do not depend on the table of users.
+    Certificate { is_admin: bool },
+}
+
+/// A caller's copy of its user.
+struct Rights {
+    /// The version of the users from which the copy was taken.
+    version: Option<u64>,
+    /// [`User::logouts`] at the time of the login, or `None` if the node's table was incomplete then.
+    logouts: Option<u64>,
+    /// `None` if the user is missing or disabled, or the login has ended.
+    user: Option<Arc<User>>,
+    is_complete: bool,
+    is_unrestricted: bool,
+}
+
+struct Inner {
+    access: Access,
+    name: String,
+    origin: Origin,
+    proof: Proof,
+    rights: Mutex<Rights>,
+}
+
+/// An authenticated client. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Caller(Arc<Inner>);
+
+impl Caller {
+    pub(super) fn new(access: &Access, name: String, origin: Origin, proof: Proof, logouts: Option<u64>) -> Self {
+        let rights = Rights { version: None, logouts, user: None, is_complete: false, is_unrestricted: false };
+        Self(Arc::new(Inner { access: access.clone(), name, origin, proof, rights: Mutex::new(rights) }))
+    }
+
+    /// Returns the user's name, or `certificate:NAME` for a certificate that names no user.
+    pub(crate) fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.0.access
+    }
+
+    /// Checks an action against the current rules, and records a refusal. `what` names the command or route.
+    pub(crate) fn authorize(&self, action: Action<'_>, what: &str) -> Result<(), Denial> {
+        let name = self.name();
+        let (reason, object, denial) = match self.evaluate(action) {
+            Ok(Ok(())) => return Ok(()),
+            Err(Denial::NotReady) => return Err(Denial::NotReady),
+            Err(denial) => (Reason::Login, printable(what.as_bytes(), OBJECT_BYTES_MAX), denial),
+            Ok(Err(Missing::Category(category))) => {
+                let (what, category) = (printable(what.as_bytes(), OBJECT_BYTES_MAX), category.name());
+                let text = format!("User {name} has no permissions to run the '{what}' command: it needs @{category}");
+                (Reason::Command, what, Denial::Forbidden(text))
+            }
+            Ok(Err(Missing::Key(key))) => {
+                let key = printable(key, OBJECT_BYTES_MAX);
+                let text = format!("User {name} has no permissions to access the '{key}' key");
+                (Reason::Key, key, Denial::Forbidden(text))
+            }
+            Ok(Err(Missing::Channel(channel))) => {
+                let channel = printable(channel, OBJECT_BYTES_MAX);
+                let text = format!("User {name} has no permissions to access the '{channel}' channel");
+                (Reason::Channel, channel, Denial::Forbidden(text))
+            }
+        };
+        self.0.access.shared.denials.record(reason, object, name.as_bytes(), self.0.origin);
+        Err(denial)
+    }
+
+    /// Like [`Caller::authorize`], but records nothing. Use it to filter the keys of a scan.
+    pub(crate) fn allows(&self, action: Action<'_>) -> bool {
+        matches!(self.evaluate(action), Ok(Ok(())))
+    }
+
+    /// Returns true if the caller may currently perform every action.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.with_rights(|rights| rights.is_unrestricted)
+    }
+
+    /// Writes an administrative action of this caller to the audit log. `detail` must contain no secret.
+    pub(crate) fn audit(&self, action: &str, detail: &str) {
+        self.0.access.shared.audit.record(self.name(), self.0.origin, action, detail);
+    }
+
+    /// Returns the outer error if the login is not usable, and the inner error if the user lacks a right.
+    fn evaluate<'a>(&self, action: Action<'a>) -> Result<Result<(), Missing<'a>>, Denial> {
+        self.with_rights(|rights| match &rights.user {
+            _ if rights.is_unrestricted => Ok(Ok(())),
+            None if rights.is_complete => Err(Denial::Revoked),
+            None => Err(Denial::NotReady),
+            // An operator must be able to see why a node does not serve.
+            Some(_) if !rights.is_complete && !matches!(action, Action::Connect | Action::Monitor) => {
+                Err(Denial::NotReady)
+            }
+            Some(_) if action == Action::Maintain && matches!(self.0.proof, Proof::Certificate { .. }) => Ok(Ok(())),
+            Some(user) => Ok(user.permits(action)),
+        })
+    }
+
+    fn with_rights<T>(&self, read: impl FnOnce(&Rights) -> T) -> T {
+        let mut rights = lock(&self.0.rights);
+        let version = Some(self.0.access.shared.version.load(Ordering::Acquire));
+        if rights.version != version {
+            rights.version = version;
+            self.refresh(&mut rights);
+            rights.is_unrestricted = rights.is_complete && rights.user.as_deref().is_some_and(User::is_unrestricted);
+        }
+        read(&rights)
+    }
+
+    fn refresh(&self, rights: &mut Rights) {
+        let Inner { access, name, proof, .. } = &*self.0;
+        if let Proof::Certificate { is_admin } = *proof {
+            (rights.user, rights.is_complete) = (Some(Arc::new(User::of_certificate(is_admin))), true);
+            return;
+        }
+        let users = access.current();
+        let is_valid = |user: &User| match (*proof, rights.logouts) {
+            (Proof::UserCertificate, _) => true,
+            (_, Some(logouts)) => user.logouts == logouts,
+            // The login preceded the complete table, which may not accept its proof.
+            (Proof::Nothing, None) => access.needs_no_password(name, user),
+            (Proof::ConfiguredPassword, None) => access.has_configured_passwords(name, user),
+            (_, None) => false,
+        };
+        let user = users.by_name.get(name).filter(|user| user.is_enabled && is_valid(user)).cloned();
+        if users.is_complete {
+            // No user reaches the highest count, so a login that has ended stays ended.
+            rights.logouts = Some(user.as_ref().map_or(u64::MAX, |user| user.logouts));
+        }
+        (rights.user, rights.is_complete) = (user, users.is_complete);
+    }
+}

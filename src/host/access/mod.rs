@@ -1,0 +1,216 @@
+//! Access control on a running node: logins, the check of each request, and the logs.
+//!
+//! ```text
+//!  frontend --login, anonymous, link--> Caller --authorize(Action)--> allowed, or a Denial (recorded for ACL LOG)
+//!                                         ^ reads the current users
+//!  ACL SETUSER, peers' messages --> task: node::users, fsync --> publishes the users
+//! ```
+//!
+//! A [`Caller`] holds no rights of its own. It reads them again whenever the users have changed, so a change applies to
+//! the next command of every open connection.
+
+mod audit;
+mod caller;
+mod change;
+mod denials;
+mod login;
+pub(super) mod quic;
+mod task;
+#[cfg(test)]
+mod tests;
+mod throttle;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::mpsc;
+
+use crate::data::acl::DEFAULT_USER;
+use crate::data::acl::password::Secret;
+use crate::data::acl::user::User;
+use crate::data::id::NodeId;
+use crate::node::users::UsersState;
+use crate::wire::users::UsersMessage;
+
+pub(crate) use caller::Caller;
+pub(crate) use change::ChangeError;
+pub(crate) use denials::DenialEntry;
+pub(super) use task::{RunningUsersTask, UsersTask};
+
+/// The protocol over which a client is connected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Protocol {
+    Resp,
+    Http,
+    Quic,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Resp => "resp",
+            Self::Http => "http",
+            Self::Quic => "quic",
+        })
+    }
+}
+
+/// Where a client's requests come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Origin {
+    pub protocol: Protocol,
+    pub address: Option<SocketAddr>,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.address {
+            Some(address) => write!(out, "protocol={} addr={address}", self.protocol),
+            None => write!(out, "protocol={} addr=?", self.protocol),
+        }
+    }
+}
+
+/// The users that are in force on this node.
+struct Users {
+    by_name: BTreeMap<String, Arc<User>>,
+    /// See [`UsersState::is_complete`].
+    is_complete: bool,
+}
+
+struct Shared {
+    users: Mutex<Arc<Users>>,
+    /// Rises after each change of `users`, so that a caller can validate its copy without the lock.
+    version: AtomicU64,
+    /// The setting `acl.restore_default`.
+    restores_default: bool,
+    /// The queue of the task that replicates the users. `None` without a cluster.
+    inputs: Option<mpsc::Sender<task::Input>>,
+    throttle: throttle::Throttle,
+    hasher: login::Hasher,
+    denials: denials::DenialLog,
+    audit: audit::AuditLog,
+}
+
+/// A frontend's reference to the access rules of its node. Cheap to clone; it does not keep the store open.
+#[derive(Clone)]
+pub struct Access {
+    shared: Arc<Shared>,
+    /// The passwords of `default` from the node's configuration.
+    configured: Arc<[Secret]>,
+}
+
+impl Access {
+    fn new(restores_default: bool, inputs: Option<mpsc::Sender<task::Input>>, audit: audit::AuditLog) -> Self {
+        let shared = Shared {
+            users: Mutex::new(Arc::new(Users { by_name: BTreeMap::new(), is_complete: false })),
+            version: AtomicU64::new(0),
+            restores_default,
+            inputs,
+            throttle: throttle::Throttle::default(),
+            hasher: login::Hasher::default(),
+            denials: denials::DenialLog::default(),
+            audit,
+        };
+        Self { shared: Arc::new(shared), configured: Vec::new().into() }
+    }
+
+    /// Returns the rules of a backend that is not a cluster node. They have only the user `default` with `passwords`,
+    /// and cannot be changed.
+    pub(crate) fn standalone(passwords: &[String]) -> Self {
+        let access = Self::new(false, None, audit::AuditLog::default());
+        access.publish(&UsersState { is_complete: true, ..UsersState::default() });
+        access.with_passwords(passwords)
+    }
+
+    /// Returns a reference to the same rules in which `passwords` take the place of the setting `resp.passwords`.
+    pub(crate) fn with_passwords(&self, passwords: &[String]) -> Self {
+        let configured = passwords.iter().map(|password| Secret::of(password.as_bytes())).collect();
+        Self { shared: self.shared.clone(), configured }
+    }
+
+    fn publish(&self, state: &UsersState) {
+        let mut users = state.table.users();
+        if self.shared.restores_default {
+            users.insert(DEFAULT_USER.to_owned(), User::initial_default());
+        }
+        let by_name = users.into_iter().map(|(name, user)| (name, Arc::new(user))).collect();
+        self.set_users(Users { by_name, is_complete: state.is_complete });
+    }
+
+    fn set_users(&self, users: Users) {
+        *lock(&self.shared.users) = Arc::new(users);
+        self.shared.version.fetch_add(1, Ordering::Release);
+    }
+
+    fn current(&self) -> Arc<Users> {
+        lock(&self.shared.users).clone()
+    }
+
+    /// Returns the users that exist, by name.
+    pub(crate) fn users(&self) -> BTreeMap<String, Arc<User>> {
+        self.current().by_name.clone()
+    }
+
+    /// Returns true if `user`, whose name is `name`, accepts any password on this node.
+    pub(crate) fn needs_no_password(&self, name: &str, user: &User) -> bool {
+        user.needs_no_password && (name != DEFAULT_USER || self.configured.is_empty())
+    }
+
+    /// Returns true if `user`, whose name is `name`, accepts a password from this node's configuration.
+    pub(crate) fn has_configured_passwords(&self, name: &str, user: &User) -> bool {
+        name == DEFAULT_USER && user.accepts_configured && !self.configured.is_empty()
+    }
+
+    /// Returns the recent failed logins and refused actions on this node, newest first.
+    pub(crate) fn denials(&self) -> Vec<DenialEntry> {
+        self.shared.denials.entries()
+    }
+
+    pub(crate) fn clear_denials(&self) {
+        self.shared.denials.clear();
+    }
+
+    /// Returns the numbers of failed logins and of refused actions since the node started.
+    pub(crate) fn denial_counts(&self) -> (u64, u64) {
+        self.shared.denials.counts()
+    }
+
+    /// Queues a peer's message. A full queue drops it, and anti-entropy repairs the loss.
+    pub(super) fn receive(&self, from: NodeId, message: UsersMessage) {
+        self.notify(task::Input::Message(from, message));
+    }
+
+    /// Schedules a comparison of users with a peer that has just connected.
+    pub(super) fn greet(&self, peer: NodeId) {
+        self.notify(task::Input::Greet(peer));
+    }
+
+    fn notify(&self, input: task::Input) {
+        if let Some(inputs) = &self.shared.inputs {
+            drop(inputs.try_send(input));
+        }
+    }
+}
+
+/// Locks `mutex`, ignoring poisoning: no holder leaves its data inconsistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+impl Access {
+    /// Applies rules, separated by spaces, to a user at once and with a cheap password hash.
+    pub(crate) fn add_test_user(&self, name: &str, rules: &str) {
+        use crate::data::acl::rules::{self, Rule};
+
+        let rules: Vec<Rule> = rules.split_whitespace().map(|rule| Rule::parse(rule.as_bytes()).unwrap()).collect();
+        let mut by_name = self.users();
+        let before = by_name.get(name).cloned().unwrap_or_default();
+        by_name.insert(name.to_owned(), Arc::new(rules::apply(&before, &rules, Default::default()).unwrap()));
+        self.set_users(Users { by_name, is_complete: true });
+    }
+}

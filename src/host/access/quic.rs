@@ -1,0 +1,88 @@
+//! Applies the access rules to the messages of QUIC clients.
+
+use super::Access;
+use crate::data::acl::{Action, Denial};
+use crate::data::consistency::Receipt;
+use crate::data::op::{Response, ScanRequest};
+use crate::host::handle::Handle;
+use crate::host::reply::send_to_client;
+use crate::net::link::Link;
+use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::client::{ClientMessage, ServerMessage};
+use crate::wire::codec;
+use crate::wire::frame::Class;
+
+/// Returns true if the client may send `message`. Otherwise sends the refusal.
+pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessage) -> bool {
+    let (action, what) = match message {
+        // A certificate that names no user may read and write every key.
+        ClientMessage::Request { .. } if link.user().is_none() => return true,
+        ClientMessage::Request { request, .. } if request.op.is_read() => (Action::Read(&request.key.bytes), "read"),
+        ClientMessage::Request { request, .. } => (Action::of(&request.key, &request.op), "write"),
+        ClientMessage::Scan { .. } => (Action::Scan, "scan"),
+        ClientMessage::Where { key, .. } => (Action::Read(&key.bytes), "where"),
+        ClientMessage::Explain { key, .. } => (Action::Read(&key.bytes), "explain"),
+        ClientMessage::Status { .. } => (Action::Monitor, "status"),
+        ClientMessage::Layout { .. } => (Action::Connect, "layout"),
+        ClientMessage::Scrub { .. } => (Action::Maintain, "scrub"),
+        ClientMessage::Fault { .. } => (Action::Maintain, "fault"),
+    };
+    let caller = access.link(link);
+    if let Err(denial) = caller.authorize(action, what) {
+        send_to_client(link, &refusal(message, denial));
+        return false;
+    }
+    match message {
+        ClientMessage::Scrub { .. } => caller.audit(what, ""),
+        ClientMessage::Fault { order, .. } => caller.audit(what, &format!("{order:?}")),
+        _ => {}
+    }
+    true
+}
+
+/// Returns the reply that refuses `message`. Replies that have no error form are replaced by a failed response.
+fn refusal(message: &ClientMessage, denial: Denial) -> ServerMessage {
+    let error = denial.into_request_error();
+    match *message {
+        ClientMessage::Scan { ticket, .. } => ServerMessage::ScanPage { ticket, page: Err(error) },
+        ClientMessage::Explain { ticket, .. } => ServerMessage::Explained { ticket, known: Err(error) },
+        ClientMessage::Fault { ticket, .. } => ServerMessage::Fault { ticket, status: Err(error) },
+        ClientMessage::Request { ticket, .. }
+        | ClientMessage::Where { ticket, .. }
+        | ClientMessage::Status { ticket }
+        | ClientMessage::Scrub { ticket }
+        | ClientMessage::Layout { ticket } => {
+            ServerMessage::Response { ticket, response: Response { result: Err(error), receipt: Receipt::default() } }
+        }
+    }
+}
+
+/// Returns false, and sends the refusal, if the certificate names a user who may not send `request`. The admin task
+/// still checks whether the request needs an admin certificate.
+pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, request: &AdminRequest) -> bool {
+    let (action, what) = match request {
+        _ if link.user().is_none() => return true,
+        AdminRequest::Status | AdminRequest::Sizes | AdminRequest::Staged { .. } => (Action::Monitor, "layout show"),
+        _ => (Action::Admin, "admin request"),
+    };
+    let is_allowed = access.link(link).authorize(action, what).is_ok();
+    if !is_allowed {
+        // If the refusal is lost, the client times out.
+        let _ =
+            link.send(Class::Foreground, &codec::encode_v6(&AdminFrame::Reply { ticket, reply: AdminReply::NotAdmin }));
+    }
+    is_allowed
+}
+
+/// Runs a scan, and sends only the keys that the certificate's user may read.
+pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, ticket: u64, scan: ScanRequest) {
+    let (mut page, caller) = (handle.scan(scan).await, handle.access().link(&link));
+    // A page that is empty because the user was revoked meanwhile must not pass for a complete one.
+    if let Err(denial) = caller.authorize(Action::Scan, "scan") {
+        page = Err(denial.into_request_error());
+    }
+    if let Ok(page) = &mut page {
+        page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+    }
+    send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
+}

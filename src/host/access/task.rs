@@ -1,0 +1,202 @@
+//! The task that drives [`UserSync`]. After each call it fsyncs the state, publishes the users, and only then sends.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
+
+use super::audit::AuditLog;
+use super::change::{Change, ChangeError};
+use super::{Access, Caller};
+use crate::data::acl::password::Salt;
+use crate::data::acl::rules;
+use crate::data::acl::user::User;
+use crate::data::id::NodeId;
+use crate::host::control::is_store_empty;
+use crate::host::handle::Handle;
+use crate::host::options::{HostSettings, NodeConfig};
+use crate::host::shared::LaneShared;
+use crate::host::{HostError, clock};
+use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
+use crate::ring::record::FIRST_VERSION;
+use crate::storage::{Storage, StoreError};
+use crate::wire::frame::Class;
+use crate::wire::peer_frame::PeerFrame;
+use crate::wire::users::UsersMessage;
+
+/// Maximum number of inputs that wait for the task.
+const INPUTS_MAX: usize = 1_024;
+
+/// Receives the number of users that a change has written.
+type Reply = oneshot::Sender<Result<usize, ChangeError>>;
+
+pub(super) enum Input {
+    Message(NodeId, UsersMessage),
+    Greet(NodeId),
+    Change { caller: Caller, change: Change, reply: Reply },
+}
+
+/// The task before it starts.
+pub(in crate::host) struct UsersTask {
+    access: Access,
+    cluster: String,
+    sync: UserSync,
+    inputs: mpsc::Receiver<Input>,
+    /// The clients that wait for confirmations, by ticket, each with the number of users that it has written.
+    waiting: BTreeMap<u64, (Reply, usize)>,
+}
+
+pub(in crate::host) struct RunningUsersTask {
+    /// Dropping this sender stops the task.
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl RunningUsersTask {
+    /// Stops the task after its current store call, which must not outlive the store.
+    pub(in crate::host) async fn stop(self) {
+        drop(self.stop);
+        drop(self.task.await);
+    }
+}
+
+impl UsersTask {
+    /// Loads the users. This must precede the first write of data, because it decides whether the store is new.
+    pub(in crate::host) fn load(
+        config: &NodeConfig,
+        settings: &HostSettings,
+        store: &dyn Storage,
+    ) -> Result<(Access, Self), HostError> {
+        let state = match UsersState::load(store)? {
+            Some(state) => state,
+            None => {
+                // Data without a table was written by a release that had no users.
+                let state = UsersState { is_complete: !is_store_empty(store)?, ..UsersState::default() };
+                store.commit(&state.batch(), true)?;
+                state
+            }
+        };
+        if settings.restores_default_user {
+            tracing::warn!("acl.restore_default is set: on this node the user `default` has every right");
+        }
+        let (sender, inputs) = mpsc::channel(INPUTS_MAX);
+        let audit = AuditLog::start(config.data.clone()).map_err(HostError::Thread)?;
+        let passwords: Vec<String> = config.resp.passwords.iter().map(|password| password.0.clone()).collect();
+        let access = Access::new(settings.restores_default_user, Some(sender), audit).with_passwords(&passwords);
+        access.publish(&state);
+        let (cluster, sync) = (config.cluster.clone(), UserSync::new(state, clock::random_u64()));
+        Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: BTreeMap::new() }))
+    }
+
+    /// Starts the task. A node without peers has its complete table when this returns.
+    pub(in crate::host) async fn start(mut self, handle: Handle, shared: Arc<LaneShared>) -> RunningUsersTask {
+        self.step(None, &handle, &shared).await;
+        let (stop, mut stopped) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            let mut ticks = tokio::time::interval(Duration::from_micros(TICK_US));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            // A node whose store has stopped can confirm no change, and serves no data.
+            while shared.store.fenced().is_none() {
+                let input = tokio::select! {
+                    _ = &mut stopped => return,
+                    _ = ticks.tick() => None,
+                    Some(input) = self.inputs.recv() => Some(input),
+                };
+                self.step(input, &handle, &shared).await;
+            }
+        });
+        RunningUsersTask { stop, task }
+    }
+
+    /// Handles one input, or a tick if there is none.
+    async fn step(&mut self, input: Option<Input>, handle: &Handle, shared: &LaneShared) {
+        let (members, mut out) = (members(handle, shared), UsersOutbox::default());
+        match input {
+            None => self.sync.tick(clock::mono_us(), &members, &mut out),
+            Some(Input::Greet(peer)) => self.sync.greet(clock::mono_us(), peer, &members, &mut out),
+            Some(Input::Message(from, message)) => {
+                self.sync.handle(clock::mono_us(), from, message, &members, &mut out)
+            }
+            Some(Input::Change { caller, change, reply }) => {
+                match self.change(&caller, change, handle, &members, &mut out).await {
+                    Ok((ticket, count)) => drop(self.waiting.insert(ticket, (reply, count))),
+                    Err(error) => drop(reply.send(Err(error))),
+                }
+            }
+        }
+        if let Err(error) = self.act_on(out, shared).await
+            && shared.store.fenced().is_none()
+        {
+            tracing::error!(%error, "cannot store the users: this node no longer serves data");
+            shared.store.fence(error.to_string());
+        }
+    }
+
+    /// Makes and audits a change. Returns its ticket and the number of users that it writes.
+    async fn change(
+        &mut self,
+        caller: &Caller,
+        change: Change,
+        handle: &Handle,
+        members: &Members,
+        out: &mut UsersOutbox,
+    ) -> Result<(u64, usize), ChangeError> {
+        let record = handle.control().snapshot().record;
+        if !record.is_active(handle.me()) {
+            return Err(ChangeError::NotMember);
+        }
+        let (action, detail, users): (_, _, Vec<(String, User)>) = match change {
+            Change::Set { name, rules } => {
+                let detail = format!("{name} {}", rules::describe(&rules));
+                let (before, salt) =
+                    (self.sync.state().table.user(&name), Salt::new(&self.cluster, record.origin, &name));
+                let applied = tokio::task::spawn_blocking(move || rules::apply(&before, &rules, salt)).await;
+                ("acl setuser", detail, vec![(name, applied.map_err(|_| ChangeError::Stopped)??)])
+            }
+            Change::Delete { names } => {
+                let users = names.iter().map(|name| (name.clone(), self.sync.state().table.user(name)));
+                let deleted = users.filter(|(_, user)| user.exists).map(|(name, user)| (name, user.deleted()));
+                ("acl deluser", names.join(" "), deleted.collect())
+            }
+        };
+        let count = users.len();
+        let ticket = self.sync.write(clock::mono_us(), users, members, out)?;
+        caller.audit(action, detail.trim_end());
+        Ok((ticket, count))
+    }
+
+    async fn act_on(&mut self, out: UsersOutbox, shared: &LaneShared) -> Result<(), StoreError> {
+        if out.must_store {
+            let batch = self.sync.state().batch();
+            shared.run_blocking("storing the users", move |store| store.commit(&batch, true)).await?;
+            self.access.publish(self.sync.state());
+        }
+        for (to, message) in out.sends {
+            if let Some(link) = shared.peers.control_link(to) {
+                // Lost messages are repeated.
+                let _ = link.send(Class::Foreground, &PeerFrame::Users(message).encode());
+            }
+        }
+        for (ticket, confirmed) in out.outcomes {
+            if let Some((reply, count)) = self.waiting.remove(&ticket) {
+                let unconfirmed = ChangeError::Unconfirmed { stored: confirmed.stored, members: confirmed.members };
+                drop(reply.send(if confirmed.is_majority() { Ok(count) } else { Err(unconfirmed) }));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn members(handle: &Handle, shared: &LaneShared) -> Members {
+    let (record, view) = (handle.control().snapshot().record, handle.view());
+    let others: Vec<NodeId> = record.active().map(|member| member.id).filter(|id| *id != handle.me()).collect();
+    Members {
+        up: others.iter().copied().filter(|member| view.is_up(*member)).collect(),
+        is_finalized: record.version > FIRST_VERSION,
+        has_old_release: others.iter().any(|member| shared.peers.has_v5_link(*member)),
+        others,
+    }
+}

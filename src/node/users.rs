@@ -1,0 +1,309 @@
+//! Replicates the table of users to every node.
+//!
+//! ```text
+//! change:        fsync here --Entries--> every member: merge, fsync --Stored--> the outcome for the client
+//! anti-entropy:  --Summary--> a member with another table --Entries ..., Summary--> merge, fsync
+//! Meta 'U'  ->   UsersState
+//! ```
+//!
+//! A node that starts with an empty store cannot tell a new cluster from the loss of its disk. Its table is
+//! *incomplete*, and the node refuses requests that depend on it, until it equals the table of a complete member or the
+//! cluster proves to be new. The caller fsyncs and publishes the state before it sends the messages of an outbox.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::replica::decode;
+use crate::data::acl::table::{Entry, Table, Writer};
+use crate::data::acl::user::User;
+use crate::data::id::{NodeId, hash64};
+use crate::storage::{Batch, Space, Storage, StoreError};
+use crate::wire::codec;
+use crate::wire::users::UsersMessage;
+
+/// The first release never reads this key, so a store that has it can still be rolled back.
+const KEY: &[u8] = b"U";
+/// The interval of [`UserSync::tick`], at which unconfirmed changes are resent.
+pub(crate) const TICK_US: u64 = 250_000;
+/// The interval at which a node with a complete table sends its summary.
+const SUMMARY_INTERVAL_US: u64 = 1_000_000;
+/// How long a change waits for confirmations.
+const CONFIRM_WAIT_US: u64 = 3_000_000;
+/// The encoded size of the table above which a change may only remove rights.
+pub(crate) const TABLE_BYTES_MAX: usize = 1 << 20;
+/// The size at which a message of entries ends. It leaves capacity for one more entry in the smallest frame.
+const PAGE_BYTES: usize = 16 << 10;
+/// Maximum number of changes that wait for confirmations.
+const PENDING_MAX: usize = 256;
+
+/// The part of the replication that survives a restart.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct UsersState {
+    pub table: Table,
+    /// False while this node, which started with an empty store, may lack users.
+    pub is_complete: bool,
+}
+
+impl UsersState {
+    /// Reads the stored state, if there is one.
+    pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
+        store.get(Space::Meta, KEY)?.map(|bytes| decode(&bytes, "the table of users")).transpose()
+    }
+
+    /// Returns the batch that stores this state. The commit must be fsynced.
+    pub(crate) fn batch(&self) -> Batch {
+        let mut batch = Batch::new();
+        batch.put(Space::Meta, KEY, codec::encode(self));
+        batch
+    }
+}
+
+/// This node's current knowledge of the cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Members {
+    /// The members other than this node.
+    pub others: Vec<NodeId>,
+    /// The members of `others` that this node considers up.
+    pub up: BTreeSet<NodeId>,
+    /// True once the cluster version allows users.
+    pub is_finalized: bool,
+    /// True if a member runs the first release, which proves that the cluster has no users.
+    pub has_old_release: bool,
+}
+
+/// The result of replicating one change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Confirmed {
+    /// The number of members that have stored the change, including this node.
+    pub stored: usize,
+    pub members: usize,
+}
+
+impl Confirmed {
+    pub(crate) fn is_majority(&self) -> bool {
+        self.stored > self.members / 2
+    }
+}
+
+/// The reason why a change was not made.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WriteError {
+    NotFinalized,
+    Incomplete,
+    TableFull,
+    Busy,
+}
+
+/// The effects of one call.
+#[derive(Debug, Default)]
+pub(crate) struct UsersOutbox {
+    pub must_store: bool,
+    pub sends: Vec<(NodeId, UsersMessage)>,
+    /// The finished changes, by the ticket from [`UserSync::write`].
+    pub outcomes: Vec<(u64, Confirmed)>,
+}
+
+/// A change that waits for confirmations.
+struct PendingChange {
+    ticket: u64,
+    entries: Vec<(String, Entry)>,
+    confirmed: BTreeSet<NodeId>,
+    deadline_us: u64,
+}
+
+impl PendingChange {
+    fn send(&self, members: &Members, out: &mut UsersOutbox) {
+        let message = UsersMessage::Entries { ticket: Some(self.ticket), entries: self.entries.clone() };
+        let unconfirmed = members.others.iter().filter(|member| !self.confirmed.contains(member));
+        out.sends.extend(unconfirmed.map(|member| (*member, message.clone())));
+    }
+}
+
+/// One node's part in the replication of users.
+pub(crate) struct UserSync {
+    state: UsersState,
+    /// The hash and the size of the encoded table.
+    digest: u64,
+    table_bytes: usize,
+    writer: Writer,
+    next_ticket: u64,
+    next_summary_us: u64,
+    pending: Vec<PendingChange>,
+    /// The members that have reported an incomplete table equal to this node's.
+    incomplete_peers: BTreeSet<NodeId>,
+}
+
+impl UserSync {
+    /// `writer` must be random, and new for each process.
+    pub(crate) fn new(state: UsersState, writer: Writer) -> Self {
+        let mut sync = Self {
+            state,
+            digest: 0,
+            table_bytes: 0,
+            writer,
+            // A confirmation for an earlier process must not match a new ticket.
+            next_ticket: writer,
+            next_summary_us: 0,
+            pending: Vec::new(),
+            incomplete_peers: BTreeSet::new(),
+        };
+        sync.measure();
+        sync
+    }
+
+    pub(crate) fn state(&self) -> &UsersState {
+        &self.state
+    }
+
+    fn measure(&mut self) {
+        let bytes = codec::encode(&self.state.table);
+        (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
+    }
+
+    /// Replaces users, and returns the ticket under which an outbox will report the outcome.
+    pub(crate) fn write(
+        &mut self,
+        now_us: u64,
+        users: Vec<(String, User)>,
+        members: &Members,
+        out: &mut UsersOutbox,
+    ) -> Result<u64, WriteError> {
+        let only_removes = || users.iter().all(|(name, user)| user.is_within(&self.state.table.user(name)));
+        if !self.state.is_complete {
+            return Err(WriteError::Incomplete);
+        } else if !members.is_finalized {
+            return Err(WriteError::NotFinalized);
+        } else if self.table_bytes >= TABLE_BYTES_MAX && !only_removes() {
+            return Err(WriteError::TableFull);
+        } else if self.pending.len() >= PENDING_MAX {
+            return Err(WriteError::Busy);
+        }
+        let mut entries = Vec::new();
+        for (name, user) in users {
+            let entry = self.state.table.write(self.writer, &name, user);
+            entries.push((name, entry));
+        }
+        self.measure();
+        out.must_store = true;
+        let ticket = self.next_ticket;
+        self.next_ticket = ticket.wrapping_add(1);
+        let deadline_us = now_us + CONFIRM_WAIT_US;
+        let change = PendingChange { ticket, entries, confirmed: BTreeSet::new(), deadline_us };
+        change.send(members, out);
+        self.pending.push(change);
+        self.settle(now_us, members, out);
+        Ok(ticket)
+    }
+
+    /// Resends unconfirmed changes, and sends the periodic summaries.
+    pub(crate) fn tick(&mut self, now_us: u64, members: &Members, out: &mut UsersOutbox) {
+        self.settle(now_us, members, out);
+        for change in &self.pending {
+            change.send(members, out);
+        }
+        if !self.state.is_complete || now_us >= self.next_summary_us {
+            self.next_summary_us = now_us + SUMMARY_INTERVAL_US;
+            out.sends.extend(members.others.iter().map(|member| (*member, self.summary(false))));
+        }
+    }
+
+    /// Compares tables with a peer that has just connected.
+    pub(crate) fn greet(&mut self, now_us: u64, peer: NodeId, members: &Members, out: &mut UsersOutbox) {
+        self.settle(now_us, members, out);
+        out.sends.push((peer, self.summary(false)));
+    }
+
+    /// Handles a message. A node that is not a member, such as one that waits to be added, may only fetch the table.
+    pub(crate) fn handle(
+        &mut self,
+        now_us: u64,
+        from: NodeId,
+        message: UsersMessage,
+        members: &Members,
+        out: &mut UsersOutbox,
+    ) {
+        let is_member = members.others.contains(&from);
+        match message {
+            UsersMessage::Summary { digest, is_complete, is_reply } => {
+                let is_equal = digest == self.digest;
+                if is_member && is_equal && !self.state.is_complete {
+                    if is_complete {
+                        self.complete(out);
+                    } else {
+                        self.incomplete_peers.insert(from);
+                    }
+                }
+                self.settle(now_us, members, out);
+                if !is_reply && !is_equal {
+                    self.send_table(from, out);
+                }
+                if !is_reply && !(is_equal && is_complete) {
+                    out.sends.push((from, self.summary(true)));
+                }
+            }
+            UsersMessage::Entries { ticket, entries } if is_member => {
+                let mut has_changed = false;
+                for (name, entry) in &entries {
+                    has_changed |= self.state.table.merge(name, entry);
+                }
+                if has_changed {
+                    self.measure();
+                    self.incomplete_peers.clear();
+                    out.must_store = true;
+                }
+                out.sends.extend(ticket.map(|ticket| (from, UsersMessage::Stored { ticket })));
+            }
+            UsersMessage::Entries { .. } => {}
+            UsersMessage::Stored { ticket } => {
+                if let Some(change) = self.pending.iter_mut().find(|change| change.ticket == ticket && is_member) {
+                    change.confirmed.insert(from);
+                }
+                self.settle(now_us, members, out);
+            }
+        }
+    }
+
+    fn summary(&self, is_reply: bool) -> UsersMessage {
+        UsersMessage::Summary { digest: self.digest, is_complete: self.state.is_complete, is_reply }
+    }
+
+    fn send_table(&self, to: NodeId, out: &mut UsersOutbox) {
+        let (mut page, mut page_bytes) = (Vec::new(), 0);
+        let mut entries = self.state.table.entries().peekable();
+        while let Some((name, entry)) = entries.next() {
+            page_bytes += name.len() + codec::encode(entry).len();
+            page.push((name.clone(), entry.clone()));
+            if page_bytes >= PAGE_BYTES || entries.peek().is_none() {
+                out.sends.push((to, UsersMessage::Entries { ticket: None, entries: std::mem::take(&mut page) }));
+                page_bytes = 0;
+            }
+        }
+    }
+
+    fn complete(&mut self, out: &mut UsersOutbox) {
+        self.state.is_complete = true;
+        out.must_store = true;
+    }
+
+    /// Completes the table if the cluster proves to be new, and reports the changes that need no longer wait.
+    fn settle(&mut self, now_us: u64, members: &Members, out: &mut UsersOutbox) {
+        let all = members.others.len() + 1;
+        if !self.state.is_complete {
+            let empty = 1 + members.others.iter().filter(|member| self.incomplete_peers.contains(member)).count();
+            // A new cluster must start without waiting for every member. A finalized cluster is not new.
+            if empty == all || (!members.is_finalized && (empty > all / 2 || members.has_old_release)) {
+                self.complete(out);
+            }
+        }
+        self.pending.retain(|change| {
+            let confirmed = Confirmed { stored: change.confirmed.len() + 1, members: all };
+            let is_done = confirmed.is_majority() && members.up.is_subset(&change.confirmed);
+            let is_over = is_done || now_us >= change.deadline_us;
+            if is_over {
+                out.outcomes.push((change.ticket, confirmed));
+            }
+            !is_over
+        });
+    }
+}

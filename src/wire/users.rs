@@ -1,0 +1,17 @@
+//! The messages with which nodes replicate the table of users. They need protocol version 6.
+
+use serde::{Deserialize, Serialize};
+
+use crate::data::acl::table::Entry;
+
+/// A message about users. Like all messages, it is encoded by position: a later release may only append variants.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum UsersMessage {
+    /// The hash of the sender's table. A receiver with another table sends its entries, and then its own summary as a
+    /// reply. `is_complete` is false while the sender, which started empty, may lack users.
+    Summary { digest: u64, is_complete: bool, is_reply: bool },
+    /// Entries to merge. If there is a ticket, the receiver answers with [`UsersMessage::Stored`].
+    Entries { ticket: Option<u64>, entries: Vec<(String, Entry)> },
+    /// Confirms that the entries with this ticket are fsynced and in force.
+    Stored { ticket: u64 },
+}
