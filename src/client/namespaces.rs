@@ -9,7 +9,7 @@ use crate::data::id::Namespace;
 use crate::data::op::{Key, RequestError};
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::client::{ClientMessage, ServerMessage};
-use crate::wire::counters::CLUSTER_VERSION;
+use crate::wire::status::CLUSTER_VERSION;
 
 impl Client {
     /// Returns a clone whose keys and scans are in `namespace`, like a Redis connection after `SELECT`. Namespaces other
