@@ -6,9 +6,15 @@ SCHEMATHESIS := $(abspath $(TARGET_DIR))/schemathesis
 HTTP_BUILD := $(if $(HTTP_PROGRAM),,build)
 WITH_CLUSTER := python3 $(abspath tests/http/with_cluster.py) $(abspath $(or $(HTTP_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
-.PHONY: setup-dashboard lint-dashboard test-dashboard test-openapi
+.PHONY: setup-curl setup-dashboard lint-dashboard test-dashboard test-openapi
 
 lint: lint-dashboard
+
+# The tests of the HTTP API run curl.
+setup-test: setup-curl
+
+setup-curl:
+	@missing=""; command -v curl >/dev/null || missing=" curl"; $(call install,$$missing)
 
 setup-dashboard:
 	@missing=""; command -v npm >/dev/null || missing=" nodejs npm"; $(call install,$$missing)

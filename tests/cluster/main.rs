@@ -18,6 +18,7 @@ mod commands;
 mod damage;
 mod faults;
 mod harness;
+mod http_api;
 mod import_formats;
 mod late_requests;
 mod layout;

@@ -44,6 +44,8 @@ async fn follow(page: &str) {
     for (command, expected) in examples {
         // --no-raw gives the output that redis-cli prints on a terminal.
         let script = (0..3).fold(format!("exec 2>&1; {command}"), |script, node| {
+            let script =
+                script.replace(&format!("localhost:{}", 8001 + node), &format!("localhost:{}", first + 3 + node));
             script.replace(&format!("redis-cli -p {}", 7001 + node), &format!("redis-cli --no-raw -p {}", first + node))
         });
         let mut shell = tokio::process::Command::new("sh");
@@ -68,6 +70,11 @@ async fn getting_started_works_as_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn import_export_examples_work_as_written() {
     within(Duration::from_secs(120), follow(include_str!("../../docs/import-export.md"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_api_examples_work_as_written() {
+    within(Duration::from_secs(120), follow(include_str!("../../docs/http-api.md"))).await;
 }
 
 #[test]

@@ -21,7 +21,7 @@ type Schemas = Vec<(String, RefOr<Schema>)>;
 /// Adds a type's schema, and those that it refers to, to the document. Returns a reference to it.
 pub(super) type SchemaOf = fn(&mut Schemas) -> Ref;
 
-const UUID_V7_PATTERN: &str = "^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-7[0-9a-fA-F]{3}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$";
+const UUID_V7_PATTERN: &str = "^[0-9a-fA-F]{8}-?[0-9a-fA-F]{4}-?7[0-9a-fA-F]{3}-?[0-9a-fA-F]{4}-?[0-9a-fA-F]{12}$";
 
 const ERRORS: [(&str, &str); 14] = [
     ("400", "The request is malformed, or has an unknown parameter or a precondition."),

@@ -1,0 +1,217 @@
+//! Reads, writes, retries, limits and outages.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
+
+use super::client::Http;
+use crate::harness::{Cluster, WAIT_MAX, http_get, until};
+
+async fn one_node() -> (Cluster, Http) {
+    let mut cluster = Cluster::make(1).await;
+    cluster.edit_settings(1, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
+    cluster.start_all().await;
+    let http = Http::new(&cluster, 1);
+    (cluster, http)
+}
+
+async fn answers(cluster: &Cluster, code: &str) -> u64 {
+    let (_, status) = http_get(&cluster.node(1).http, "/status").await.expect("it answers");
+    serde_json::from_str::<Value>(&status).expect("JSON")["requests"]["answers"][code].as_u64().expect("a count")
+}
+
+#[tokio::test]
+async fn any_bytes_are_the_same_over_http_and_resp() {
+    let (cluster, http) = one_node().await;
+    let value: Vec<u8> = (0..=255).collect();
+    http.send("PUT /v1/kv/a/../%ff%00+%2F", &value).await.ok();
+    let read = http.get("/v1/kv/a%2F..%2F%FF%00%2B/").await;
+    assert_eq!((read.status, &read.body), (200, &value));
+    assert_eq!(read.headers["content-type"], "application/octet-stream");
+    assert_eq!(read.headers["tidewater-acks"], "n1");
+    let mut resp = cluster.resp(1).await;
+    assert_eq!(resp.ask(&[b"STRLEN", b"a/../\xff\0+/"]).await, ":256");
+    http.send("PUT /v1/kv/brief?ttl=1h", "").await.ok();
+    assert!(resp.line("TTL brief").await.starts_with(":3"));
+    assert_eq!(http.get("/v1/kv/brief").await.status, 200, "an empty value is not a missing one");
+    assert_eq!(http.send("POST /v1/counters/n", "\u{feff}{\"by\":\r\n\"0.1\"}").await.ok()["text"], "0.1");
+    assert_eq!(resp.line("INCRBYFLOAT n 0.2").await, "0.3");
+    assert_eq!(http.get("/v1/counters/n").await.ok()["value"], 0.3);
+}
+
+#[tokio::test]
+async fn a_request_that_would_be_misread_is_refused_and_counted() {
+    let (cluster, http) = one_node().await;
+    http.send("PUT /v1/kv/k", "kept").await.ok();
+    let uuid_v4 = "3f2b8c1e-5d4a-4b6f-9a7e-2c1d0e9f8a7b";
+    let cases = [
+        (http.with("if-match", "\"x\""), "PUT /v1/kv/k", "lost", "400 ERR", "if-match"),
+        (http.with("if-none-match", "*"), "PUT /v1/kv/k", "lost", "400 ERR", "if-none-match"),
+        (http.with("content-encoding", "gzip"), "PUT /v1/kv/k", "lost", "415 ERR", "content-encoding"),
+        (http.with("idempotency-key", uuid_v4), "PUT /v1/kv/k", "lost", "400 ERR", "version 7 UUID"),
+        (http.with("content-length", "9000000"), "PUT /v1/kv/k", "", "413 ERR", "limits.value_size_max"),
+        (http.clone(), "PUT /v1/kv/k?wirte=all", "lost", "400 ERR", "wirte"),
+        (http.clone(), "PUT /v1/kv/k?write=two", "lost", "422 ERR", "out of range"),
+        (http.clone(), "PUT /v1/kv/k?timeout=61s", "lost", "422 ERR", "at most 60s"),
+        (http.clone(), "PUT /v1/kv/k?via=n9", "lost", "422 ERR", "not a member"),
+        (http.clone(), "POST /v1/sets/k", r#"{"add": [1]}"#, "400 ERR", "a string or"),
+        (http.clone(), "POST /v1/batch", r#"{"operations": [{"op": "drop"}]}"#, "400 ERR", "drop"),
+    ];
+    for (http, line, body, expected, cause) in &cases {
+        let answer = http.send(line, body).await;
+        assert_eq!(
+            (answer.problem().as_str(), &answer.json()["outcome"]),
+            (*expected, &json!("not-applied")),
+            "{line}"
+        );
+        assert!(answer.text().contains(cause), "{}", answer.text());
+    }
+    assert_eq!(answers(&cluster, "ERR").await, cases.len() as u64);
+    let expired = http.idempotent(86_400_000).send("PUT /v1/kv/k", "lost").await;
+    assert_eq!((expired.problem().as_str(), &expired.json()["outcome"]), ("422 OPIDEXPIRED", &json!("unknown")));
+    assert_eq!(answers(&cluster, "OPIDEXPIRED").await, 1);
+    // This context would make the write an internal operation.
+    let reserved = http.send("PUT /v1/siblings/s", r#"{"value": "", "context": "ff7477780200"}"#).await;
+    assert_eq!(reserved.problem(), "422 BADCONTEXT");
+    assert_eq!(http.get("/v1/nothing").await.problem(), "404 NOROUTE");
+    assert_eq!(http.send("PATCH /v1/kv/k", "").await.problem(), "405 ERR");
+    assert_eq!(http.get("/v1/kv/k").await.text(), "kept");
+}
+
+#[tokio::test]
+async fn a_retried_batch_keeps_the_order_of_its_writes() {
+    let (_cluster, http) = one_node().await;
+    http.send("PUT /v1/kv/k", "not a set").await.ok();
+    let batch = json!([
+        { "op": "set_add", "key": "k", "members": ["first"] },
+        { "op": "put", "key": "k", "value": "last" },
+        { "op": "increment", "key": "n", "by": 1 },
+        { "op": "increment", "key": "n", "by": 1 },
+    ]);
+    let retrying = http.idempotent(0);
+    let first = retrying.batch(batch.clone()).await;
+    assert_eq!((&first[0]["error"]["code"], &first[1]["error"]["code"]), (&json!("WRONGTYPE"), &json!("SKIPPED")));
+    assert_eq!(http.get("/v1/kv/k").await.text(), "not a set");
+    http.send("DELETE /v1/kv/k", "").await.ok();
+    for _ in 0..2 {
+        let retry = retrying.batch(batch.clone()).await;
+        assert!(retry.iter().all(|result| result["ok"].is_object()), "{retry:?}");
+        assert_eq!(http.get("/v1/kv/k").await.text(), "last");
+        assert_eq!(http.get("/v1/kv/n").await.text(), "2");
+    }
+}
+
+#[tokio::test]
+async fn unread_responses_are_bounded_and_small_requests_still_run() {
+    let (_cluster, http) = one_node().await;
+    http.send("PUT /v1/kv/large", vec![b'x'; 4 << 20]).await.ok();
+    let reads = vec![json!({ "op": "get", "key": "large" }); 1_000];
+    let results = http.batch(reads).await;
+    assert_eq!(results.iter().filter(|result| result["ok"].is_object()).count(), 4);
+    assert_eq!(results[4]["error"]["status"], 413);
+
+    // Each of these responses is larger than the socket buffers, and its client reads only the first byte.
+    let reads = json!({ "operations": vec![json!({ "op": "get", "key": "large" }); 4] }).to_string();
+    let mut unread = Vec::new();
+    let refusal = loop {
+        let answer = http.get("/v1/kv/large").await;
+        if answer.status != 200 {
+            break answer;
+        }
+        assert!(unread.len() < 8, "the budget is 64 MiB");
+        let mut stream = http.start("POST /v1/batch?timeout=60s", &reads).await;
+        stream.read_u8().await.expect("a response");
+        unread.push(stream);
+    };
+    assert_eq!((refusal.problem().as_str(), refusal.headers["retry-after"].as_str()), ("503 OVERLOADED", "1"));
+    http.send("PUT /v1/kv/small", "value").await.ok();
+    drop(unread);
+    until("the memory is free", WAIT_MAX, async || http.get("/v1/kv/large").await.status == 200).await;
+}
+
+/// Follows `next` from the first page of `path`, and returns the entries of the list `field`.
+async fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
+    let (mut entries, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let page = http.get(&format!("{path}{cursor}")).await.ok();
+        let found = page[field].as_array().expect("a list");
+        assert!(found.len() <= 7, "{page}");
+        entries.extend(found.iter().cloned());
+        match page["next"].as_str() {
+            Some(next) => cursor = format!("&cursor={next}"),
+            None => return entries,
+        }
+    }
+}
+
+#[tokio::test]
+async fn pages_list_every_key_and_member_once() {
+    let (cluster, http) = one_node().await;
+    // The keys with a hash tag share a partition, which therefore takes several pages.
+    let keys: BTreeSet<String> = (0..30).flat_map(|at| [format!("key{at}"), format!("{{tag}}{at}")]).collect();
+    http.batch(keys.iter().map(|key| json!({ "op": "put", "key": key, "value": "" })).collect::<Vec<_>>()).await;
+    http.send("POST /v1/sets/set", json!({ "add": keys }).to_string()).await.ok();
+    assert_eq!(http.send("PUT /v1/kv/other?db=3", "3").await.problem(), "422 ERR", "the cluster is not finalized");
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    http.send("PUT /v1/kv/other?db=3", "3").await.ok();
+
+    let sorted = |entries: Vec<Value>| {
+        let name = |entry: &Value| entry.get("key").unwrap_or(entry).as_str().expect("text").to_owned();
+        let mut names: Vec<String> = entries.iter().map(name).collect();
+        names.sort();
+        names
+    };
+    let expected = Vec::from_iter(keys);
+    assert_eq!(sorted(all_pages(&http, "/v1/keys?limit=7&type=string", "keys").await), expected);
+    assert_eq!(sorted(all_pages(&http, "/v1/sets/set?limit=7", "members").await), expected);
+    assert_eq!(sorted(all_pages(&http, "/v1/keys?limit=7&match=s*", "keys").await), ["set"]);
+    assert_eq!(sorted(all_pages(&http, "/v1/keys?limit=7&db=3", "keys").await), ["other"]);
+    assert_eq!(http.get("/v1/kv/other").await.problem(), "404 NOKEY");
+    assert_eq!(http.get("/v1/kv/other?db=3").await.text(), "3");
+}
+
+#[tokio::test]
+async fn a_write_that_its_client_abandoned_during_a_stall_is_not_applied() {
+    let (cluster, http) = one_node().await;
+    http.send("PUT /v1/kv/k", "acknowledged").await.ok();
+    cluster.pause(1);
+    drop(http.start("PUT /v1/kv/k", "late").await);
+    // hyper does not notice the end of the stream while it holds the start of another request.
+    drop(http.with("content-length", "4").with("connection", "keep-alive").start("PUT /v1/kv/k", "lateGET /").await);
+    let mut waiting = http.start("PUT /v1/kv/patient", "applied").await;
+    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    cluster.resume(1);
+    let mut response = String::new();
+    waiting.read_to_string(&mut response).await.expect("a response");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    until("the late write is refused", WAIT_MAX, async || answers(&cluster, "OVERLOADED").await > 0).await;
+    assert_eq!(http.get("/v1/kv/k").await.text(), "acknowledged");
+}
+
+#[tokio::test]
+async fn one_node_shows_and_reaches_both_sides_of_a_partition() {
+    let mut cluster = Cluster::start_with_faults(3).await;
+    cluster.until_all_see_each_other().await;
+    let http = Http::new(&cluster, 1);
+    http.send("POST /v1/faults?via=n3&timeout=20s", r#"{"fault": "cut", "peers": ["n1", "n2"]}"#).await.ok();
+    until("n1 reports that n3 sees no peer", WAIT_MAX * 2, async || {
+        let peers = http.get("/v1/cluster").await.ok()["members"][2]["status"]["peers"].clone();
+        peers[0]["up"] == false && peers[1]["up"] == false
+    })
+    .await;
+    let refused = http.send("PUT /v1/kv/k?via=n3&timeout=20s", "quorum").await;
+    assert_eq!((refused.problem().as_str(), refused.headers["retry-after"].as_str()), ("503 NOREPLICAS", "1"));
+    let written = http.send("PUT /v1/kv/k?write=one&via=n3&read=one&timeout=20s", "alone").await;
+    assert_eq!(written.ok()["receipt"]["coordinator"], "n3");
+    let copy = async |via| http.get(&format!("/v1/replica/k?via={via}&timeout=20s")).await.ok()["entries"].clone();
+    assert_eq!((copy("n1").await, &copy("n3").await[0]["value"]), (json!([]), &json!("alone")));
+    http.send("POST /v1/faults?via=n3&timeout=20s", r#"{"fault": "heal"}"#).await.ok();
+    until("n1 has the write", WAIT_MAX * 2, async || copy("n1").await[0]["value"] == "alone").await;
+
+    cluster.kill(3).await;
+    let unreachable = http.send("PUT /v1/kv/k?via=n3", "never").await;
+    assert_eq!(unreachable.problem(), "503 OUTOFSERVICE");
+    assert_eq!(unreachable.json()["outcome"], "not-applied");
+}

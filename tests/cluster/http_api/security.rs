@@ -1,0 +1,92 @@
+//! The guards in front of the data: the setting, the login, TLS, and the checks of host and origin.
+
+use super::client::Http;
+use crate::harness::{Cluster, output_of};
+
+async fn start_with_password(nodes: u16, http_settings: &str) -> Cluster {
+    let mut cluster = Cluster::make(nodes).await;
+    for number in 1..=nodes {
+        cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"secret\"]\n");
+        cluster.edit_settings(number, "[http]\n", &format!("[http]\n{http_settings}\n"));
+        cluster.edit_settings(number, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
+    }
+    cluster.start_all().await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_configuration_of_the_first_release_exposes_no_data() {
+    let mut cluster = Cluster::make(1).await;
+    let node = cluster.node(1);
+    let addresses = [("127.0.0.1:9001", &node.quic), ("127.0.0.1:7001", &node.resp), ("127.0.0.1:8001", &node.http)];
+    let released = include_str!("node-20b9660.toml").to_owned();
+    let settings = addresses.iter().fold(released, |text, (old, new)| text.replace(old, new));
+    std::fs::write(&node.config, format!("allow_faults = true\n{settings}")).expect("writable");
+    cluster.start_all().await;
+    let mut resp = cluster.resp(1).await;
+    assert_eq!(resp.line("SET private-key private-value").await, "+OK");
+
+    let http = Http::new(&cluster, 1);
+    for route in http.routes("private-key").await.iter().filter(|route| *route != "GET /v1/cluster") {
+        assert_eq!(http.send(route, "").await.problem(), "403 DISABLED", "{route}");
+    }
+    let open = ["/", "/live", "/health", "/ready", "/status", "/metrics", "/where?key=a", "/v1/cluster?ring=yes"];
+    for path in open {
+        let answer = http.with("host", "any.example").get(path).await;
+        assert_eq!(answer.status, 200, "{path}");
+        assert!(!answer.text().contains("private-"), "{path}: {}", answer.text());
+    }
+    assert_eq!(resp.line("GET private-key").await, "private-value");
+}
+
+#[tokio::test]
+async fn data_beyond_loopback_needs_a_password() {
+    let cluster = Cluster::make(1).await;
+    let config = cluster.node(1).config.display().to_string();
+    let check = ["node", "--check", "--config", &config, "--set", "http.listen=0.0.0.0:8001"];
+    let refused = cluster.run(check).await.expect(2);
+    assert!(refused.err.contains("http.data_api") && refused.err.contains("no password"), "{}", refused.err);
+    cluster.run([&check[..], &["--set", "resp.open=true"]].concat()).await.expect(2);
+    cluster.run([&check[..], &["--set", "http.data_api=false"]].concat()).await.expect(0);
+    let allowed = cluster.run([&check[..], &["--set", "resp.passwords=secret"]].concat()).await.expect(0);
+    assert!(allowed.out.contains("set http.tls = true"), "{}", allowed.out);
+}
+
+#[tokio::test]
+async fn every_route_checks_the_login_the_host_and_the_origin() {
+    let cluster = start_with_password(1, "hosts = [\"kv.example\"]").await;
+    let anonymous = Http::new(&cluster, 1);
+    let http = anonymous.login("default:secret");
+    for route in http.routes("k").await {
+        let refused = anonymous.send(&route, "").await;
+        assert_eq!(refused.problem(), "401 NOAUTH", "{route}");
+        assert!(refused.headers["www-authenticate"].starts_with("Basic "));
+        assert_eq!(http.with("host", "other.example").send(&route, "").await.problem(), "403 BADHOST", "{route}");
+        for (name, value) in [("origin", "http://other.example"), ("sec-fetch-site", "cross-site")] {
+            assert_eq!(http.with(name, value).send(&route, "").await.problem(), "403 CROSSSITE", "{route}");
+        }
+    }
+    let own_page = http.with("host", "kv.example:8001").with("origin", "http://kv.example:8001");
+    assert_eq!(own_page.get("/v1/kv/k").await.problem(), "404 NOKEY", "no refused request wrote the key");
+    assert_eq!(http.send("POST /v1/faults", r#"{"fault": "heal"}"#).await.problem(), "403 DISABLED");
+    assert_eq!(anonymous.login("default:wrong").get("/v1/kv/k").await.problem(), "401 WRONGPASS");
+    assert_eq!(anonymous.get("/metrics").await.status, 200);
+}
+
+#[tokio::test]
+async fn with_tls_the_api_needs_it_and_probes_do_not() {
+    let cluster = start_with_password(2, "tls = true").await;
+    let plain = Http::new(&cluster, 1).login("default:secret");
+    assert_eq!(plain.get("/v1/kv/k").await.problem(), "403 NOTLS");
+    assert_eq!(plain.get("/live").await.text(), "live");
+    let curl = async |path: &str, more: &[&str]| {
+        let mut curl = tokio::process::Command::new("curl");
+        curl.args(["-qsS", "--noproxy", "*", "-u", "default:secret", "--cacert"]);
+        curl.arg(cluster.local.tls_dir().join("ca.crt")).arg(format!("https://{}{path}", cluster.node(1).http));
+        output_of(curl.args(more).kill_on_drop(true)).await.expect(0)
+    };
+    let written = curl("/v1/kv/k?via=n2&write=one&read=one", &["-X", "PUT", "-d", "value"]).await.json();
+    assert_eq!(written["receipt"]["coordinator"], "n2", "{written}");
+    assert_eq!(curl("/v1/kv/k?via=n2&read=one", &[]).await.out, "value");
+    assert_eq!(curl("/live", &[]).await.out, "live");
+}
