@@ -25,6 +25,7 @@ pub mod context;
 pub mod decimal;
 pub(crate) mod extended;
 pub(crate) mod glob;
+pub mod hyperloglog;
 pub mod id;
 #[doc(hidden)]
 pub mod mutation;
@@ -34,3 +35,5 @@ pub mod object;
 pub mod op;
 pub mod path;
 pub mod row;
+pub mod sorted;
+pub mod types;

@@ -129,6 +129,12 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.spaces[space.index()].written.iter().map(|(key, value)| (&key[..], value.as_deref()))
     }
 
+    /// Iterates over the keys of the buffered puts and deletes that start with `prefix`, in order.
+    pub(crate) fn written_keys<'k>(&'k self, space: Space, prefix: &'k [u8]) -> impl Iterator<Item = &'k [u8]> {
+        let from = self.spaces[space.index()].written.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map(|(key, _)| &key[..]).take_while(move |key| key.starts_with(prefix))
+    }
+
     /// Iterates over the start keys of the buffered range deletes of a space.
     pub fn deleted_ranges(&self, space: Space) -> impl Iterator<Item = &[u8]> {
         self.spaces[space.index()].ranges.iter().map(|(from, _)| &from[..])

@@ -22,5 +22,7 @@ pub(crate) mod peer_frame;
 pub(crate) mod relay;
 pub mod status;
 pub(crate) mod transit;
+pub(crate) mod typed;
+pub(crate) mod window;
 pub(crate) mod unit;
 pub(crate) mod users;

@@ -135,6 +135,8 @@ impl Coordinator {
         if size > options.value_size_max {
             return Err(RequestError::ValueTooLarge { size, limit: options.value_size_max });
         }
+        // Finalizing the upgrade is the first change of the cluster record.
+        super::plan::typed::check(&request.op, cx.view.epoch() > 0, options.value_size_max)?;
         if let Op::SetPick { count, repeat: true, .. } = request.op
             && count > PICKS_MAX
         {

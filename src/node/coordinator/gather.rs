@@ -93,7 +93,7 @@ impl Coordinator {
         }
         let scope = match &running.probe.state {
             ProbeState::Reading(scope) => scope.clone(),
-            _ => plan::scope(&running.request.op, running.paging.reach),
+            _ => super::ranges::scope(cx, request, &mut running.paging, owner)?,
         };
         let strict = request.consistency.owners_only;
         let write_quorum = (asks_others && !needs_rows && !strict).then(|| {

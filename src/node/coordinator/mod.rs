@@ -33,6 +33,8 @@ mod peer_latency;
 pub mod plan;
 pub mod provisional;
 pub mod quorum;
+mod range_walk;
+mod ranges;
 mod read;
 mod read_phase;
 mod rebuild;
@@ -314,8 +316,8 @@ fn ack(cx: &CoordinatorContext, node: NodeId, stand_in_for: Option<NodeId>, fsyn
 
 /// Returns true if the key has a live row of the data type that the operation works on.
 fn own_visible(op: &Op, object: &Object, wall_ms: u64) -> bool {
-    let Some(own) = plan::own_components(op) else { return true };
-    object.rows.iter().any(|(path, row)| own.contains(&path.component) && object.path_is_visible(path, row, wall_ms))
+    plan::own_components(op).is_none()
+        || object.rows.iter().any(|(path, row)| plan::is_own(op, path) && object.path_is_visible(path, row, wall_ms))
 }
 
 /// Returns the first dot of a delta, which identifies the delta in logs.

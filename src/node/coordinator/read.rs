@@ -17,11 +17,13 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::data::path::Component;
+use crate::data::types::{FIELD_COMPONENTS, Type};
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
 use crate::storage::StoreError;
 use crate::wire::message::Scope;
+use crate::wire::typed::TypedOp;
 
 /// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
 /// `None` if `object` is sufficient. `is_short` is true if a read of the key's first rows reached its row limit.
@@ -44,6 +46,9 @@ impl Coordinator {
         reads: Box<ReadPhase>,
     ) -> Result<(), StoreError> {
         let me = cx.options.me;
+        if running.paging.walk.as_ref().is_some_and(|walk| walk.reads_window()) {
+            return self.compare_windows(cx, running, *reads);
+        }
         if self.needs_full_reread(cx, running.partition, &reads)? {
             self.send_full_reread(cx, running, reads);
             return Ok(());
@@ -188,6 +193,7 @@ impl Coordinator {
         }
         let is_sure = running.request.fresh && running.receipt.disagreed.is_empty();
         let surplus = if is_sure { Vec::new() } else { merge::surplus(&held, &object) };
+        let Some((running, object, _)) = self.walk(cx, running, object)? else { return Ok(()) };
         let others = self.others(cx, &running, &with_expiry(&object, as_of), owner)?;
         self.mutate(cx, running, object, others, owner, surplus)
     }
@@ -208,20 +214,26 @@ impl Coordinator {
         &mut self,
         cx: &mut CoordinatorContext,
         running: Box<InFlightRequest>,
-        mut object: Object,
+        object: Object,
         owner: bool,
     ) -> Result<(), StoreError> {
+        let Some((running, mut object, skipped)) = self.walk(cx, running, object)? else { return Ok(()) };
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
         object.end_by(as_of);
         let mut others = self.others(cx, &running, &object, owner)?;
         others.end_by(as_of);
-        // Live entries may be on a later page.
-        let mine = running.paging.next_cursor.is_some() || own_visible(&running.request.op, &object, wall_ms);
+        // Live entries may be on a later page, unless this page shows that the rows belong to another type.
+        let (op, next) = (&running.request.op, running.paging.next_cursor);
+        let mine = skipped > 0
+            || own_visible(op, &object, wall_ms)
+            || next.is_some() && !plan::has_foreign(op, &object, wall_ms);
         if let Err(error) = plan::check_kind(&running.request.op, mine, &others, wall_ms) {
             return self.refuse_type(cx, running, error);
         }
-        let reply =
-            plan::answer(&running.request.op, &running.request.key, &object, running.paging.next_cursor, wall_ms);
+        let reply = match TypedOp::of(op) {
+            Some(typed) => plan::typed::answer(&typed, &object, next, skipped, wall_ms),
+            None => plan::answer(op, &running.request.key, &object, next, wall_ms),
+        };
         self.finish(cx, running, Ok(reply))
     }
 
@@ -304,8 +316,7 @@ impl Coordinator {
         let replaces = matches!(request.op, Op::Set { .. });
         let mut gathered = Object::default();
         if let ProbeState::Done(object) = &running.probe.state {
-            let others = object.rows.iter().filter(|(path, _)| !own.contains(&path.component));
-            gathered = Object::new(others.map(|(path, row)| (path.clone(), row.clone())));
+            gathered = plan::typed::foreign_rows(&request.op, object, cx.now.wall_ms);
             let mut with_expiry = gathered.clone();
             with_expiry.end_by(cx.as_of(running.partition)?);
             // If the probe found nothing live, the local rows of other types need not be replaced.
@@ -324,17 +335,22 @@ impl Coordinator {
             .into_iter()
             .filter(|component| !own.contains(component) && *component != Component::Deadline)
             .collect();
-        if !mask.has_any(&foreign) {
+        // Hashes, sorted sets and HyperLogLogs use the same components.
+        let may_share_fields = mask.has_any(FIELD_COMPONENTS)
+            && match plan::typed::field_type(&request.op) {
+                Some(Type::Hash) => cx.replica.may_hold_reserved_fields(cx.turn, &request.key)?,
+                other => other.is_some(),
+            };
+        if !mask.has_any(&foreign) && !may_share_fields {
             return Ok(gathered);
         }
         let scope = if replaces { Scope::Everything } else { Scope::Glance };
-        let mut rows = if replaces && has_too_many_entries(cx, &request.key)? {
+        let rows = if replaces && has_too_many_entries(cx, &request.key)? {
             cx.replica.read_visible(cx.turn, &request.key, cx.now.wall_ms, cx.options.entries_max + 1)?
         } else {
             cx.replica.read(cx.turn, &request.key, &scope)?
         };
-        rows.retain(|(path, _)| !own.contains(&path.component));
-        for (path, row) in rows {
+        for (path, row) in plan::typed::foreign_rows(&request.op, &Object::new(rows), cx.now.wall_ms).rows {
             // The removal must cover the dots that either side knows.
             let row = match gathered.rows.remove(&path) {
                 Some(other) => row.joined(other),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::plan;
 use super::plan::{Facts, TargetGeneration};
+use crate::data::extended::Extended;
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
@@ -119,7 +120,8 @@ pub fn may_be_misplaced(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
         Op::SetAdd { .. } | Op::HashSet { .. } | Op::Increment { .. } | Op::HashIncrement { .. } => true,
-        Op::SiblingsPut { .. } | Op::FlagSet { on: true } => true,
+        Op::SiblingsPut { .. } => Extended::of(op).is_none(),
+        Op::FlagSet { on: true } => true,
         _ => false,
     }
 }

@@ -8,6 +8,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::plan::Reach;
 use super::quorum::Quorum;
+use super::range_walk::RangeWalk;
 use super::read_phase::ReadPhase;
 use super::replicate::is_timestamped;
 use super::unit_lock::UnitRole;
@@ -85,6 +86,10 @@ pub struct Paging {
     pub next_cursor: Option<u64>,
     /// True if a read of only the key's first rows reached its row limit, so the key may have more rows.
     pub truncated: bool,
+    /// The progress through a sorted set, for an operation on a range of its members.
+    pub walk: Option<Box<RangeWalk>>,
+    /// The number of read phases that the walk through a sorted set has completed.
+    pub phases: u32,
 }
 
 /// An extra read of other replicas, for a request that cannot rely on the local rows.

@@ -21,6 +21,7 @@ use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::storage::StoreError;
 use crate::wire::message::{RepairRow, Scope};
+use crate::wire::typed::TypedOp;
 
 /// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
 /// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
@@ -74,10 +75,13 @@ impl Coordinator {
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
             return self.restart(cx, running, Restart::NewerWrite(above));
         }
-        let mut beside = if owner { self.find_anchor(cx, request, &with_expiry)? } else { None };
+        // Sorted sets and HyperLogLogs are never relocated, so they take their anchor from a read at the read level.
+        let reads_first = TypedOp::type_of(&request.op).is_some();
+        let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
         // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
         let adds = relocate::may_be_misplaced(&request.op) && !matches!(request.op, Op::Set { .. });
-        if owner && adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
+        let adds = owner && adds || reads_first && request.op.asks_for_room();
+        if adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
             match &running.probe.state {
                 ProbeState::Local => return self.restart(cx, running, Restart::FindAnchor),
                 ProbeState::Done(gathered) => {

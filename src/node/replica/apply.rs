@@ -210,6 +210,7 @@ impl Replica {
                 self.index_for_gc(turn, partition, &at, &effect.path, &row)?;
                 turn.put(Space::Rows, at, codec::encode(&row));
                 self.record_component(partition, prefix, effect.path.component);
+                self.scores.note(partition, &effect.path);
             }
             None if had => turn.delete(Space::Rows, at),
             None => {}

@@ -139,7 +139,7 @@ impl Replica {
         turn.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
         let (from, to) = log_range(partition);
         turn.delete_range(Space::Log, from, to);
-        for tag in [b'd', b'g'] {
+        for tag in [b'd', b'g', super::score_index::TAG] {
             let from = tagged(tag, partition);
             let to = upper_bound(&from);
             turn.delete_range(Space::Meta, from, to);

@@ -12,6 +12,7 @@
 //! Meta   'o', partition, operation ID                                 the dot that the operation was applied as
 //! Meta   'c', partition                                               the last agreed GC watermark
 //! Meta   'g', partition, due time, row key                            a GC index entry (see `gc`)
+//! Meta   'z', partition, key, ...                                     a score index entry (see `score_index`)
 //! ```
 //!
 //! Invariants:
@@ -41,6 +42,8 @@ pub mod packed;
 pub mod read;
 pub mod recent_ops;
 mod replaced;
+mod score_index;
+mod score_read;
 mod state;
 pub mod sync;
 mod type_filter;
@@ -69,6 +72,7 @@ use object_cache::Objects;
 pub use operations::RECENT_US;
 pub(crate) use operations::stores_operation;
 use recent_ops::RecentOps;
+use score_index::ScoreIndex;
 pub use state::{PartitionState, inspect};
 
 /// The store as the current batch sees it: committed data plus the batch's own uncommitted writes.
@@ -83,6 +87,7 @@ pub struct Replica {
     partitions: Vec<Option<Box<PartitionState>>>,
     pub clock: HybridClock,
     pub(super) objects: Objects,
+    scores: ScoreIndex,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
@@ -114,6 +119,7 @@ impl Replica {
             clock: HybridClock::default(),
             recent: RecentOps::new(objects.hasher()),
             objects,
+            scores: ScoreIndex::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             log_entries: 0,
@@ -141,9 +147,13 @@ impl Replica {
         Ok(same && !turn.touches(Space::Rows, &key_prefix(partition, key)))
     }
 
-    /// Updates the object cache with the batch's row changes and writes the pending checkpoints. Call this once per
-    /// batch, just before the commit.
+    /// Updates the score index and the object cache with the batch's row changes, and writes the pending checkpoints.
+    /// Call this once per batch, just before the commit.
     pub fn finish(&mut self, turn: &mut Turn) {
+        // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the index.
+        if let Err(error) = self.update_score_index(turn) {
+            self.scores.failure = Some(error);
+        }
         for (key, value) in turn.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };

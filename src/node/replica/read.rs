@@ -20,6 +20,7 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::row::Row;
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
+use crate::wire::window::Window;
 
 impl Replica {
     /// Returns true if in-memory state alone proves that a key has no row other than a register (a string value), and
@@ -119,6 +120,9 @@ impl Replica {
 
     /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, turn: &Turn, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
+        if let Some(window) = Window::of(scope) {
+            return self.read_window(turn, key, &window);
+        }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
         let touched = turn.touches(Space::Rows, &prefix);
@@ -275,8 +279,8 @@ impl Replica {
 
     /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
     pub fn held_digest(&self, turn: &Turn, key: &Key, scope: &Scope) -> Option<u128> {
-        // The end of a page depends on its rows, so a page cannot be selected by path alone.
-        if matches!(scope, Scope::Page { .. }) {
+        // The end of a page depends on its rows, so neither a page nor a window can be selected by path alone.
+        if matches!(scope, Scope::Page { .. }) || Window::of(scope).is_some() {
             return None;
         }
         let prefix = key_prefix(self.partition_of(key), key);

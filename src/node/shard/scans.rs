@@ -6,9 +6,10 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::object::Object;
-use crate::data::op::{Key, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, Kind, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::path::{Component, Path, parse_row_key, row_prefix};
 use crate::data::row::Row;
+use crate::data::types::Type;
 use crate::node::coordinator::{Origin, plan};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket};
@@ -255,8 +256,8 @@ impl Shard {
             let Some(mut scanning) = self.scans.remove(&asked) else { continue };
             let Stage::Reading { merged, waiting, .. } = &mut scanning.stage else { continue };
             match result {
-                Ok(Reply::Kind(kind)) => {
-                    merged.keys[place].1 = kind;
+                Ok(reply) => {
+                    merged.keys[place].1 = Type::of_reply(&reply).and_then(|types| Some(types.first()?.kind()));
                     *waiting -= 1;
                     if *waiting == 0 {
                         end(scanning, out);
@@ -264,7 +265,6 @@ impl Shard {
                         self.scans.insert(asked, scanning);
                     }
                 }
-                Ok(other) => unreachable!("{other:?} is not a kind"),
                 Err(error) => out.pages.push((scanning.ticket, Err(error))),
             }
         }

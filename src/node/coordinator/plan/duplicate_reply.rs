@@ -1,6 +1,6 @@
 //! Reconstructs the reply to a retry of an operation that was already applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
@@ -9,6 +9,7 @@ use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply};
 use crate::data::path::{Component, Path};
 use crate::wire::message::LogRow;
+use crate::wire::typed::TypedOp;
 
 use super::siblings;
 
@@ -49,6 +50,15 @@ impl Traces {
         self.was_idle |= is_empty;
     }
 
+    /// Returns the number of rows of fields that the operation wrote to (if `put` is set) or only removed from. Returns
+    /// `None` if the rows are not known.
+    pub(super) fn fields(&self, put: bool) -> Option<usize> {
+        let fields = self.rows.iter().filter(|(path, _)| path.field().is_some());
+        // A new score also resets the member's increments, which is not a write of its own.
+        let fields: BTreeSet<_> = fields.filter(|(_, wrote)| **wrote == put).map(|(path, _)| path.field()).collect();
+        self.is_known.then_some(fields.len())
+    }
+
     fn put(&self) -> bool {
         self.rows.values().any(|put| *put)
     }
@@ -56,6 +66,9 @@ impl Traces {
 
 /// Returns the reply to a retry of an applied operation, or `None` if the original reply cannot be reconstructed.
 pub fn repeated(op: &Op, key: &Key, object: &Object, wall_ms: u64, traces: &Traces) -> Option<Reply> {
+    if let Some(typed) = TypedOp::of(op) {
+        return super::typed::repeated(&typed, object, wall_ms, traces);
+    }
     let text = || object.text(None, wall_ms);
     // The first attempt had no effect.
     let was_idle = traces.is_known && traces.rows.is_empty();

@@ -7,6 +7,7 @@ mod duplicate_reply;
 mod generation;
 mod mutations;
 mod read_scope;
+pub(super) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,11 @@ use crate::data::object::Object;
 use crate::data::op::{Condition, DeadlineCondition, Key, Kind, Op, Reply, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, place_order};
 use crate::data::row::{Generation, Put, Row, tally_is_live};
+use crate::data::sorted::SortedOp;
+use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
+use crate::wire::typed::TypedOp;
 
 pub use duplicate_reply::{Traces, repeated};
 pub use generation::{TargetGeneration, basis, beside};
@@ -28,6 +32,7 @@ pub use read_scope::{
     Reach, further, hides_some, is_blind, judges_kinds, needs_pre_read, own_components, prefers_first_owner, scope,
 };
 pub(crate) use read_scope::{is_conditional, relies_on_absence};
+pub(crate) use typed::{has_foreign, is_own};
 
 use generation::{deadline, endless_life, generation_for_addition, set_deadline};
 use mutations::Mutations;
@@ -82,7 +87,9 @@ pub struct Facts<'a> {
 /// Returns `WrongType` if the key has live rows of another data type and none of the operation's own. `mine` is true if
 /// the key has live rows of the operation's type.
 pub fn check_kind(op: &Op, mine: bool, others: &Object, wall_ms: u64) -> Result<(), RequestError> {
-    let Some(own) = own_components(op) else { return Ok(()) };
+    if mine || own_components(op).is_none() {
+        return Ok(());
+    }
     // A scan in progress continues even if the key has gained another type.
     let under_way = matches!(
         op,
@@ -90,22 +97,20 @@ pub fn check_kind(op: &Op, mine: bool, others: &Object, wall_ms: u64) -> Result<
             | Op::HashPage { from: 1.., .. }
             | Op::SetPageRemove { from: 1.., .. }
             | Op::HashPageRemove { from: 1.., .. }
-    );
-    if mine || under_way || matches!(op, Op::Set { old: false, .. }) {
+    ) || matches!(TypedOp::of(op), Some(TypedOp::Sorted(SortedOp::Page { from: 1.., .. })));
+    if under_way || matches!(op, Op::Set { old: false, .. }) {
         return Ok(());
     }
-    let foreign = others
-        .rows
-        .iter()
-        .any(|(path, row)| !own.contains(&path.component) && others.path_is_visible(path, row, wall_ms));
-    if foreign { Err(RequestError::WrongType) } else { Ok(()) }
+    if has_foreign(op, others, wall_ms) { Err(RequestError::WrongType) } else { Ok(()) }
 }
 
 /// Computes the reply to a read. For a page of a collection, `next` is the cursor of the next page.
 pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u64) -> Reply {
+    if let Some(op) = TypedOp::of(op) {
+        return typed::answer(&op, object, next, 0, wall_ms);
+    }
     match op {
-        Op::Kind => Reply::Kind(kind(object, wall_ms)),
-        Op::Kinds => Reply::Kinds(kinds(object, wall_ms)),
+        Op::Kind | Op::Kinds => Type::reply(op, typed::types(object, wall_ms)),
         Op::Exists => Reply::Bool(object.is_visible(wall_ms)),
         Op::Deadline => Reply::Deadline(object.is_visible(wall_ms).then(|| deadline(object, wall_ms))),
         Op::Get => Reply::Value(object.text(None, wall_ms)),
@@ -123,13 +128,13 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
             Reply::Members(pick(object.members(wall_ms).cloned().collect(), *count, *repeat, *seed))
         }
         Op::HashGet { fields } => Reply::Values(fields.iter().map(|field| object.text(Some(field), wall_ms)).collect()),
-        Op::HashAll => Reply::Pairs(object.fields(wall_ms)),
+        Op::HashAll => Reply::Pairs(typed::hash_fields(object, wall_ms)),
         Op::HashPage { .. } | Op::HashPageRemove { .. } => {
-            let mut pairs = object.fields(wall_ms);
+            let mut pairs = if op.is_read() { typed::hash_fields(object, wall_ms) } else { object.fields(wall_ms) };
             pairs.sort_by_cached_key(|(field, _)| place_order(field));
             Reply::PairPage { pairs, next }
         }
-        Op::HashLength => Reply::Integer(object.fields(wall_ms).len() as i64),
+        Op::HashLength => Reply::Integer(typed::hash_fields(object, wall_ms).len() as i64),
         Op::SiblingsGet => siblings(key, object, wall_ms),
         Op::FlagGet => Reply::Bool(object.flag(wall_ms)),
         _ => unreachable!("a mutation is planned, not answered"),
@@ -160,6 +165,10 @@ pub(crate) fn reply_if_empty(op: &Op) -> Option<Reply> {
 pub fn plan(op: &Op, facts: &Facts, mint: &mut DotAllocator) -> Result<(Vec<Mutation>, Reply), RequestError> {
     let Facts { object, wall_ms, .. } = *facts;
     let mut out = Mutations { mint, list: Vec::new() };
+    if let Some(op) = TypedOp::of(op) {
+        let reply = typed::plan(&mut out, facts, &op)?;
+        return Ok((out.list, reply));
+    }
     let reply = match op {
         Op::Delete | Op::DeleteRest => {
             let was = object.is_visible(wall_ms);
@@ -312,6 +321,13 @@ fn increment(
     if integer && sum.to_integer().is_none() {
         return Err(RequestError::Overflow);
     }
+    add_increment(out, facts, field, by);
+    Ok(if integer { Reply::Integer(sum.to_integer().expect("checked above")) } else { Reply::Decimal(sum) })
+}
+
+/// Adds `by` to the counter of the hash field `field`, or of the key's string if `field` is `None`.
+fn add_increment(out: &mut Mutations, facts: &Facts, field: Option<&[u8]>, by: Decimal) {
+    let Facts { object, wall_ms, .. } = *facts;
     // Choose the generation that expires last; the others may belong to a deleted value.
     let lives = || object.tallies(field, wall_ms).filter_map(|(path, ..)| path.life());
     let counted = || lives().max_by_key(|life| (object.deadline_of(*life, None).unwrap_or(u64::MAX), *life));
@@ -346,7 +362,6 @@ fn increment(
             out.list.push(Mutation { dot, effects: vec![effect] });
         }
     }
-    Ok(if integer { Reply::Integer(sum.to_integer().expect("checked above")) } else { Reply::Decimal(sum) })
 }
 
 fn hash_set(out: &mut Mutations, facts: &Facts, fields: &[(Bytes, Bytes)], absent_only: bool) -> Reply {
@@ -411,24 +426,16 @@ fn siblings(key: &Key, object: &Object, wall_ms: u64) -> Reply {
     }
 }
 
-/// Returns the key's data type as `TYPE` reports it: the first of its live types.
+/// Returns the first of the key's live types. Sorted sets and HyperLogLogs count as hashes.
 pub fn kind(object: &Object, wall_ms: u64) -> Option<Kind> {
     kinds(object, wall_ms).first().copied()
 }
 
 /// Returns every data type of which the key has live rows, in the order of [`Kind`].
 pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
-    let visible = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms));
-    let components: BTreeSet<Component> = visible.map(|(path, _)| path.component).collect();
-    let kinds = [
-        (Kind::String, &[Component::Register, Component::Counter, Component::Retry][..]),
-        (Kind::Set, &[Component::Member]),
-        (Kind::Hash, &[Component::Field, Component::FieldCounter, Component::FieldRetry]),
-        (Kind::Siblings, &[Component::Sibling]),
-        (Kind::Flag, &[Component::Flag]),
-    ];
-    let held = kinds.into_iter().filter(|(_, made_of)| made_of.iter().any(|component| components.contains(component)));
-    held.map(|(kind, _)| kind).collect()
+    let mut kinds: Vec<Kind> = typed::types(object, wall_ms).into_iter().map(Type::kind).collect();
+    kinds.dedup();
+    kinds
 }
 
 /// Returns the list without duplicates, in order of first occurrence.
@@ -437,7 +444,7 @@ fn distinct(list: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     list.iter().filter(move |one| met.insert(*one))
 }
 
-fn pick(mut from: Vec<Bytes>, count: u32, repeat: bool, seed: u64) -> Vec<Bytes> {
+fn pick<T: Clone>(mut from: Vec<T>, count: u32, repeat: bool, seed: u64) -> Vec<T> {
     let mut state = seed;
     let mut draw = |below: usize| {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

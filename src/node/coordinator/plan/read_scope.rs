@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use super::typed;
 use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::op::{Condition, Op, Request, SetExpiry};
 use crate::data::path::{Component, PLACES, Path};
+use crate::data::sorted::SortedOp;
+use crate::data::types::FIELD_COMPONENTS;
 use crate::wire::message::{Collection, GLANCE, PAGE_PLACES, Scope};
+use crate::wire::typed::TypedOp;
 
 /// The part of a key that a request reads next. A random pick from a large set reads only one range of the set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -75,6 +79,9 @@ fn pick_places(count: u32) -> u32 {
 
 /// Returns the rows that an operation must read.
 pub fn scope(op: &Op, reach: Reach) -> Scope {
+    if let Some(op) = TypedOp::of(op) {
+        return typed::scope(&op);
+    }
     match op {
         Op::SetPick { count, seed, .. } if reach != Reach::Whole && *count <= PAGE_PLACES / 2 => {
             let somewhere = mix64(*seed) % PLACES;
@@ -117,7 +124,7 @@ fn page(of: Collection, from: u64, limit: u32) -> Scope {
 }
 
 /// Returns true if a write must first read the key at its read level. Conditional writes and removals must. Additions
-/// and plain overwrites need only the coordinator's own copy.
+/// and plain overwrites need only the coordinator's own copy, except in sorted sets and HyperLogLogs.
 pub fn needs_pre_read(op: &Op) -> bool {
     match op {
         Op::Set { expiry, condition, old, .. } => *condition != Condition::Always || *old || *expiry == SetExpiry::Keep,
@@ -134,13 +141,16 @@ pub fn needs_pre_read(op: &Op) -> bool {
         | Op::HashPageRemove { .. }
         | Op::DeleteRest
         | Op::FlagSet { on: false } => true,
-        _ => false,
+        _ => TypedOp::type_of(op).is_some() && !op.is_read(),
     }
 }
 
 /// Returns true if the result of `op` depends on the absence of the key, a member or a field from `object`. Only an owner
 /// can establish absence: a fallback node holds just the writes that were handed to it.
 pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool {
+    if let Some(op) = TypedOp::of(op) {
+        return typed::relies_on_absence(&op, object, wall_ms);
+    }
     match op {
         _ if !op.is_read() && !needs_pre_read(op) => false,
         // These act on the whole key, and would treat every row that only the owners hold as absent.
@@ -153,8 +163,7 @@ pub(crate) fn relies_on_absence(op: &Op, object: &Object, wall_ms: u64) -> bool 
         }
         Op::HashSet { fields, .. } => fields.iter().any(|(field, _)| object.text(Some(field), wall_ms).is_none()),
         _ => {
-            let is_own = |path: &Path| own_components(op).is_none_or(|own| own.contains(&path.component));
-            !object.rows.iter().any(|(path, row)| is_own(path) && object.path_is_visible(path, row, wall_ms))
+            !object.rows.iter().any(|(path, row)| typed::is_own(op, path) && object.path_is_visible(path, row, wall_ms))
         }
     }
 }
@@ -173,12 +182,19 @@ pub fn is_blind(op: &Op) -> bool {
 /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that node's
 /// counter total.
 pub fn prefers_first_owner(Request { op, alike, .. }: &Request) -> bool {
-    is_conditional(op) || *alike && matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
+    let increments = || {
+        matches!(op, Op::Increment { .. } | Op::HashIncrement { .. })
+            || matches!(TypedOp::of(op), Some(TypedOp::Sorted(SortedOp::Increment { .. })))
+    };
+    is_conditional(op) || *alike && increments()
 }
 
 /// Returns true if the write's effect depends on the stored value. A plain removal such as `DEL` or `SREM` does not
 /// count: it commutes with other writes.
 pub(crate) fn is_conditional(op: &Op) -> bool {
+    if let Some(op) = TypedOp::of(op) {
+        return typed::is_conditional(&op);
+    }
     let removes_by_name = matches!(
         op,
         Op::Delete
@@ -214,7 +230,8 @@ pub fn own_components(op: &Op) -> Option<&'static [Component]> {
         | Op::HashPageRemove { .. }
         | Op::HashRemove { .. }
         | Op::HashLength
-        | Op::HashIncrement { .. } => Some(&[Component::Field, Component::FieldCounter, Component::FieldRetry]),
+        | Op::HashIncrement { .. } => Some(FIELD_COMPONENTS),
+        Op::SiblingsPut { .. } if TypedOp::type_of(op).is_some() => Some(FIELD_COMPONENTS),
         Op::SiblingsGet | Op::SiblingsPut { .. } => Some(&[Component::Sibling]),
         Op::FlagGet | Op::FlagSet { .. } => Some(&[Component::Flag]),
     }

@@ -1,0 +1,194 @@
+//! The data types of keys, including those that the released [`Kind`] enum has no variant for.
+//!
+//! Sorted sets and HyperLogLogs are stored in the rows of hash fields, under names that start with a reserved prefix.
+//! Replication, repair, expiry and garbage collection therefore treat them exactly like hashes.
+//!
+//! ```text
+//! field name = RESERVED (7 bytes) | 'z' | member        a member of a sorted set
+//! field name = RESERVED (7 bytes) | 'h' | block u8      256 registers of a HyperLogLog
+//! ```
+
+use bytes::Bytes;
+
+use super::extended::{self, Tag};
+use super::op::{Kind, Op, Reply};
+use super::path::{Component, Path};
+
+/// The start of every field name that clients may not use in a hash. It is not valid UTF-8.
+pub(crate) const RESERVED: &[u8] = b"\xff\x00tw\xfe\x9c\xe1";
+
+/// The components that hold hashes, sorted sets and HyperLogLogs.
+pub(crate) const FIELD_COMPONENTS: &[Component] = &[Component::Field, Component::FieldCounter, Component::FieldRetry];
+
+/// The data type of a key. Concurrent writes can leave one key holding several types; `TYPE` then reports the first in
+/// this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum Type {
+    /// A last-writer-wins string, or a counter.
+    String,
+    /// A set in which an add wins over a concurrent removal.
+    Set,
+    /// A map from fields to strings or counters.
+    Hash,
+    /// A set whose members are ordered by their scores.
+    SortedSet,
+    /// An estimate of the number of distinct elements.
+    HyperLogLog,
+    /// A multi-value register, which keeps all concurrently written values.
+    Siblings,
+    /// A boolean in which enabling wins over a concurrent disabling.
+    Flag,
+}
+
+impl Type {
+    /// Every type, with the byte that identifies it in replies and in reserved field names.
+    const CODES: [(Type, u8); 7] = [
+        (Type::String, b's'),
+        (Type::Set, b'e'),
+        (Type::Hash, b'm'),
+        (Type::SortedSet, b'z'),
+        (Type::HyperLogLog, b'h'),
+        (Type::Siblings, b'v'),
+        (Type::Flag, b'f'),
+    ];
+
+    /// Returns the [`Kind`] as which this type is stored and listed by key scans. Sorted sets and HyperLogLogs are
+    /// stored as hashes.
+    pub fn kind(self) -> Kind {
+        match self {
+            Type::String => Kind::String,
+            Type::Set => Kind::Set,
+            Type::Hash | Type::SortedSet | Type::HyperLogLog => Kind::Hash,
+            Type::Siblings => Kind::Siblings,
+            Type::Flag => Kind::Flag,
+        }
+    }
+
+    /// Returns the type's name in lower case, as export files and the command line show it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Type::String => "string",
+            Type::Set => "set",
+            Type::Hash => "hash",
+            Type::SortedSet => "zset",
+            Type::HyperLogLog => "hyperloglog",
+            Type::Siblings => "siblings",
+            Type::Flag => "flag",
+        }
+    }
+
+    pub(crate) fn code(self) -> u8 {
+        Self::CODES.into_iter().find(|(known, _)| *known == self).map_or(0, |(_, code)| code)
+    }
+
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
+        Self::CODES.into_iter().find(|(_, known)| *known == code).map(|(found, _)| found)
+    }
+
+    /// Returns the type that the row at `path` belongs to, or `None` for an expiry row.
+    pub(crate) fn of_path(path: &Path) -> Option<Self> {
+        match path.component {
+            Component::Deadline => None,
+            Component::Register | Component::Counter | Component::Retry => Some(Type::String),
+            Component::Flag => Some(Type::Flag),
+            Component::Sibling => Some(Type::Siblings),
+            Component::Member => Some(Type::Set),
+            Component::Field => Some(Self::of_field(&path.member)),
+            // The name follows its length.
+            Component::FieldCounter | Component::FieldRetry => path.member.get(4..).map(Self::of_field),
+        }
+    }
+
+    /// Returns the type that stores its data under the field name `field`.
+    pub(crate) fn of_field(field: &[u8]) -> Self {
+        match field.strip_prefix(RESERVED) {
+            Some([b'z', ..]) => Type::SortedSet,
+            Some([b'h', ..]) => Type::HyperLogLog,
+            _ => Type::Hash,
+        }
+    }
+
+    /// Returns the reserved field name under which this type stores the entry `name`.
+    pub(crate) fn field(self, name: &[u8]) -> Bytes {
+        [RESERVED, &[self.code()][..], name].concat().into()
+    }
+
+    /// Returns the entry that this type stores under the reserved field name `field`; the inverse of [`Type::field`].
+    pub(crate) fn entry(self, field: &Bytes) -> Option<Bytes> {
+        let is_own = field.strip_prefix(RESERVED)?.first() == Some(&self.code());
+        is_own.then(|| field.slice(RESERVED.len() + 1..))
+    }
+
+    /// Returns the reply to [`Op::Kind`] or [`Op::Kinds`] for a key that holds `types`. The reply is an extended one
+    /// only if the released form cannot express it.
+    pub(crate) fn reply(op: &Op, mut types: Vec<Type>) -> Reply {
+        if matches!(op, Op::Kind) {
+            types.truncate(1);
+        }
+        if types.iter().any(|one| Type::from(one.kind()) != *one) {
+            return extended::reply(Tag::TYPED, types.into_iter().map(Type::code).collect());
+        }
+        let mut kinds = types.into_iter().map(Type::kind);
+        if matches!(op, Op::Kind) { Reply::Kind(kinds.next()) } else { Reply::Kinds(kinds.collect()) }
+    }
+
+    /// Returns the types in a reply to [`Op::Kind`] (at most one) or [`Op::Kinds`], or `None` for any other reply.
+    pub(crate) fn of_reply(reply: &Reply) -> Option<Vec<Type>> {
+        match (reply, extended::reply_payload(reply)) {
+            (Reply::Kind(kind), _) => Some(kind.iter().copied().map(Type::from).collect()),
+            (Reply::Kinds(kinds), _) => Some(kinds.iter().copied().map(Type::from).collect()),
+            (_, Some((Tag::TYPED, codes))) => codes.iter().copied().map(Type::from_code).collect(),
+            _ => None,
+        }
+    }
+}
+
+impl From<Kind> for Type {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::String => Type::String,
+            Kind::Set => Type::Set,
+            Kind::Hash => Type::Hash,
+            Kind::Siblings => Type::Siblings,
+            Kind::Flag => Type::Flag,
+        }
+    }
+}
+
+/// Returns true if `op` is a hash operation that names a reserved field.
+pub(crate) fn names_reserved_field(op: &Op) -> bool {
+    match op {
+        Op::HashSet { fields, .. } => fields.iter().any(|(field, _)| field.starts_with(RESERVED)),
+        Op::HashGet { fields } | Op::HashRemove { fields } => fields.iter().any(|field| field.starts_with(RESERVED)),
+        Op::HashIncrement { field, .. } => field.starts_with(RESERVED),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::Incarnation;
+    use crate::data::row::Generation;
+
+    #[test]
+    fn reserved_names_are_part_of_the_store_format() {
+        let field = Type::SortedSet.field(b"ann");
+        assert_eq!(&field[..], b"\xff\x00tw\xfe\x9c\xe1zann");
+        assert_eq!(&Type::HyperLogLog.field(&[63])[..], b"\xff\x00tw\xfe\x9c\xe1h\x3f");
+        assert_eq!(Type::SortedSet.entry(&field), Some(Bytes::from("ann")));
+        assert_eq!(Type::HyperLogLog.entry(&field), None);
+        let tally = Path::tally(Some(&field), Generation(0), Incarnation(1));
+        assert_eq!(Type::of_path(&tally), Some(Type::SortedSet));
+        assert_eq!(Type::of_path(&Path::new(Component::Field, "zann")), Some(Type::Hash));
+    }
+
+    #[test]
+    fn released_types_keep_their_released_replies() {
+        assert_eq!(Type::reply(&Op::Kind, vec![Type::Hash, Type::SortedSet]), Reply::Kind(Some(Kind::Hash)));
+        assert_eq!(Type::reply(&Op::Kinds, vec![]), Reply::Kinds(vec![]));
+        let all: Vec<Type> = Type::CODES.into_iter().map(|(one, _)| one).collect();
+        assert_eq!(Type::of_reply(&Type::reply(&Op::Kinds, all.clone())), Some(all));
+    }
+}

@@ -1,0 +1,321 @@
+//! Decides which rows to read for an operation on a range of a sorted set, one read phase after another.
+//!
+//! A small set is read whole. In a large one, each owner lists its first members in score order. Owners that disagree
+//! list different members, and a member's absence from a list does not show whether it was removed or has another
+//! score. The walk then reads all listed members again by name, and trusts the merged result only as far as every list
+//! reached.
+//!
+//! ```text
+//!  Whole ──too large──> Count ──owners disagree, or the members to skip are counted──> List <──> Verify
+//! ```
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::plan;
+use crate::data::id::mix64;
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::{Op, RequestError};
+use crate::data::path::{Component, PLACES, Path};
+use crate::data::row::Generation;
+use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
+use crate::data::types::Type;
+use crate::wire::message::{Collection, PAGE_PLACES, Scope};
+use crate::wire::typed::TypedOp;
+use crate::wire::window::{Summary, Window};
+
+/// The maximum number of members that one request returns or removes.
+const MEMBERS_MAX: u64 = 100_000;
+/// The maximum total length of those members.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The maximum number of members that one read lists with their rows.
+const LISTED_MAX: u64 = 2_048;
+/// The range of the number of members that one read counts without their rows. The number shrinks while the owners
+/// disagree, until the stretch in which they differ is short enough to be listed.
+const STRIDE_MAX: u64 = 32_768;
+const STRIDE_MIN: u64 = 512;
+/// Members are listed rather than counted if no more than this many remain to be skipped.
+const SKIPS_LISTED: u64 = 32;
+/// The minimum number of members from which a random pick chooses.
+const SAMPLE_MIN: u64 = 64;
+
+#[derive(Clone, PartialEq, Debug)]
+enum Step {
+    /// Read up to this many members in hash order, which may be all of them.
+    Whole(u32),
+    /// Read the member whose rank is wanted.
+    Member(Bytes),
+    /// Count the next members.
+    Count,
+    /// List the next members with their rows.
+    List,
+    /// Read the listed members by name. The lists covered the window up to `end`.
+    Verify { fields: Vec<Bytes>, end: Option<Position> },
+    /// Read members in hash order from the cursor `from`, and around the end of the set until `start`.
+    Sample { start: u64, from: u64, has_wrapped: bool },
+}
+
+/// The state of a walk after a read phase.
+#[derive(PartialEq, Debug)]
+pub(super) enum Progress {
+    /// The walk needs another read phase, with [`RangeWalk::scope`].
+    Continues,
+    /// `rows` suffice for the operation, apart from `skipped` members at the start of its range.
+    Done { rows: Object, skipped: u64 },
+}
+
+/// The progress of one request through a sorted set.
+#[derive(Debug)]
+pub(crate) struct RangeWalk {
+    step: Step,
+    /// The first step in a set that is too large to read whole.
+    first_step: Step,
+    window: Window,
+    /// The number of members to count at the start of the window, and the number to keep after those.
+    skip: u64,
+    take: u64,
+    skipped: u64,
+    /// The rows of the members that were kept, and the key's expiry rows.
+    rows: Object,
+    kept: BTreeSet<Bytes>,
+    kept_bytes: usize,
+    stride: u64,
+    /// The number of lists or samples so far. Each asks for twice as many members as the one before.
+    pages: u32,
+}
+
+impl RangeWalk {
+    /// Starts a walk, or returns `None` if `op` needs none. The walk first tries to read the set whole, if it has fewer
+    /// than `whole_max` members.
+    pub(super) fn new(op: &Op, whole_max: u32) -> Option<Self> {
+        let TypedOp::Sorted(op) = TypedOp::of(op)? else { return None };
+        let (mut first_step, mut range, mut reverse) = (Step::Count, Range::ALL, false);
+        let (skip, take) = match op {
+            SortedOp::Range { selection } => {
+                let (is_reversed, skip, take) = extent(&selection);
+                (range, reverse) = (selection.range, is_reversed);
+                (skip, take)
+            }
+            // A write is planned from rows alone, so it keeps the members that a read would only count.
+            SortedOp::RemoveRange { selection, .. } => {
+                let (is_reversed, skip, take) = extent(&selection);
+                (range, reverse) = (selection.range, is_reversed);
+                (0, skip.saturating_add(take))
+            }
+            SortedOp::Count { range: Range::Rank(start, stop) } if (start, stop) != (0, -1) => (0, u64::MAX),
+            SortedOp::Count { range: counted } => {
+                range = counted;
+                (u64::MAX, 0)
+            }
+            SortedOp::Rank { member, reverse: is_reversed } => {
+                (first_step, reverse) = (Step::Member(sorted::field(&member)), is_reversed);
+                (u64::MAX, 0)
+            }
+            SortedOp::Pick { count, seed } => {
+                let start = mix64(seed) % PLACES;
+                first_step = Step::Sample { start, from: start, has_wrapped: false };
+                (0, u64::from(count).max((u64::from(count) * 2).clamp(SAMPLE_MIN, MEMBERS_MAX / 2)))
+            }
+            _ => return None,
+        };
+        let (after, before, expired) = (None, None, Vec::new());
+        Some(Self {
+            step: Step::Whole(whole_max),
+            first_step,
+            window: Window { range, reverse, after, before, expired, limit: 0, counts_only: false },
+            skip,
+            take,
+            skipped: 0,
+            rows: Object::default(),
+            kept: BTreeSet::new(),
+            kept_bytes: 0,
+            stride: STRIDE_MAX,
+            pages: 0,
+        })
+    }
+
+    /// Starts over, without trying to read the set whole.
+    pub(super) fn start_large(&mut self) {
+        (self.window.after, self.window.before) = (None, None);
+        (self.skipped, self.kept_bytes, self.pages) = (0, 0, 0);
+        self.rows.rows.clear();
+        self.kept.clear();
+        self.step = if self.first_step == Step::Count { self.count_or_list() } else { self.first_step.clone() };
+    }
+
+    fn count_or_list(&self) -> Step {
+        if self.skip - self.skipped > SKIPS_LISTED { Step::Count } else { Step::List }
+    }
+
+    /// Returns true if the next read is a window, whose replies go to [`RangeWalk::compare`].
+    pub(super) fn reads_window(&self) -> bool {
+        matches!(self.step, Step::Count | Step::List)
+    }
+
+    /// Returns the rows to read next.
+    pub(super) fn scope(&self) -> Scope {
+        let page = |from, upto, limit| Scope::Page { of: Collection::Fields, from, upto, limit };
+        let window = |limit: u64, counts_only| Window { limit: limit as u32, counts_only, ..self.window.clone() };
+        let to_skip = self.skip - self.skipped;
+        let to_take = self.take.saturating_sub(self.kept.len() as u64);
+        let wanted = to_skip.min(STRIDE_MIN).saturating_add(to_take).max(1 << self.pages.min(16));
+        match &self.step {
+            Step::Whole(limit) => page(0, None, *limit),
+            Step::Member(field) => Scope::Fields(vec![field.clone()]),
+            Step::Count => window(to_skip.min(self.stride), true).scope(),
+            Step::List => window(wanted.min(LISTED_MAX), false).scope(),
+            Step::Verify { fields, .. } => Scope::Fields(fields.clone()),
+            Step::Sample { start, from, has_wrapped } => {
+                page(*from, has_wrapped.then_some(*start), wanted.min(PAGE_PLACES.into()) as u32)
+            }
+        }
+    }
+
+    /// Takes the owners' replies to a window and the fallback nodes' hints. If the replies need no merging and
+    /// `may_trust` is set, returns their rows for [`RangeWalk::absorb`]. Otherwise the walk needs another read.
+    pub(super) fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
+        let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
+        // Only a merged read detects a retried increment that counts twice.
+        if agree && may_trust && replies[0].counted_beside().is_empty() {
+            return replies.pop();
+        }
+        if self.step == Step::Count {
+            if self.stride == STRIDE_MIN {
+                self.step = Step::List;
+            }
+            self.stride = (self.stride / 8).max(STRIDE_MIN);
+            return None;
+        }
+        let ends = replies.iter().filter_map(|reply| Summary::of(reply.rows.get(&Summary::path())?)?.end);
+        let end = self.window.earliest(ends);
+        let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect();
+        let effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
+        let written = effects.filter_map(|effect| effect.path.field());
+        fields.extend(written.filter(|field| Type::of_field(field) == Type::SortedSet));
+        self.step = Step::Verify { fields: fields.into_iter().collect(), end };
+        None
+    }
+
+    /// Takes the merged `rows` of a read phase. `evaluated` holds the same rows with their expiries adjusted to the GC
+    /// watermark, and `next` is the cursor after a page in hash order.
+    pub(super) fn absorb(
+        &mut self,
+        op: &Op,
+        rows: &Object,
+        evaluated: &Object,
+        next: Option<u64>,
+        wall_ms: u64,
+    ) -> Result<Progress, RequestError> {
+        let lives = evaluated.deadlines().map(|(life, _)| life);
+        let expired: Vec<Generation> = lives.filter(|life| !evaluated.is_alive(*life, None, wall_ms)).collect();
+        let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
+        self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
+        let summary = rows.rows.get(&Summary::path()).and_then(Summary::of);
+        let is_done = match self.step.clone() {
+            Step::Whole(_) if next.is_none() => return Ok(Progress::Done { rows: rows.clone(), skipped: 0 }),
+            Step::Whole(_) => {
+                self.start_large();
+                false
+            }
+            Step::Member(field) => {
+                self.window.before = sorted::position(evaluated, &field, wall_ms);
+                self.keep(rows, field);
+                self.step = Step::Count;
+                self.window.before.is_none()
+            }
+            Step::Sample { start, has_wrapped, .. } => {
+                let members = sorted::positions(evaluated, wall_ms);
+                if members.is_empty() && self.kept.is_empty() && plan::has_foreign(op, evaluated, wall_ms) {
+                    return Ok(Progress::Done { rows: rows.clone(), skipped: 0 });
+                }
+                members.iter().for_each(|position| self.keep(rows, sorted::field(&position.member)));
+                self.pages += 1;
+                self.step = Step::Sample { start, from: next.unwrap_or(0), has_wrapped: has_wrapped || next.is_none() };
+                self.kept.len() as u64 >= self.take || has_wrapped && next.is_none_or(|next| next >= start)
+            }
+            // The owners evaluated the scores with the wrong generations.
+            _ if is_outdated => {
+                self.start_large();
+                false
+            }
+            Step::Count => {
+                let Summary { count, end, .. } = summary.ok_or_else(missing_summary)?;
+                self.skipped = self.skip.min(self.skipped + count);
+                self.stride = (self.stride * 2).min(STRIDE_MAX);
+                self.advance(end)
+            }
+            Step::List => self.take_members(rows, evaluated, summary.ok_or_else(missing_summary)?.end, wall_ms),
+            Step::Verify { end, .. } => self.take_members(rows, evaluated, end, wall_ms),
+        };
+        if self.kept.len() as u64 > MEMBERS_MAX || self.kept_bytes > BYTES_MAX {
+            return Err(RequestError::CollectionTooLarge { entries: MEMBERS_MAX, bytes: BYTES_MAX as u64 });
+        }
+        Ok(match is_done {
+            true => Progress::Done { rows: std::mem::take(&mut self.rows), skipped: self.skipped },
+            false => Progress::Continues,
+        })
+    }
+
+    /// Skips or keeps the members of the window up to `end`. Returns true if the walk is complete.
+    fn take_members(&mut self, rows: &Object, evaluated: &Object, end: Option<Position>, wall_ms: u64) -> bool {
+        let mut members = sorted::positions(evaluated, wall_ms);
+        members.retain(|position| self.window.contains(position, end.as_ref()));
+        self.window.sort(&mut members);
+        for position in members {
+            if self.skipped < self.skip {
+                self.skipped += 1;
+            } else if (self.kept.len() as u64) < self.take {
+                self.keep(rows, sorted::field(&position.member));
+            }
+        }
+        self.pages += 1;
+        self.advance(end)
+    }
+
+    /// Moves the window past `end`. Returns true if the walk is complete.
+    fn advance(&mut self, end: Option<Position>) -> bool {
+        self.window.after = end;
+        self.step = self.count_or_list();
+        self.window.after.is_none() || self.skipped == self.skip && self.kept.len() as u64 >= self.take
+    }
+
+    /// Keeps the rows of one member. A member whose score changes during the walk is kept as it was seen first.
+    fn keep(&mut self, rows: &Object, field: Bytes) {
+        if !self.kept.insert(field.clone()) {
+            return;
+        }
+        self.kept_bytes += field.len();
+        let written = rows.rows.get_key_value(&Path::new(Component::Field, field.clone()));
+        let own = written.into_iter().chain(rows.counts_of(&field));
+        self.rows.rows.extend(own.map(|(path, row)| (path.clone(), row.clone())));
+    }
+}
+
+fn missing_summary() -> RequestError {
+    RequestError::Protocol("an owner answered a read of a sorted set without a summary".into())
+}
+
+/// Returns the members that [`Selection::apply`] needs: true if they are read in descending order, the number of members
+/// that are only counted, and the number that are read after those.
+fn extent(selection: &Selection) -> (bool, u64, u64) {
+    let Selection { reverse, offset, .. } = *selection;
+    let limit = selection.limit.unwrap_or(u64::MAX);
+    match selection.range {
+        Range::Rank(start @ 0.., stop) => {
+            let skip = offset.saturating_add(start.unsigned_abs());
+            let take = match stop {
+                0.. => limit.min((stop.unsigned_abs() + 1).saturating_sub(skip)),
+                // The members after the range show whether the range ends before the limit.
+                _ => limit.saturating_add(stop.unsigned_abs() - 1),
+            };
+            (reverse, skip, take)
+        }
+        Range::Rank(start, ..0) => (!reverse, 0, start.unsigned_abs()),
+        // In a set with more members than this, the range starts after its end.
+        Range::Rank(start, stop) => (reverse, 0, start.unsigned_abs().saturating_add(stop.unsigned_abs() + 1)),
+        _ => (reverse, offset, limit),
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs the read phases that a [`RangeWalk`] asks for.
+
+use super::range_walk::{Progress, RangeWalk};
+use super::read::with_expiry;
+use super::read_phase::ReadPhase;
+use super::request::{InFlightRequest, Paging, Stage};
+use super::restart::Restart;
+use super::{Coordinator, CoordinatorContext, plan};
+use crate::data::object::Object;
+use crate::data::op::Request;
+use crate::storage::StoreError;
+use crate::wire::message::{PAGE_BYTES, Scope};
+
+/// A sorted set with fewer rows than this is read whole, which needs only one read phase even if the owners disagree.
+const WHOLE_ROWS: usize = 256;
+
+/// The number of read phases after which a read lets the lane do other work between two phases. Phases that need only
+/// the local replica would otherwise all run at once.
+const UNINTERRUPTED_PHASES: u32 = 2;
+
+/// A request with the rows that it needs, and the number of members at the start of its range that were only counted.
+type Walked = (Box<InFlightRequest>, Object, u64);
+
+/// Returns the rows that a request reads next, and starts a walk if the request covers a range of a sorted set.
+pub(super) fn scope(
+    cx: &mut CoordinatorContext,
+    request: &Request,
+    paging: &mut Paging,
+    owner: bool,
+) -> Result<Scope, StoreError> {
+    let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
+    if paging.walk.is_none()
+        && let Some(mut walk) = RangeWalk::new(&request.op, whole_rows as u32)
+    {
+        if owner && cx.replica.has_more_entries(cx.turn, &request.key, whole_rows, PAGE_BYTES)? {
+            walk.start_large();
+        }
+        paging.walk = Some(Box::new(walk));
+    }
+    Ok(match &paging.walk {
+        Some(walk) => walk.scope(),
+        None => plan::scope(&request.op, paging.reach),
+    })
+}
+
+impl Coordinator {
+    /// Continues a request whose read phase asked the owners for a window of a sorted set.
+    pub(super) fn compare_windows(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        reads: ReadPhase,
+    ) -> Result<(), StoreError> {
+        let ReadPhase { local, replies, hinted, acks, .. } = reads;
+        running.receipt.acks = acks.values().cloned().collect();
+        let owner = local.is_some();
+        // An owner whose digest matched has the local rows.
+        let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
+        let replies = held.map(|held| Object { rows: held.rows }).collect();
+        // A write always reads by name, because that read also finds an earlier attempt of the write.
+        let may_trust = running.request.op.is_read();
+        match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted, may_trust)) {
+            Some(rows) => self.answer(cx, running, rows, owner),
+            None => self.read_on(cx, running),
+        }
+    }
+
+    /// Passes the merged `rows` of a read phase to the request's walk, if it has one. Returns `None` if the request
+    /// has failed or has started another read phase.
+    pub(super) fn walk(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        mut running: Box<InFlightRequest>,
+        rows: Object,
+    ) -> Result<Option<Walked>, StoreError> {
+        let Some(mut walk) = running.paging.walk.take() else { return Ok(Some((running, rows, 0))) };
+        let as_of = cx.as_of(running.partition)?;
+        let next = running.paging.next_cursor.take();
+        match walk.absorb(&running.request.op, &rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
+            Ok(Progress::Done { rows, skipped }) => return Ok(Some((running, rows, skipped))),
+            Ok(Progress::Continues) => {
+                running.paging.walk = Some(walk);
+                self.read_on(cx, running)?;
+            }
+            Err(error) => self.finish(cx, running, Err(error))?,
+        }
+        Ok(None)
+    }
+
+    /// Starts the next read phase of a walk.
+    fn read_on(&mut self, cx: &mut CoordinatorContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+        for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
+            nodes.sort_unstable();
+            nodes.dedup();
+        }
+        running.paging.phases += 1;
+        // A write that reads only the local replica holds no key lock, so it must not be interrupted.
+        if running.paging.phases <= UNINTERRUPTED_PHASES || !running.request.op.is_read() {
+            let reach = running.paging.reach;
+            return self.restart(cx, running, Restart::ReadMore(reach));
+        }
+        running.stage = Stage::Queued;
+        running.wake_us = running.deadline_us.min(cx.now.mono_us + 1);
+        let ticket = self.ticket();
+        self.park(ticket, running);
+        Ok(())
+    }
+}

@@ -1,0 +1,295 @@
+//! The score index: a replica's own list of each sorted set's members in score order.
+//!
+//! Rows are stored in the order of their names' hashes, so a range by score would have to read the whole set. The index
+//! is derived from the rows and is never replicated. [`Replica::update_score_index`] brings it up to date at the end of
+//! each batch, so it is committed together with the rows, whichever path wrote them.
+//!
+//! ```text
+//! Meta key: 'z' | key prefix | section | ...                                           value
+//!   ASCENDING   generation u64 | score u64 | escaped member                            empty, or 1 if tentative
+//!   DESCENDING  generation u64 | the same score and member with all bits inverted      empty, or 1 if tentative
+//!   UNSORTED    member                                                                 empty
+//!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
+//! ```
+//!
+//! The store scans in one direction only, hence the two sections. Entries are grouped by TTL generation, so a read skips
+//! an expired generation without visiting it. If a member has rows in several generations, its score depends on which
+//! of them have expired. Such a member has a *tentative* entry for each possible score, which a read checks against the
+//! rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::keys::{tagged, upper_bound};
+use super::{Replica, Turn, corrupt, decode, get_row};
+use crate::data::clock::{Hlc, Stamp};
+use crate::data::id::{Dot, Incarnation, Partition};
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key, split_row_key};
+use crate::data::row::{Deadline, Generation, Row, tally_is_live};
+use crate::data::sorted::{self, Position};
+use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
+use crate::storage::{Space, StoreError};
+
+/// The first byte of the index's keys in the metadata space.
+pub(super) const TAG: u8 = b'z';
+
+const ASCENDING: u8 = 0;
+const DESCENDING: u8 = 1;
+const UNSORTED: u8 = 2;
+const SKETCH: u8 = 3;
+
+/// The value of an entry whose score holds only while certain TTL generations have not expired.
+pub(super) const TENTATIVE: &[u8] = &[1];
+
+/// A member with rows in more TTL generations than this is listed as unsorted, and every read checks it. The number of
+/// possible scores doubles with each generation.
+const GENERATIONS_MAX: usize = 4;
+
+/// The index's state in memory.
+#[derive(Default)]
+pub(super) struct ScoreIndex {
+    /// For each partition that was examined: false if it certainly has no sorted set and no HyperLogLog.
+    in_use: BTreeMap<Partition, bool>,
+    /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
+    pub failure: Option<StoreError>,
+}
+
+impl ScoreIndex {
+    /// Records that a row is being written at `path`, so that the rest of the batch sees the key's type.
+    pub fn note(&mut self, partition: Partition, path: &Path) {
+        if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog)) {
+            self.in_use.insert(partition, true);
+        }
+    }
+}
+
+impl Replica {
+    /// Returns false if the key certainly has no rows of a sorted set or a HyperLogLog. In a partition without these
+    /// types, the answer comes from memory.
+    pub(crate) fn may_hold_reserved_fields(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
+        let partition = self.partition_of(key);
+        let in_use = match self.scores.in_use.get(&partition) {
+            Some(in_use) => *in_use,
+            None => has_entries(turn, &tagged(TAG, partition))?,
+        };
+        self.scores.in_use.insert(partition, in_use);
+        let prefix = key_prefix(partition, key);
+        Ok(in_use && (!pending(turn, &prefix).is_empty() || has_entries(turn, &[&[TAG][..], &prefix[..]].concat())?))
+    }
+
+    /// Writes the index changes that follow from the batch's row changes.
+    pub(super) fn update_score_index(&mut self, turn: &mut Turn) -> Result<(), StoreError> {
+        // A partition that was discarded in this batch has lost its entries, although the store still has its rows.
+        let was_discarded = turn.deleted_ranges(Space::Rows).next().is_some();
+        for ((prefix, field), paths) in pending(turn, &[]) {
+            let may_count = paths.iter().any(|path| path.component.counts())
+                || self.objects.get(&prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
+            let mut object = member_rows(turn, &prefix, &field, may_count)?;
+            let new = entries(&prefix, &field, &object);
+            for path in paths {
+                match turn.store().get(Space::Rows, &row_key(&prefix, &path))? {
+                    Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
+                    None => object.rows.remove(&path),
+                };
+            }
+            let old = entries(&prefix, &field, &object);
+            for key in old.keys().filter(|key| !new.contains_key(*key)) {
+                turn.delete(Space::Meta, key.clone());
+            }
+            for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
+                turn.put(Space::Meta, key, value);
+            }
+            if let Some(partition) = prefix.first_chunk() {
+                self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_entries(turn: &Turn, prefix: &[u8]) -> Result<bool, StoreError> {
+    Ok(first_key(turn, prefix, &upper_bound(prefix))?.is_some())
+}
+
+/// Returns the first key of the index in `from..to`.
+pub(super) fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    let mut first = None;
+    turn.scan(Space::Meta, from, to, &mut |key, _| {
+        first = Some(key.to_vec());
+        false
+    })?;
+    Ok(first)
+}
+
+/// Returns the reserved fields whose rows the batch has changed, so that the index does not reflect them yet. Each is
+/// listed by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
+pub(super) fn pending(turn: &Turn, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
+    let mut changed: BTreeMap<(Vec<u8>, Bytes), Vec<Path>> = BTreeMap::new();
+    for at in turn.written_keys(Space::Rows, within) {
+        let Some((prefix, component, member)) = split_row_key(at) else { continue };
+        let name = match component {
+            Component::Field => member,
+            Component::FieldCounter | Component::FieldRetry => member.get(4..).unwrap_or_default(),
+            _ => continue,
+        };
+        if name.starts_with(RESERVED) {
+            let path = Path::new(component, Bytes::copy_from_slice(member));
+            let Some(field) = path.field() else { continue };
+            changed.entry((prefix.to_vec(), field)).or_default().push(path);
+        }
+    }
+    changed
+}
+
+/// Reads the rows of one field. `may_count` is false if the key certainly has no increments.
+pub(super) fn member_rows(turn: &Turn, prefix: &[u8], field: &Bytes, may_count: bool) -> Result<Object, StoreError> {
+    let path = Path::new(Component::Field, field.clone());
+    let mut object = Object::new(get_row(turn, &row_key(prefix, &path))?.map(|row| (path, row)));
+    for component in FIELD_COMPONENTS[1..].iter().filter(|_| may_count) {
+        let from = row_key(prefix, &Path::new(*component, field_prefix(field)));
+        let mut stored = Vec::new();
+        turn.scan(Space::Rows, &from, &upper_bound(&from), &mut |at, value| {
+            stored.push((parse_row_key(at), decode::<Row>(value, "a row")));
+            true
+        })?;
+        for (parsed, row) in stored {
+            let (.., path) = parsed.ok_or_else(|| corrupt("a row key"))?;
+            object.rows.insert(path, row?);
+        }
+    }
+    Ok(object)
+}
+
+/// Returns the position that a member has once the TTL generations `expired` have expired. `rows` holds the member's
+/// rows and no expiry rows.
+pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generation]) -> Option<Position> {
+    if expired.is_empty() {
+        return sorted::position(rows, field, 0);
+    }
+    let incarnation = Incarnation(0);
+    let (dot, stamp) = (Dot { incarnation, counter: 0 }, Stamp { hlc: Hlc(0), incarnation });
+    let ended = Row::Deadline(Deadline { dot, stamp, at_ms: Some(0) });
+    let mut object = rows.clone();
+    object.rows.extend(expired.iter().map(|life| (Path::deadline(*life), ended.clone())));
+    sorted::position(&object, field, 0)
+}
+
+/// Returns the index entries for the rows of one reserved field.
+fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'static [u8]> {
+    let mut lives = BTreeSet::new();
+    for (path, row) in &rows.rows {
+        match row {
+            Row::Field(written) => lives.extend(written.iter().map(|entry| entry.life)),
+            Row::Counter { tally, floor } if !tally_is_live(tally, floor) => {}
+            _ => lives.extend(path.life()),
+        }
+    }
+    let listed = |section: u8, name: &[u8]| {
+        BTreeMap::from([([&section_start(prefix, section)[..], name].concat(), &[] as &[u8])])
+    };
+    match (Type::HyperLogLog.entry(field), Type::SortedSet.entry(field)) {
+        (Some(block), _) if !lives.is_empty() => return listed(SKETCH, &block),
+        (_, Some(member)) if lives.len() > GENERATIONS_MAX => return listed(UNSORTED, &member),
+        (_, Some(_)) => {}
+        _ => return BTreeMap::new(),
+    }
+    let value: &'static [u8] = if lives.len() > 1 { TENTATIVE } else { &[] };
+    let mut entries = BTreeMap::new();
+    // Each bit of `alive` stands for one generation that has not expired.
+    for alive in 1..1_u32 << lives.len() {
+        let those = |bit: u32| lives.iter().zip(0..).filter(move |(_, at)| alive >> at & 1 == bit);
+        let expired: Vec<Generation> = those(0).map(|(life, _)| *life).collect();
+        let (Some((life, _)), Some(position)) = (those(1).next(), position_without(rows, field, &expired)) else {
+            continue;
+        };
+        for reverse in [false, true] {
+            let start = [&sorted_section(prefix, reverse)[..], &life.0.to_be_bytes()[..]].concat();
+            entries.insert([start, encode_position(&position, reverse)].concat(), value);
+        }
+    }
+    entries
+}
+
+fn section_start(prefix: &[u8], section: u8) -> Vec<u8> {
+    [&[TAG][..], prefix, &[section][..]].concat()
+}
+
+/// Returns the start of the keys that list a sorted set's members in ascending or descending order.
+pub(super) fn sorted_section(prefix: &[u8], reverse: bool) -> Vec<u8> {
+    section_start(prefix, if reverse { DESCENDING } else { ASCENDING })
+}
+
+/// Returns the start of the keys that list a sorted set's unsorted members.
+pub(super) fn unsorted_section(prefix: &[u8]) -> Vec<u8> {
+    section_start(prefix, UNSORTED)
+}
+
+/// Encodes a position so that byte order is ascending order, or descending order if `reverse` is set.
+///
+/// A zero byte in the name is followed by 0xff, and the name ends with two zero bytes. No encoding is then a prefix of
+/// another, so inverting the bits reverses the order.
+pub(super) fn encode_position(position: &Position, reverse: bool) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(10 + position.member.len());
+    bytes.extend_from_slice(&position.order.to_be_bytes());
+    for byte in position.member.iter().copied() {
+        bytes.push(byte);
+        bytes.extend((byte == 0).then_some(u8::MAX));
+    }
+    bytes.extend_from_slice(&[0, 0]);
+    if reverse {
+        bytes.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    bytes
+}
+
+pub(super) fn decode_position(bytes: &[u8], reverse: bool) -> Option<Position> {
+    let (order, escaped) = bytes.split_first_chunk::<8>()?;
+    let order = u64::from_be_bytes(*order);
+    let mut escaped = escaped.iter().map(|byte| if reverse { !*byte } else { *byte });
+    let mut member = Vec::with_capacity(escaped.len());
+    loop {
+        let byte = escaped.next()?;
+        if byte == 0 && escaped.next()? == 0 {
+            return Some(Position { order: if reverse { !order } else { order }, member: member.into() });
+        }
+        member.push(byte);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::data::row::Put;
+
+    #[test]
+    fn index_entries_are_part_of_the_store_format() {
+        let field = sorted::field(b"a\0");
+        let stamp = Stamp { hlc: Hlc(1), incarnation: Incarnation(1) };
+        let put = Put::Field { stamp, life: Generation(5), payload: sorted::encode_score(2.0) };
+        let row = Row::born(put, Dot { incarnation: Incarnation(1), counter: 1 }, &[]);
+        let rows = Object::new([(Path::new(Component::Field, field.clone()), row)]);
+        let keys: Vec<Vec<u8>> = entries(b"KEY", &field, &rows).into_keys().collect();
+        let ascending = b"zKEY\x00\0\0\0\0\0\0\0\x05\xc0\0\0\0\0\0\0\0a\x00\xff\x00\x00";
+        let descending = b"zKEY\x01\0\0\0\0\0\0\0\x05\x3f\xff\xff\xff\xff\xff\xff\xff\x9e\xff\x00\xff\xff";
+        assert_eq!(keys, [ascending.to_vec(), descending.to_vec()]);
+    }
+
+    fn position() -> impl Strategy<Value = Position> {
+        let member = proptest::collection::vec(proptest::sample::select(vec![0_u8, 1, 255]), 0..4);
+        (-2..2_i32, member).prop_map(|(score, member)| Position::new(score.into(), member.into()))
+    }
+
+    proptest! {
+        #[test]
+        fn encoded_positions_keep_their_order(one in position(), two in position(), reverse: bool) {
+            let (first, second) = (encode_position(&one, reverse), encode_position(&two, reverse));
+            prop_assert_eq!(first < second, one.precedes(&two, reverse));
+            prop_assert_eq!(decode_position(&first, reverse), Some(one));
+        }
+    }
+}

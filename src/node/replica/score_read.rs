@@ -1,0 +1,168 @@
+//! Reads one window of a sorted set through the score index.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::keys::upper_bound;
+use super::score_index::{
+    TENTATIVE, decode_position, encode_position, first_key, member_rows, pending, position_without, sorted_section,
+    unsorted_section,
+};
+use super::{Replica, Turn, corrupt};
+use crate::data::id::hash64;
+use crate::data::op::Key;
+use crate::data::path::{Path, key_prefix};
+use crate::data::row::{Generation, Row};
+use crate::data::sorted::{self, Position, Range};
+use crate::data::types::FIELD_COMPONENTS;
+use crate::storage::{Space, StoreError};
+use crate::wire::message::{PAGE_BYTES, Scope};
+use crate::wire::window::{Summary, Window};
+
+/// The maximum number of index entries that one read examines in each TTL generation. It bounds the time for which a
+/// read occupies the lane.
+const EXAMINED_MAX: usize = 32_768;
+
+/// In a range by name, the scan seeks to the next possible member after this many entries outside the range.
+const MISSES_MAX: usize = 16;
+
+/// The index entries that a read has found.
+#[derive(Default)]
+struct Found {
+    positions: Vec<Position>,
+    /// The fields of the members whose position only their rows can show.
+    unsure: BTreeSet<Bytes>,
+    /// For each scan that stopped before the end of the window, the last position that it examined.
+    ends: Vec<Position>,
+}
+
+impl Replica {
+    /// Returns the key's expiry rows, the rows of the first members in `window`, and a [`Summary`] row, sorted by path.
+    pub(super) fn read_window(
+        &mut self,
+        turn: &Turn,
+        key: &Key,
+        window: &Window,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
+        if let Some(failure) = &self.scores.failure {
+            return Err(failure.clone());
+        }
+        let prefix = key_prefix(self.partition_of(key), key);
+        let mut found = Found::default();
+        let section = sorted_section(&prefix, window.reverse);
+        let (mut from, to) = (section.clone(), upper_bound(&section));
+        while let Some(first) = first_key(turn, &from, &to)? {
+            let life = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
+            let generation = [&section[..], &life[..]].concat();
+            if !window.expired.contains(&Generation(u64::from_be_bytes(*life))) {
+                found.scan(turn, &generation, window)?;
+            }
+            from = upper_bound(&generation);
+        }
+        let unsorted = unsorted_section(&prefix);
+        turn.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
+            found.unsure.insert(sorted::field(&at[unsorted.len()..]));
+            true
+        })?;
+        let Found { mut positions, mut unsure, ends } = found;
+        unsure.extend(pending(turn, &prefix).into_keys().map(|(_, field)| field));
+        if !unsure.is_empty() {
+            positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
+        }
+        let may_count = self.mask(turn, key)?.has_any(&FIELD_COMPONENTS[1..]);
+        for field in &unsure {
+            positions.extend(position_without(&member_rows(turn, &prefix, field, may_count)?, field, &window.expired));
+        }
+        let mut end = window.earliest(ends.into_iter());
+        positions.retain(|position| window.contains(position, end.as_ref()));
+        window.sort(&mut positions);
+        let limit = window.limit.max(1) as usize;
+        if positions.len() > limit {
+            positions.truncate(limit);
+            end = positions.last().cloned();
+        }
+        let listed = positions.iter().filter(|_| !window.counts_only);
+        let fields = listed.map(|position| sorted::field(&position.member)).collect();
+        let mut rows = self.read(turn, key, &Scope::Fields(fields))?;
+        let names = positions.iter().fold(0, |names, position| names ^ hash64(&position.member));
+        rows.push((Summary::path(), Summary { count: positions.len() as u64, names, end }.row()));
+        rows.sort_by(|(one, _), (two, _)| one.cmp(two));
+        Ok(rows)
+    }
+}
+
+impl Found {
+    /// Adds the first entries in `window` from one TTL generation, whose index keys start with `generation`.
+    fn scan(&mut self, turn: &Turn, generation: &[u8], window: &Window) -> Result<(), StoreError> {
+        let reverse = window.reverse;
+        let key_of = |position: &Position| [generation, &encode_position(position, reverse)[..]].concat();
+        let score_start = |order: u64| [generation, &(if reverse { !order } else { order }).to_be_bytes()[..]].concat();
+        let (mut from, mut to) = (generation.to_vec(), upper_bound(generation));
+        if let Range::Score(min, max) = &window.range {
+            let start = |score: f64| score_start(Position::new(score, Bytes::new()).order);
+            let (first, last) = if reverse { (max, min) } else { (min, max) };
+            match *first {
+                Bound::Included(score) => from = start(score),
+                Bound::Excluded(score) => from = upper_bound(&start(score)),
+                Bound::Unbounded => {}
+            }
+            match *last {
+                Bound::Included(score) => to = upper_bound(&start(score)),
+                Bound::Excluded(score) => to = start(score),
+                Bound::Unbounded => {}
+            }
+        }
+        if let Some(after) = &window.after {
+            from = from.max(upper_bound(&key_of(after)));
+        }
+        if let Some(before) = &window.before {
+            to = to.min(key_of(before));
+        }
+        let (mut listed, mut examined, mut bytes, mut is_damaged) = (0, 0, 0, false);
+        let mut next = Some(from);
+        while let Some(from) = next.take() {
+            let mut misses = 0;
+            turn.scan(Space::Meta, &from, &to, &mut |at, value| {
+                let Some(position) = decode_position(&at[generation.len()..], reverse) else {
+                    is_damaged = true;
+                    return false;
+                };
+                let is_admitted = window.range.admits(&position);
+                examined += 1;
+                if is_admitted {
+                    listed += 1;
+                    bytes += position.member.len();
+                } else {
+                    misses += 1;
+                }
+                let is_full = listed >= window.limit || bytes >= PAGE_BYTES || examined >= EXAMINED_MAX;
+                if is_full {
+                    self.ends.push(position.clone());
+                } else if !is_admitted && misses >= MISSES_MAX {
+                    next = Some(match first_name(window, &position) {
+                        Some(first) => key_of(&first).max(upper_bound(at)),
+                        None => upper_bound(&score_start(position.order)),
+                    });
+                }
+                if is_admitted && value == TENTATIVE {
+                    self.unsure.insert(sorted::field(&position.member));
+                } else if is_admitted {
+                    self.positions.push(position);
+                }
+                !is_full && next.is_none()
+            })?;
+        }
+        if is_damaged { Err(corrupt("a score index key")) } else { Ok(()) }
+    }
+}
+
+/// For a position outside a range by name, returns where the range starts among the members with the same score.
+/// Returns `None` if the position is beyond that start.
+fn first_name(window: &Window, position: &Position) -> Option<Position> {
+    let Range::Name(min, max) = &window.range else { return None };
+    let (Bound::Included(name) | Bound::Excluded(name)) = (if window.reverse { max } else { min }) else { return None };
+    let first = Position { order: position.order, member: name.clone() };
+    (!first.precedes(position, window.reverse)).then_some(first)
+}

@@ -1,0 +1,99 @@
+//! Reads of a sorted set in score order, carried in the released [`Scope`] and [`Row`] types.
+//!
+//! A [`Window`] travels as a [`Scope::Fields`] with one reserved name. The replica replies with the key's expiry rows,
+//! the rows of the members in the window, and one more row that holds a [`Summary`]. That row is never stored. It is
+//! part of the reply's digest, so replicas whose digests match agree on the summary too.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::codec::{self, MESSAGE_BYTES_MAX};
+use super::message::Scope;
+use crate::data::id::{Dot, Incarnation};
+use crate::data::path::{Component, Path};
+use crate::data::row::{Generation, Row, Sibling};
+use crate::data::sorted::{Position, Range};
+use crate::data::types::RESERVED;
+
+/// The byte after [`RESERVED`] in the name that carries a window, and in the name of the summary's row.
+const WINDOW: &[u8] = b"w";
+
+/// The members of a sorted set that one read asks for.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Window {
+    /// The bounds on the members' scores or names.
+    pub range: Range,
+    /// True to read from the highest score to the lowest.
+    pub reverse: bool,
+    /// The window starts after this position.
+    pub after: Option<Position>,
+    /// The window ends before this position.
+    pub before: Option<Position>,
+    /// The TTL generations that the coordinator considers expired. Replicas use this list instead of their clocks, so
+    /// that they evaluate the same scores.
+    pub expired: Vec<Generation>,
+    /// The maximum number of members.
+    pub limit: u32,
+    /// True if the members are only counted, so that the reply holds none of their rows.
+    pub counts_only: bool,
+}
+
+impl Window {
+    /// Returns the window that `scope` carries, or `None` for an ordinary scope.
+    pub fn of(scope: &Scope) -> Option<Self> {
+        let Scope::Fields(fields) = scope else { return None };
+        let [name] = &fields[..] else { return None };
+        codec::decode_v6(name.strip_prefix(RESERVED)?.strip_prefix(WINDOW)?, MESSAGE_BYTES_MAX).ok()
+    }
+
+    pub fn scope(&self) -> Scope {
+        Scope::Fields(vec![[RESERVED, WINDOW, &codec::encode_v6(self)[..]].concat().into()])
+    }
+
+    /// Returns true if `position` is in the window and not beyond `end`, the position at which a reply stopped.
+    pub fn contains(&self, position: &Position, end: Option<&Position>) -> bool {
+        self.range.admits(position)
+            && self.after.as_ref().is_none_or(|after| after.precedes(position, self.reverse))
+            && self.before.as_ref().is_none_or(|before| position.precedes(before, self.reverse))
+            && end.is_none_or(|end| !end.precedes(position, self.reverse))
+    }
+
+    /// Returns the position among `ends` that comes first in the window's order.
+    pub fn earliest(&self, ends: impl Iterator<Item = Position>) -> Option<Position> {
+        if self.reverse { ends.max() } else { ends.min() }
+    }
+
+    /// Sorts `positions` into the window's order.
+    pub fn sort(&self, positions: &mut [Position]) {
+        positions.sort_unstable();
+        if self.reverse {
+            positions.reverse();
+        }
+    }
+}
+
+/// A replica's description of the members that it found in a window.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub count: u64,
+    /// A hash of the members' names. Equal counts alone would not show that two replicas counted the same members.
+    pub names: u64,
+    /// The reply covers the window up to and including this position; `None` if it covers the whole window.
+    pub end: Option<Position>,
+}
+
+impl Summary {
+    pub fn path() -> Path {
+        Path::new(Component::Sibling, Bytes::from([RESERVED, WINDOW].concat()))
+    }
+
+    pub fn row(&self) -> Row {
+        let dot = Dot { incarnation: Incarnation(0), counter: 0 };
+        Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v6(self) })
+    }
+
+    pub fn of(row: &Row) -> Option<Self> {
+        let Row::Sibling(sibling) = row else { return None };
+        codec::decode_v6(&sibling.payload, MESSAGE_BYTES_MAX).ok()
+    }
+}
