@@ -193,6 +193,7 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
         memory_bytes: config.memory_bytes,
         allows_flush: extra.resp_allow_flush,
         cluster_port_offset: extra.resp_cluster_port_offset,
+        units: extra.resp_units,
     };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));

@@ -12,6 +12,7 @@ use toml::de::DeTable;
 use tracing_subscriber::EnvFilter;
 
 use crate::api::http::ApiSettings;
+use crate::api::resp::UnitSettings;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::host::options::{HostSettings, LogConfig, NodeConfig, Password, TlsConfig};
@@ -50,6 +51,7 @@ pub(crate) struct ExtraSettings {
     pub resp_allow_flush: bool,
     /// `resp.cluster_port_offset`: the distance from the RESP port to the port for cluster clients, or 0 for none.
     pub resp_cluster_port_offset: u16,
+    pub resp_units: UnitSettings,
     pub host: HostSettings,
     pub http: ApiSettings,
 }
@@ -274,6 +276,10 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
     config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);
     extra.resp_retry_prefixes = reader.or(&resp, "retry_prefixes", switch(), extra.resp_retry_prefixes);
     extra.resp_allow_flush = reader.or(&resp, "allow_flush", switch(), extra.resp_allow_flush);
+    let units = &mut extra.resp_units;
+    units.multi_key_transactions = reader.or(&resp, "multi_key_transactions", switch(), units.multi_key_transactions);
+    units.script_timeout_ms = reader.or(&resp, "script_timeout", time_ms(10, 60_000), units.script_timeout_ms);
+    units.script_memory_bytes = reader.or(&resp, "script_memory", size(1 << 20, 1 << 30), units.script_memory_bytes);
     let offset_max = u64::from(u16::MAX - config.resp.listen.port());
     extra.resp_cluster_port_offset =
         reader.or(&resp, "cluster_port_offset", whole(0, offset_max), extra.resp_cluster_port_offset);

@@ -111,8 +111,8 @@ equal(told[0::2], list(range(1, 1_001)))
 equal(told[1::2], [str(at) for at in range(1, 1_001)])
 with two.pipeline(transaction=True) as pipe:
     pipe.incr(p + "pipe")
-    refused(redis.ResponseError, "is not supported: a transaction needs one order for all its keys", pipe.execute)
-equal(two.get(p + "pipe"), "1000")
+    equal(pipe.execute(), [1001])
+equal(two.get(p + "pipe"), "1001")
 
 # the connection and the server
 equal(one.client_setname("me"), True)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tidewater::devcluster::process::Signal;
-use tidewater::devcluster::{ClusterSpec, LocalCluster};
+use tidewater::devcluster::{ClusterSpec, LocalCluster, Resizer};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::runtime::{Builder, Runtime};
@@ -89,11 +89,16 @@ impl Cluster {
         self.folder.path().join(name)
     }
 
-    /// Waits until every node reaches every other.
+    /// Waits until every node reaches every other, and raises the cluster version as `tidewater dev` does.
     pub fn until_all_answer(&self) {
         for number in 1..=NODES {
             let mut resp = self.resp(number);
             until("all owners acknowledge", || resp.line("TW.WITH WRITE all -- SET started 1") == "+OK");
+        }
+        self.runtime.block_on(async { Resizer::open(&self.path("data"))?.finalize().await }).expect("finalized");
+        for number in 1..=NODES {
+            let mut resp = self.resp(number);
+            until("the node has the new version", || resp.ask(&["EVAL", "return 1", "1", "started"]) == ":1");
         }
     }
 

@@ -7,6 +7,7 @@
 //!  keys         deletion, expiry and key scans      /
 //!  server       connection and introspection commands, unsupported commands
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
+//!  units        transactions and scripts
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
 //!  failover     cluster clients and a node that is cut off
@@ -33,3 +34,4 @@ mod resize;
 mod server;
 mod strings;
 mod tidewater;
+mod units;

@@ -178,25 +178,6 @@ fn cluster_commands_describe_the_layout() {
 }
 
 #[test]
-fn a_transaction_is_answered_to_its_end_and_nothing_of_it_is_done() {
-    let cluster = Cluster::shared();
-    let mut resp = cluster.resp(1);
-    resp.send(b"MULTI\r\nSET spoiled 1\r\nINCR spoiled\r\nEXEC\r\nGET spoiled\r\n");
-    let reason = "MULTI is not supported: a transaction needs one order for all its keys";
-    assert_eq!(resp.reply(), "+OK");
-    for start in ["-ERR", "-ERR", "-EXECABORT Transaction discarded:"] {
-        let actual = resp.reply();
-        assert!(actual.starts_with(&format!("{start} {reason}")), "{actual}");
-    }
-    assert_eq!(resp.reply(), "(nil)");
-    cluster.check_table(&[
-        ("EXEC", "(error) ERR EXEC without MULTI"),
-        ("DISCARD", "(error) ERR DISCARD without MULTI"),
-        ("MULTI now", "(error) ERR wrong number of arguments for 'multi' command"),
-    ]);
-}
-
-#[test]
 fn unsupported_commands_are_rejected_with_the_reason() {
     let mut table = Vec::new();
     for (commands, reason) in [
@@ -206,7 +187,7 @@ fn unsupported_commands_are_rejected_with_the_reason() {
         (&["ZADD %k 1 a", "ZRANGE %k 0 -1", "GEOADD %k 1 1 a"], "sorted sets are not kept"),
         (&["XADD %k * f v", "XREAD STREAMS %k 0"], "a stream needs one order of its entries"),
         (&["PUBLISH c m"], "messages are not passed on between clients"),
-        (&["EVAL \"return 1\" 0", "FCALL f 0"], "a script reads and writes in one step"),
+        (&["FCALL f 0"], "function libraries are not stored"),
         (&["RENAME %k %l", "MSETNX %k 1", "COPY %k %l", "SMOVE %k %l m"], "its keys live on different nodes"),
         (&["SETRANGE %k 1 a", "SETBIT %k 1 1", "BITCOUNT %k"], "a register is written whole"),
         (&["PFADD %k a"], "sketches are not kept"),

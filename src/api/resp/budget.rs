@@ -76,6 +76,12 @@ impl Budget {
         Self { caller, ..self }
     }
 
+    /// Returns an unused budget for one command of a transaction or script. That command does not stop when the client
+    /// disconnects.
+    pub(super) fn detached(&self) -> Self {
+        Self::new(self.value_bytes_max, Arc::default()).scanning(self.key_scope).for_caller(self.caller.clone())
+    }
+
     pub(super) fn caller(&self) -> Option<&Caller> {
         self.caller.as_ref()
     }

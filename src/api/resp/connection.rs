@@ -16,6 +16,7 @@ mod buffers;
 mod jobs;
 mod pacing;
 mod pushes;
+mod units;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -49,6 +50,7 @@ use crate::api::resp::queue::Queue;
 use crate::api::resp::read_ahead::{Filled, ReadAhead};
 use crate::api::resp::redirect;
 use crate::api::resp::session::{Client, ReplyMode, Server, Session};
+use crate::api::resp::unit::Transaction;
 use crate::api::resp::wait::RecentWrites;
 use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Receipt;
@@ -169,6 +171,7 @@ struct Connection<S> {
     /// `None` until the connection first changes its subscriptions.
     subscriber: Option<Subscriber>,
     recent_writes: RecentWrites,
+    transaction: Transaction,
     /// True if the latest command is a long job that must stop when the client disconnects.
     watches_eof: bool,
     /// A login or a change to users that has not finished. No later command starts before it has.
@@ -216,6 +219,7 @@ where
         cluster_client,
         subscriber: None,
         recent_writes: RecentWrites::default(),
+        transaction: Transaction::default(),
         watches_eof: false,
         awaited: None,
         // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
@@ -487,6 +491,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         }
                         Err(refusal) => {
                             self.session.reply_mode.skipped();
+                            self.transaction.note_refusal(&self.session);
                             self.answer(Frame::Error(refusal), style);
                         }
                     }
@@ -561,7 +566,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         started: &mut Vec<(u64, Work)>,
     ) {
         let barrier = resolved.is_barrier();
-        let (prepared, extra) = self.prepare(resolved, backend);
+        let (prepared, extra) = self.prepare(resolved, style.queue_bytes, backend);
         // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {
@@ -571,7 +576,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ReplyMode::Skipping => self.session.reply_mode.skipped(),
         }
         style.silent |= matches!(extra, Extra::Pushed);
-        let job = if let Extra::Job(job) = extra { Some(job) } else { None };
+        let job = match extra {
+            Extra::Unit(unit, terms) => return self.queue_unit(unit, terms, style, backend, started),
+            Extra::Job(job) => Some(job),
+            Extra::None | Extra::Pushed => None,
+        };
         match prepared {
             Err(refusal) => match access::take_deferred(&self.session.client, &refusal) {
                 Some(work) => self.awaited = Some((work, style)),

@@ -46,6 +46,16 @@ impl Resolved {
         &self.arguments[self.offset..]
     }
 
+    pub(super) fn command(&self) -> &'static Command {
+        self.command
+    }
+
+    /// Makes the checks that need no plan: the user's rights to the command, and the size of its arguments.
+    pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), Refusal> {
+        access::check_queued(self.command, self.arguments(), &session.client)?;
+        self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server)))
+    }
+
     pub(super) fn terms(&self) -> RequestOptions {
         self.terms
     }

@@ -28,6 +28,7 @@ pub mod frame;
 pub mod glob;
 mod key_scan;
 mod keyspace;
+mod lua;
 pub mod mailbox;
 mod memory;
 mod namespace;
@@ -42,6 +43,7 @@ mod redirect;
 pub mod session;
 #[cfg(test)]
 mod tests;
+mod unit;
 mod wait;
 
 // Module paths used by the first release.
@@ -75,6 +77,7 @@ use tokio::task::JoinSet;
 use crate::api::backend::Backend;
 use crate::data::consistency::Consistency;
 use crate::net::socket::keep_alive;
+pub(crate) use unit::UnitSettings;
 
 /// Settings of the RESP server.
 #[derive(Clone, Debug)]
@@ -133,11 +136,18 @@ pub(crate) struct ServerSettings {
     /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
     /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots.
     pub cluster_port_offset: u16,
+    pub units: UnitSettings,
 }
 
 impl Default for ServerSettings {
     fn default() -> Self {
-        Self { retry_prefixes: false, memory_bytes: 256 << 20, allows_flush: false, cluster_port_offset: 0 }
+        Self {
+            retry_prefixes: false,
+            memory_bytes: 256 << 20,
+            allows_flush: false,
+            cluster_port_offset: 0,
+            units: UnitSettings::default(),
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use crate::api::resp::keyspace::KeyCounter;
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::parser;
 use crate::api::resp::pubsub::Broker;
+use crate::api::resp::unit::scripts::Scripts;
 use crate::api::resp::{RespOptions, ServerSettings};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Namespace, NodeId, OpId, Partition};
@@ -99,6 +100,7 @@ pub struct Server {
     /// See [`ServerSettings::cluster_port_offset`].
     pub(super) cluster_port_offset: u16,
     cut_off: CutOffCache,
+    pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
@@ -180,6 +182,7 @@ impl Server {
             allows_flush: settings.allows_flush,
             cluster_port_offset: settings.cluster_port_offset,
             cut_off: CutOffCache::default(),
+            scripts: Scripts::new(settings.units),
             broker: Arc::default(),
             key_counters: Default::default(),
             node: OnceLock::new(),
@@ -313,7 +316,7 @@ pub struct Session {
     /// requests that command made.
     pub receipt: Option<(Receipt, usize)>,
     pub reached: WriteAcks,
-    /// True between `MULTI` and `EXEC` or `DISCARD`, where all other commands are rejected.
+    /// True between `MULTI` and `EXEC` or `DISCARD`, where other commands are queued.
     pub in_transaction: bool,
     /// True if the connection is to be closed once all pending replies are sent.
     pub closing: bool,

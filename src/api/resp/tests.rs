@@ -515,16 +515,13 @@ async fn a_client_that_does_not_authenticate_in_time_is_disconnected() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_aborted_at_exec() {
+async fn a_transaction_queues_commands_until_it_ends() {
     let mut client = TestClient::with(&Node::new([]));
-    let refused = transactions::refused();
-    let why = refused.strip_prefix("ERR ").unwrap();
-    let aborted = format!("-EXECABORT Transaction discarded: {why}\r\n");
-    let refused = format!("-{refused}\r\n");
-    let three = refused.repeat(3);
-    client.expect("MULTI\r\nSET a 1\r\nMULTI\r\nHELLO 3\r\nEXEC\r\n", format!("+OK\r\n{three}{aborted}")).await;
-    client.expect("MULTI\r\nSET a 1\r\nDISCARD\r\n", format!("+OK\r\n{refused}+OK\r\n")).await;
-    client.expect("MULTI\r\nSET a 1\r\nRESET\r\n", format!("+OK\r\n{refused}+RESET\r\n")).await;
+    let nested = format!("-{}\r\n", transactions::refused());
+    client.expect("MULTI\r\nPING\r\nMULTI\r\nEXEC\r\n", format!("+OK\r\n+QUEUED\r\n{nested}*1\r\n+PONG\r\n")).await;
+    client.expect("MULTI\r\nSET a 1\r\nDISCARD\r\n", "+OK\r\n+QUEUED\r\n+OK\r\n").await;
+    client.expect("MULTI\r\nSET a 1\r\nRESET\r\n", "+OK\r\n+QUEUED\r\n+RESET\r\n").await;
+    client.expect("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
     client.expect("EXEC\r\nDISCARD\r\n", "-ERR EXEC without MULTI\r\n-ERR DISCARD without MULTI\r\n").await;
     client.expect("GET a\r\nMULTI\r\nQUIT\r\n", "$-1\r\n+OK\r\n+OK\r\n").await;
     client.hang_up().await;

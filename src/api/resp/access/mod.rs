@@ -146,6 +146,14 @@ pub(super) fn check_command(
     Ok(is_restricted.then_some(caller))
 }
 
+/// Checks a command that a transaction queues. `check_command` checks it again, and audits it, when it runs.
+pub(super) fn check_queued(command: &Command, arguments: &[Bytes], client: &Client) -> Result<(), Denial> {
+    match client.caller().filter(|caller| !caller.is_unrestricted() && !command.has(commands::NO_AUTH)) {
+        Some(caller) => authorize(&caller, need(command, arguments), command, arguments),
+        None => Ok(()),
+    }
+}
+
 fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]) -> Result<(), Denial> {
     let check = |action| caller.authorize(action, command.name);
     // The positions of movable keys are not declared; the check of the plan covers them.

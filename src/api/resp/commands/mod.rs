@@ -16,6 +16,7 @@ pub mod keys;
 mod pubsub;
 pub mod refused;
 pub mod scan;
+pub(crate) mod scripting;
 pub mod server;
 mod setrange;
 pub mod sets;
@@ -111,6 +112,7 @@ impl Command {
             "generic" => Some("@keyspace"),
             "connection" => Some("@connection"),
             "pubsub" => Some("@pubsub"),
+            "scripting" => Some("@scripting"),
             "transactions" => Some("@transaction"),
             _ => None,
         };
@@ -182,6 +184,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         cluster::COMMANDS,
         tidewater::COMMANDS,
         transactions::COMMANDS,
+        scripting::COMMANDS,
     ];
     let mut all: Vec<&'static Command> = families.iter().copied().flatten().collect();
     all.sort_unstable_by_key(|command| command.name);

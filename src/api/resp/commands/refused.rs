@@ -3,10 +3,9 @@
 use super::{is, word};
 use crate::api::resp::error::Refusal;
 
-/// The explanation given for all transaction commands.
-pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys, which nodes that accept writes while \
-     cut off from each other do not have: use counters, sets and hashes, which merge, or TW.PUT with a context for \
-     read-change-write on one key";
+/// The explanation given for `WATCH` and `UNWATCH`.
+pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys to detect a concurrent write, which nodes \
+     that accept writes while cut off from each other do not have: use a script (EVAL) for read-change-write on one key";
 
 /// Groups of unsupported commands, each with its explanation.
 const REFUSED: &[(&[&str], &str)] = &[
@@ -114,10 +113,7 @@ const REFUSED: &[(&[&str], &str)] = &[
         "a stream needs one order of its entries: use a hash with time-ordered fields (UUIDv7)",
     ),
     (&["MONITOR"], "each node sees only a part of the commands: use SLOWLOG, metrics or traces"),
-    (
-        &["EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO", "SCRIPT", "FUNCTION", "FCALL", "FCALL_RO"],
-        "a script reads and writes in one step, which needs a single leader: use counters, sets and hashes, which merge, or TW.PUT",
-    ),
+    (&["FUNCTION", "FCALL", "FCALL_RO"], "function libraries are not stored: use EVAL or EVALSHA"),
     (
         &["MSETNX", "SWAPDB", "LCS", "SORT", "SORT_RO"],
         "its keys live on different nodes and cannot be changed or compared in one step: read, then write each key separately",

@@ -10,6 +10,7 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions, unexpected};
 use crate::api::resp::session::{Call, NodeInfo, parse_op_id};
 use crate::data::consistency::{Consistency, Level, Receipt};
+use crate::data::extended::is_reserved_context;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply};
 use crate::ring::layout::Layout;
@@ -289,7 +290,8 @@ fn put(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [] => None,
         [option, text] if is(option, "CONTEXT") => {
             let unread = || error::of(&crate::data::op::RequestError::BadContext);
-            Some(context(text).ok_or_else(unread)?).filter(|context| !context.is_empty())
+            Some(context(text).filter(|context| !is_reserved_context(context)).ok_or_else(unread)?)
+                .filter(|context| !context.is_empty())
         }
         _ => return Err(SYNTAX.into()),
     };

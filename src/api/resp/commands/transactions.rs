@@ -1,10 +1,6 @@
-//! Rejects transactions the way Redis aborts one: `MULTI` succeeds, each following command gets an error, and `EXEC`
-//! returns `EXECABORT` with the reason.
-//!
-//! `MULTI` itself must not fail. Clients send the whole transaction at once, and some stop reading at an error to
-//! `MULTI`, which leaves the other replies for the next user of the connection.
+//! `MULTI`, `EXEC` and `DISCARD`. The handlers open and close the transaction; the connection queues and runs its
+//! commands (see `api::resp::unit`).
 
-use super::refused::TRANSACTIONS;
 use super::{Command, ENDS_MULTI, FAST, LOADING, NOSCRIPT, STALE, plain};
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
@@ -12,20 +8,13 @@ use crate::api::resp::plan::Plan;
 use crate::api::resp::session::Call;
 
 pub const COMMANDS: &[Command] = &[
-    plain(
-        "multi",
-        1,
-        NOSCRIPT | LOADING | STALE | FAST,
-        "transactions",
-        "Start a transaction, which will be aborted",
-        multi,
-    ),
+    plain("multi", 1, NOSCRIPT | LOADING | STALE | FAST, "transactions", "Start a transaction", multi),
     plain(
         "exec",
         1,
         NOSCRIPT | LOADING | STALE | ENDS_MULTI,
         "transactions",
-        "Abort the transaction and return the reason",
+        "Run the queued commands in order; as a unit if they name one key",
         exec,
     ),
     plain(
@@ -38,13 +27,9 @@ pub const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// Returns the error for a command inside a `MULTI` block.
+/// Returns the error for a command that runs inside a `MULTI` block. A connection queues every such command but `MULTI`.
 pub fn refused() -> Refusal {
-    format!("ERR {}", why()).into()
-}
-
-fn why() -> String {
-    format!("MULTI is not supported: {TRANSACTIONS}")
+    "ERR MULTI calls can not be nested".into()
 }
 
 fn multi(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -52,9 +37,13 @@ fn multi(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
+/// Closes the transaction. The plan is that of a transaction without commands.
 fn exec(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     end(call, "ERR EXEC without MULTI")?;
-    Err(format!("EXECABORT Transaction discarded: {}", why()).into())
+    if call.is_named {
+        return Err("EXECABORT Transaction discarded: put TW.ID before each queued command, not before EXEC".into());
+    }
+    Ok(Plan::Now(Frame::Array(Vec::new())))
 }
 
 fn discard(call: &mut Call<'_>) -> Result<Plan, Refusal> {

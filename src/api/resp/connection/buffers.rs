@@ -44,7 +44,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let input = self.read_bytes + self.buffer.len() + self.parser.held_bytes() + expected + self.read_ahead.bytes();
         let held = self.held.as_ref().map_or(0, |(_, style)| style.queue_bytes);
         let waiting = self.reply_bytes + self.subscriber_bytes();
-        let total = input + held + self.queue_bytes + waiting + self.out_peak;
+        let total = input + held + self.transaction.bytes() + self.queue_bytes + waiting + self.out_peak;
         self.backpressure.account.charge(total);
         let state = &self.session.client.state;
         state.input_bytes.store(self.buffer.len() + self.read_ahead.bytes(), Ordering::Relaxed);

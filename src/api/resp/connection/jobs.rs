@@ -20,6 +20,7 @@ use crate::api::resp::execute::{Done, execute};
 use crate::api::resp::flush;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::unit::Unit;
 use crate::api::resp::wait::Wait;
 
 /// Work that runs in place of `execute`. It receives the command's ticket, plan and budget.
@@ -29,15 +30,18 @@ pub(super) type Job = Box<dyn FnOnce(u64, Plan, Budget) -> Pin<Box<dyn Future<Ou
 pub(super) enum Extra {
     None,
     Job(Job),
+    /// A transaction or script runs in place of the plan.
+    Unit(Box<Unit>, RequestOptions),
     /// The command's replies are queued as pushes, so its plan's reply must not be sent.
     Pushed,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Runs a command's handler, and adds the work that its plan does not cover.
+    /// Runs a command's handler, and adds the work that its plan does not cover. `bytes` is the command's size.
     pub(super) fn prepare<B: Backend>(
         &mut self,
         resolved: Resolved,
+        bytes: usize,
         backend: &B,
     ) -> (Result<Prepared, Refusal>, Extra) {
         self.watches_eof = false;
@@ -47,6 +51,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let arguments = (is_special && !self.session.in_transaction).then(|| resolved.arguments().to_vec());
         if let Some(reply) = self.reply_while_subscribed(&resolved) {
             return (Ok(Prepared { plan: Plan::Now(reply), terms: resolved.terms() }), Extra::None);
+        }
+        if self.transaction.handles(&resolved, &self.session) {
+            return self.prepare_unit(resolved, bytes, backend);
         }
         let prepared = dispatch::prepare(resolved, &mut self.session, &self.server, backend);
         let (Ok(Prepared { plan, terms }), Some(arguments)) = (&prepared, arguments) else {

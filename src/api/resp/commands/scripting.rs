@@ -1,0 +1,95 @@
+//! `EVAL`, `EVALSHA` and `SCRIPT`. The handlers check the arguments; a plan cannot express a script, so the connection
+//! then runs the command as a unit (see `api::resp::unit`).
+
+use bytes::Bytes;
+
+use super::{
+    Command, Flags, MOVABLE, NOSCRIPT, STALE, barrier, integer, is, plain, subcommand_arity, unknown_subcommand, word,
+};
+use crate::api::resp::error::Refusal;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::Plan;
+use crate::api::resp::session::Call;
+use crate::data::acl::Action;
+use crate::data::op::RequestError;
+use crate::node::script_cache::SCRIPT_BYTES_MAX;
+
+const EVALUATES: Flags = NOSCRIPT | STALE | MOVABLE;
+
+pub const COMMANDS: &[Command] = &[
+    plain("eval", -3, EVALUATES, "scripting", "Run a Lua script on one key", eval),
+    plain("evalsha", -3, EVALUATES, "scripting", "Run a loaded Lua script on one key", eval),
+    plain("eval_ro", -3, EVALUATES, "scripting", "Run a Lua script that only reads one key", eval),
+    plain("evalsha_ro", -3, EVALUATES, "scripting", "Run a loaded Lua script that only reads one key", eval),
+    barrier(plain("script", -2, NOSCRIPT, "scripting", "Load, look for or forget Lua scripts", script)),
+];
+
+pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const SEVERAL_KEYS: &str = "ERR a script may declare only one key: scripts are ordered per key, at that key's first \
+    reachable owner, so a script on several keys would not be isolated";
+const NO_OPERATION_ID: &str = "ERR a script cannot have an operation ID: a repeated script may run other commands";
+
+/// Returns the arguments of an `EVAL` that are keys.
+pub(crate) fn declared_keys(arguments: &[Bytes]) -> Result<&[Bytes], Refusal> {
+    let count = usize::try_from(integer(&arguments[2])?).map_err(|_| "ERR Number of keys can't be negative")?;
+    Ok(arguments[3..].get(..count).ok_or("ERR Number of keys can't be greater than number of args")?)
+}
+
+fn eval(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    let keys = declared_keys(call.arguments)?;
+    if keys.iter().any(|key| *key != keys[0]) {
+        return Err(SEVERAL_KEYS.into());
+    }
+    let (size, limit) = (keys.first().map_or(0, Bytes::len) as u64, call.server.options.key_size_max as u64);
+    if size > limit {
+        return Err(RequestError::KeyTooLarge { size, limit }.into());
+    }
+    // A script blocks its key even if it calls no command.
+    if let (Some(key), Some(caller)) = (keys.first(), call.session.client.caller()) {
+        caller.authorize(Action::Touch(key), call.name)?;
+    }
+    if call.is_named {
+        return Err(NO_OPERATION_ID.into());
+    }
+    check_size(&call.arguments[1])?;
+    Ok(needs_connection())
+}
+
+fn script(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    match word(&call.arguments[1]).as_str() {
+        "LOAD" => {
+            subcommand_arity(call, 3..=3)?;
+            check_size(&call.arguments[2])?;
+        }
+        "EXISTS" => subcommand_arity(call, 3..=EXISTS_MAX + 2)?,
+        "FLUSH" => match &call.arguments[2..] {
+            [] => {}
+            [mode] if is(mode, "SYNC") || is(mode, "ASYNC") => {}
+            _ => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+        },
+        "KILL" => {
+            return Err("ERR SCRIPT KILL is not supported: a script ends by itself after resp.script_timeout".into());
+        }
+        "HELP" => {
+            let lines = ["SCRIPT LOAD <script>", "SCRIPT EXISTS <sha1> [sha1 ...]", "SCRIPT FLUSH [ASYNC|SYNC]"];
+            return Ok(Plan::Now(Frame::Array(lines.map(Frame::Simple).into())));
+        }
+        _ => return Err(unknown_subcommand(call)),
+    }
+    Ok(needs_connection())
+}
+
+/// The maximum number of digests in one `SCRIPT EXISTS`. Each unknown one costs a request.
+const EXISTS_MAX: usize = 1_000;
+
+fn check_size(source: &[u8]) -> Result<(), Refusal> {
+    if source.len() > SCRIPT_BYTES_MAX {
+        return Err(format!("ERR the script has {} bytes; at most {SCRIPT_BYTES_MAX} are allowed", source.len()).into());
+    }
+    Ok(())
+}
+
+/// Returns the plan of a valid command. It runs only if a program calls the handler without a connection.
+fn needs_connection() -> Plan {
+    Plan::Now(Frame::error("ERR scripting commands run only on a connection"))
+}

@@ -1,0 +1,60 @@
+//! Connects transactions and scripts (see `unit`) to the connection's queue.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::jobs::{Extra, Job};
+use super::{Connection, ReplyStyle, Work};
+use crate::api::backend::Backend;
+use crate::api::resp::dispatch::{Prepared, Resolved};
+use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::frame::Frame;
+use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::redirect;
+use crate::api::resp::unit::{Dispatched, Unit};
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Queues a command of `bytes` bytes in the open transaction, or prepares a unit.
+    pub(super) fn prepare_unit<B: Backend>(
+        &mut self,
+        resolved: Resolved,
+        bytes: usize,
+        backend: &B,
+    ) -> (Result<Prepared, Refusal>, Extra) {
+        let (terms, is_queued) = (resolved.terms(), self.session.in_transaction && resolved.name() != "exec");
+        if is_queued && !self.backpressure.account.allows(self.transaction.bytes() + bytes, Threshold::Reject) {
+            self.transaction.note_refusal(&self.session);
+            return (Err(memory::exhausted().into()), Extra::None);
+        }
+        let now = |reply: Frame| Ok(Prepared { plan: Plan::Now(reply), terms });
+        match self.transaction.dispatch(resolved, bytes, &mut self.session, &self.server, backend) {
+            Ok(Dispatched::Reply(reply)) => (now(reply), Extra::None),
+            Ok(Dispatched::Unit(unit)) => (now(Frame::Null), Extra::Unit(unit, terms)),
+            Err(refusal) => (Err(refusal), Extra::None),
+        }
+    }
+
+    /// Adds a unit to the queue, behind the earlier commands on its keys.
+    pub(super) fn queue_unit<B: Backend>(
+        &mut self,
+        unit: Box<Unit>,
+        terms: RequestOptions,
+        mut style: ReplyStyle,
+        backend: &B,
+        started: &mut Vec<(u64, Work)>,
+    ) {
+        style.slot = unit.slot();
+        let shed = || self.pacing.shed_error().map(|error| error::frame(&error));
+        if let Some(refusal) = redirect::moved(backend, style.slot).or_else(shed) {
+            return self.answer(refusal, style);
+        }
+        self.cluster_client.record_command(style.slot);
+        self.exclusive = unit.is_barrier;
+        style.queue_bytes += unit.queued_bytes;
+        self.queue_bytes += style.queue_bytes;
+        let (touched, backend, server) = (unit.touched(), backend.clone(), self.server.clone());
+        let job: Job = Box::new(move |ticket, _, budget| Box::pin(unit.start(backend, server, ticket, budget)));
+        let work = Work { plan: Plan::Now(Frame::Null), terms, style, job: Some(job) };
+        started.extend(self.queue.push_work(work, touched));
+    }
+}

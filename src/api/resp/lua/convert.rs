@@ -1,0 +1,120 @@
+//! Converts between Lua values and RESP, by Redis's rules for scripts that use RESP2.
+//!
+//! A Lua table can refer to one large string many times, so everything that leaves the interpreter is counted against
+//! the memory limit again.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use mlua::{Error, Lua, Table, Value};
+
+use super::{message, out_of_memory};
+use crate::api::resp::frame::Frame;
+
+/// The maximum nesting of the tables in a reply.
+const DEPTH_MAX: usize = 64;
+/// The limits on the distinct status lines that scripts return during the life of the process.
+const STATUSES_MAX: usize = 1_000;
+const STATUS_BYTES_MAX: usize = 256;
+
+/// Converts the `count` arguments of `redis.call`. The inner error is the reply for invalid arguments.
+pub(super) fn to_arguments(
+    values: &Table,
+    count: usize,
+    mut capacity: usize,
+) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
+    if count == 0 {
+        return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
+    }
+    let mut arguments = Vec::with_capacity(count);
+    for at in 1..=count {
+        let argument = match values.raw_get::<Value>(at)? {
+            Value::String(text) => Bytes::copy_from_slice(&text.as_bytes()),
+            Value::Integer(number) => number.to_string().into(),
+            Value::Number(number) => number.to_string().into(),
+            _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
+        };
+        take(&mut capacity, argument.len())?;
+        arguments.push(argument);
+    }
+    Ok(Ok(arguments))
+}
+
+/// Converts a command's reply to the value that `redis.call` returns.
+pub(super) fn to_value(lua: &Lua, frame: Frame) -> mlua::Result<Value> {
+    let string = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
+    let field = |name: &str, text: &str| lua.create_table_from([(name, text)]).map(Value::Table);
+    match frame {
+        Frame::Simple(text) => field("ok", text),
+        Frame::Error(text) => field("err", &text),
+        Frame::Integer(number) => Ok(Value::Number(number as f64)),
+        Frame::Boolean(is_true) => Ok(Value::Number(f64::from(u8::from(is_true)))),
+        Frame::Bulk(bytes) => string(&bytes),
+        Frame::Text(text) => string(text.as_bytes()),
+        Frame::Verbatim(text) | Frame::Double(text) => string(text.as_bytes()),
+        Frame::Null | Frame::NullArray => Ok(Value::Boolean(false)),
+        Frame::Array(frames) | Frame::Set(frames) => to_list(lua, frames.into_iter()),
+        Frame::Map(entries) => to_list(lua, entries.into_iter().flat_map(|(name, value)| [name, value])),
+        Frame::Pairs(pairs) => to_list(lua, pairs.into_iter().flat_map(|(name, value)| [name, value]).map(Frame::Bulk)),
+    }
+}
+
+fn to_list(lua: &Lua, frames: impl Iterator<Item = Frame>) -> mlua::Result<Value> {
+    let list = lua.create_table()?;
+    for frame in frames {
+        list.raw_push(to_value(lua, frame)?)?;
+    }
+    Ok(Value::Table(list))
+}
+
+/// Converts a script's result to its reply. `capacity` is the number of bytes that the reply may still take.
+pub(super) fn to_frame(value: &Value, depth: usize, capacity: &mut usize) -> mlua::Result<Frame> {
+    let frame = match value {
+        Value::Boolean(true) => Frame::Integer(1),
+        Value::Integer(number) => Frame::Integer(*number),
+        Value::Number(number) => Frame::Integer(*number as i64),
+        Value::String(text) => Frame::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Table(table) => match (table.raw_get::<Value>("err")?, table.raw_get::<Value>("ok")?) {
+            (Value::String(text), _) => Frame::error(message(&text.as_bytes())),
+            (_, Value::String(text)) => status(message(&text.as_bytes())),
+            _ => return to_array(table, depth, capacity),
+        },
+        _ => Frame::Null,
+    };
+    take(capacity, frame.weight())?;
+    Ok(frame)
+}
+
+/// Converts the elements of `table` up to its first `nil`.
+fn to_array(table: &Table, depth: usize, capacity: &mut usize) -> mlua::Result<Frame> {
+    if depth == DEPTH_MAX {
+        return Err(Error::runtime(format!("the script's reply has more than {DEPTH_MAX} levels of tables")));
+    }
+    take(capacity, size_of::<Frame>())?;
+    let frames = table.sequence_values::<Value>().map(|value| to_frame(&value?, depth + 1, capacity));
+    frames.collect::<mlua::Result<Vec<Frame>>>().map(Frame::Array)
+}
+
+fn take(capacity: &mut usize, bytes: usize) -> mlua::Result<()> {
+    *capacity = capacity.checked_sub(bytes).ok_or_else(out_of_memory)?;
+    Ok(())
+}
+
+/// Returns a status reply. [`Frame::Simple`] holds only static text, so each distinct line is kept for the life of the
+/// process. Beyond the limits on those lines, the reply is a bulk string with the same text.
+fn status(text: String) -> Frame {
+    static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let text = text.replace(['\r', '\n'], " ");
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    match known.get(text.as_str()).copied() {
+        Some(line) => Frame::Simple(line),
+        None if text == "OK" => Frame::OK,
+        None if known.len() == STATUSES_MAX || text.len() > STATUS_BYTES_MAX => Frame::text(text),
+        None => {
+            let line: &'static str = text.leak();
+            known.insert(line);
+            Frame::Simple(line)
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Tests the sandbox, its libraries and its limits, with a command handler that echoes its arguments.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{Failure, Job, check, digest, run};
+use crate::api::resp::frame::{Frame, Version};
+
+const MEMORY_BYTES: usize = 8 << 20;
+
+fn job(source: &str) -> Job {
+    Job {
+        source: Bytes::copy_from_slice(source.as_bytes()),
+        keys: vec!["key".into()],
+        arguments: vec!["one".into(), "2".into()],
+        memory_bytes: MEMORY_BYTES,
+        stop: Arc::default(),
+    }
+}
+
+fn echo(arguments: Vec<Bytes>) -> Option<Frame> {
+    match &arguments[0][..] {
+        b"fail" => Some(Frame::error("WRONGTYPE wrong")),
+        b"ok" => Some(Frame::OK),
+        b"null" => Some(Frame::Null),
+        b"stop" => None,
+        _ => Some(Frame::Array(Frame::bulks(arguments))),
+    }
+}
+
+/// Returns a script's reply in RESP2, with spaces for line ends.
+fn reply(source: &str) -> String {
+    let mut out = BytesMut::new();
+    run(&job(source), echo).unwrap_or_else(|failure| panic!("{source}: {failure:?}")).encode(Version::Two, &mut out);
+    String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_string()
+}
+
+fn raised(source: &str) -> String {
+    match run(&job(source), echo) {
+        Err(Failure::Raised(text)) => text,
+        other => panic!("{source}: {other:?}"),
+    }
+}
+
+#[test]
+fn values_are_converted_as_in_redis() {
+    for (source, expected) in [
+        ("return 3.9", ":3"),
+        ("return {KEYS[1], ARGV[2], true, false, {}, nil, 1}", "*5 $3 key $1 2 :1 $-1 *0"),
+        ("return", "$-1"),
+        ("#!lua\nreturn redis.call('ok')", "+OK"),
+        ("return redis.call('null') == false", ":1"),
+        ("return redis.call('echo', 2^53, 0.1)", "*3 $4 echo $16 9007199254740992 $3 0.1"),
+        ("return #redis.call('echo', string.byte(string.rep('x', 7000), 1, -1))", ":7001"),
+        ("return redis.pcall('fail')", "-WRONGTYPE wrong"),
+        ("return redis.pcall('echo', {})", "-ERR Lua redis lib command arguments must be strings or integers"),
+        ("return {pcall(redis.call, 'fail')}", "*2 $-1 $15 WRONGTYPE wrong"),
+        ("return {xpcall(function() error('x', 0) end, string.upper)}", "*2 $-1 $1 X"),
+        ("return redis.status_reply('two\\r\\nlines')", "+two  lines"),
+        ("return redis.error_reply('LIMIT reached')", "-LIMIT reached"),
+        ("return redis.sha1hex('')", "$40 da39a3ee5e6b4b0d3255bfef95601890afd80709"),
+        (
+            "local t = {3, 1} table.insert(t, 2) table.insert(t, 1, 9) table.sort(t) table.remove(t) return t",
+            "*3 :1 :2 :3",
+        ),
+    ] {
+        assert_eq!(reply(source), expected, "{source}");
+    }
+    assert_eq!(digest(b"return 1")[..2], [0xe0, 0xe1]);
+}
+
+#[test]
+fn errors_name_their_cause() {
+    assert_eq!(raised("redis.call('fail')"), "WRONGTYPE wrong");
+    assert_eq!(raised("\nerror('boom')"), "ERR user_script:2: boom");
+    assert_eq!(raised("x = 1"), "ERR user_script:1: Attempt to modify a readonly table");
+    assert_eq!(raised("string.find('a', '[a')"), "ERR malformed pattern (missing ']')");
+    assert!(raised("local t = {} t[1] = t return t").contains("levels of tables"));
+    assert!(raised("local function f() return 1 + f() end f()").contains("stack overflow"));
+    assert!(
+        matches!(check(b"return +", MEMORY_BYTES), Err(Failure::Syntax(text)) if text.starts_with("user_script:1:"))
+    );
+    assert_eq!(check(b"\x1bLuaQ", MEMORY_BYTES), Err(Failure::Syntax("bytecode is not accepted".into())));
+    assert_eq!(check(b"while true do end", MEMORY_BYTES), Ok(()));
+}
+
+#[test]
+fn a_script_reaches_nothing_outside_the_interpreter() {
+    let names = "io os debug package require dofile loadfile load loadstring getfenv setfenv newproxy coroutine print";
+    for name in names.split(' ') {
+        assert!(raised(&format!("return {name}")).contains(&format!("nonexistent global variable '{name}'")));
+    }
+    assert_eq!(reply("return string.dump == nil and ('').gfind == nil"), ":1");
+    assert_eq!(reply("string.left = 1 return string.left"), ":1");
+    assert_eq!(reply("return string.left"), "$-1", "a run leaves no state");
+}
+
+/// The reference is the C matcher of an interpreter without the sandbox.
+#[test]
+fn patterns_behave_like_luas_own() {
+    let source = r#"
+        local texts = {"", "abc", "hello world 42", "f(a(b)c) x", "a.b-c]d^", "  key = value  ", "aaab", "THE (q) fox"}
+        local patterns = {"", "^", "$", "a*", "a-b", "a+", "a?b", "%w+", "(%w+) (%w+)", "^%s*(.-)%s*$", "%b()", "[]^]",
+            "[^%s]+", "[a-c-]", "()b()", "(a)%1", "%f[%a]%a+", "%d%d", "%.", "((a)(.))", "%U", "^a", "b$", "a$b", "."}
+        local out = {}
+        local function add(...)
+            for at = 1, select('#', ...) do out[#out + 1] = tostring((select(at, ...))) end
+            out[#out + 1] = "\n"
+        end
+        for _, text in ipairs(texts) do
+            for _, pattern in ipairs(patterns) do
+                add(text, pattern, text:find(pattern))
+                add(text:find(pattern, -3))
+                add(text:find(pattern, 99))
+                add(text:find(pattern, 2, true))
+                add(text:match(pattern, 2))
+                add(text:gsub(pattern, "<%0%1%%>"))
+                add(text:gsub(pattern, {a = "A", abc = false}, 2))
+                add(text:gsub(pattern, function(...) return select('#', ...) end))
+                for first, second in text:gmatch(pattern) do add(first, second) end
+            end
+        end
+        return table.concat(out, "|")"#;
+    let expected: String = mlua::Lua::new().load(source).eval().expect("valid Lua");
+    let Ok(Frame::Bulk(actual)) = run(&job(source), echo) else { panic!("{:?}", run(&job(source), echo)) };
+    let actual = String::from_utf8_lossy(&actual);
+    actual.lines().zip(expected.lines()).for_each(|(actual, expected)| assert_eq!(actual, expected));
+    assert_eq!(actual.len(), expected.len());
+}
+
+#[test]
+fn cjson_encodes_and_decodes() {
+    let json = r#"{"a":[1,2.5,null,true,"x\/\n\u0001é",{}]}"#;
+    assert_eq!(reply(&format!("return cjson.encode(cjson.decode([==[{json}]==]))")), format!("${} {json}", json.len()));
+    assert_eq!(reply("return cjson.decode('[null]')[1] == cjson.null"), ":1");
+    assert_eq!(reply("return cjson.encode({[3] = 1})"), "$13 [null,null,1]");
+    for (source, cause) in [
+        ("cjson.decode('{')", "invalid JSON"),
+        ("cjson.decode(string.rep('[', 1000))", "invalid JSON"),
+        ("cjson.encode({[1000] = 1})", "sparse"),
+        ("cjson.encode(1/0)", "NaN or Inf"),
+        ("cjson.encode(type)", "type not supported"),
+        ("local t = {} t.t = t cjson.encode(t)", "nesting"),
+    ] {
+        assert!(raised(source).contains(cause), "{source}");
+    }
+}
+
+#[test]
+fn memory_is_limited_inside_and_outside_the_interpreter() {
+    let shared = "local s, t = string.rep('x', 2^20), {} for i = 1, 100 do t[i] = s end";
+    for source in [
+        "local t = {} while true do t[#t + 1] = {} end".to_string(),
+        "return string.rep('x', 2^30)".to_string(),
+        "return cjson.decode('[' .. string.rep('[],', 500000) .. '1]')".to_string(),
+        format!("{shared} return t"),
+        format!("{shared} return cjson.encode(t)"),
+        format!("{shared} return redis.call(unpack(t))"),
+    ] {
+        assert_eq!(run(&job(&source), echo), Err(Failure::OutOfMemory), "{source}");
+    }
+}
+
+#[test]
+fn no_script_outlives_its_stop_flag() {
+    for body in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local function spin() while true do end end while true do xpcall(spin, spin) end",
+        "local function f() while true do pcall(f) end end f()",
+        "string.find(string.rep('a', 200), string.rep('a*', 50) .. 'b')",
+        "while true do pcall(string.gsub, string.rep('a', 200), string.rep('.-', 50) .. 'b', '') end",
+        "while true do string.rep('', 2^31 - 1) pcall(table.insert, {}, -2^31, 1) pcall(unpack, {}, 0, 2^31 - 1) end",
+        "local s, t = string.rep('x', 2^20), {} for i = 1, 2^17 do t[i] = s end while true do table.sort(t) end",
+        "while true do pcall(redis.pcall, 'stop') end",
+    ] {
+        let job = job(&format!("redis.call('ok') {body}"));
+        let stop: Arc<AtomicBool> = job.stop.clone();
+        let ((started, has_started), (ended, has_ended)) = (mpsc::channel(), mpsc::channel());
+        std::thread::spawn(move || ended.send(run(&job, move |arguments| started.send(()).ok().and(echo(arguments)))));
+        has_started.recv().expect("the script starts");
+        std::thread::sleep(Duration::from_millis(50));
+        stop.store(true, Ordering::Relaxed);
+        assert_eq!(has_ended.recv_timeout(Duration::from_secs(60)), Ok(Err(Failure::Stopped)), "{body}");
+    }
+}

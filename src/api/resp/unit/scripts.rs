@@ -1,0 +1,140 @@
+//! Finds scripts by their digest, and limits how many run at once.
+//!
+//! A client may load a script through one node and call it through another. Each node therefore has a cache, and also
+//! copies new scripts to the *script directory*: a cache at the first reachable owner of one fixed key, which the other
+//! nodes ask on a miss. Nothing is stored on disk. As with Redis, a client must load a script again after `NOSCRIPT`.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::UnitSettings;
+use super::lease::send;
+use crate::api::backend::Backend;
+use crate::api::resp::commands::word;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::lua::{self, Failure};
+use crate::api::resp::plan::RequestOptions;
+use crate::data::op::{Key, Reply};
+use crate::node::script_cache::ScriptCache;
+use crate::wire::unit::{Action, ScriptId};
+
+/// The maximum number of scripts that run on one node at once. Each has a thread.
+const RUNNING_MAX: usize = 64;
+/// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
+const DIRECTORY_KEY: &str = "tidewater:scripts";
+
+/// The scripts of one RESP server.
+pub(in crate::api::resp) struct Scripts {
+    pub(super) settings: UnitSettings,
+    cache: Mutex<ScriptCache>,
+    threads: Arc<Semaphore>,
+}
+
+/// A `SCRIPT` subcommand that may involve the script directory.
+pub(super) enum CacheCommand {
+    Load(Bytes),
+    /// The digests to look for; `None` for an argument that is not a digest.
+    Exists(Vec<Option<ScriptId>>),
+    Flush,
+}
+
+impl CacheCommand {
+    /// Returns the work of a valid `SCRIPT` command, or `None` if its handler has already produced the reply.
+    pub fn parse(arguments: &[Bytes]) -> Option<Self> {
+        match word(&arguments[1]).as_str() {
+            "LOAD" => arguments.get(2).cloned().map(Self::Load),
+            "EXISTS" => Some(Self::Exists(arguments[2..].iter().map(|text| parse_id(text)).collect())),
+            "FLUSH" => Some(Self::Flush),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn parse_id(text: &[u8]) -> Option<ScriptId> {
+    let mut id = ScriptId::default();
+    hex::decode_to_slice(text, &mut id).ok().map(|()| id)
+}
+
+impl Scripts {
+    pub fn new(settings: UnitSettings) -> Self {
+        Self { settings, cache: Mutex::default(), threads: Arc::new(Semaphore::new(RUNNING_MAX)) }
+    }
+
+    pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits, for at most the request timeout, until another script may run.
+    pub(super) async fn thread(&self, terms: RequestOptions) -> Result<OwnedSemaphorePermit, Frame> {
+        let permit =
+            tokio::time::timeout(Duration::from_micros(terms.timeout_us), self.threads.clone().acquire_owned());
+        permit.await.ok().and_then(Result::ok).ok_or_else(|| {
+            Frame::error(format!("OVERLOADED {RUNNING_MAX} scripts are running on this node; retry after a pause"))
+        })
+    }
+
+    /// Returns a script from this node's cache, or else from the directory.
+    pub(super) async fn find<B: Backend>(&self, id: ScriptId, backend: &B, terms: RequestOptions) -> Option<Bytes> {
+        let cached = self.cache().get(&id);
+        if cached.is_some() {
+            return cached;
+        }
+        let Some(Reply::Value(Some(source))) = ask_directory(Action::FetchScript { id }, backend, terms).await else {
+            return None;
+        };
+        let source = Some(source).filter(|source| lua::digest(source) == id)?;
+        self.cache().insert(id, &source);
+        Some(source)
+    }
+
+    pub(super) async fn run<B: Backend>(&self, command: CacheCommand, backend: &B, terms: RequestOptions) -> Frame {
+        match command {
+            CacheCommand::Load(source) => self.load(source, backend, terms).await.unwrap_or_else(|reply| reply),
+            CacheCommand::Exists(ids) => {
+                let mut replies = Vec::with_capacity(ids.len());
+                for id in ids {
+                    let exists = match id {
+                        Some(id) => self.find(id, backend, terms).await.is_some(),
+                        None => false,
+                    };
+                    replies.push(Frame::Integer(i64::from(exists)));
+                }
+                Frame::Array(replies)
+            }
+            CacheCommand::Flush => {
+                ask_directory(Action::FlushScripts, backend, terms).await;
+                *self.cache() = ScriptCache::default();
+                Frame::OK
+            }
+        }
+    }
+
+    async fn load<B: Backend>(&self, source: Bytes, backend: &B, terms: RequestOptions) -> Result<Frame, Frame> {
+        let (id, permit) = (lua::digest(&source), self.thread(terms).await?);
+        let (text, memory_bytes) = (source.clone(), self.settings.script_memory_bytes as usize);
+        let checked = tokio::task::spawn_blocking(move || (lua::check(&text, memory_bytes), permit).0).await;
+        checked.unwrap_or(Err(Failure::Stopped)).map_err(|failure| Frame::error(self.describe(failure, id)))?;
+        self.cache().insert(id, &source);
+        ask_directory(Action::StoreScript { id, source }, backend, terms).await;
+        Ok(Frame::text(hex::encode(id)))
+    }
+
+    /// Returns the error reply for a script that failed.
+    pub(super) fn describe(&self, failure: Failure, id: ScriptId) -> String {
+        let UnitSettings { script_timeout_ms: ms, script_memory_bytes: bytes, .. } = self.settings;
+        match failure {
+            Failure::Syntax(text) => format!("ERR Error compiling script (new function): {text}"),
+            Failure::Raised(text) => format!("{text} script: {}", hex::encode(id)),
+            Failure::OutOfMemory => format!("ERR the script needs over {bytes} bytes (setting resp.script_memory)"),
+            Failure::Stopped => format!("ERR the script was stopped after {ms} ms (setting resp.script_timeout)"),
+        }
+    }
+}
+
+/// Sends one request to the script directory. A failure is not an error, because the directory is only a cache.
+pub(super) async fn ask_directory<B: Backend>(action: Action, backend: &B, terms: RequestOptions) -> Option<Reply> {
+    send(backend, &Key::new(DIRECTORY_KEY), action, terms).await.result.ok()
+}

@@ -1,0 +1,189 @@
+//! Queues the commands between `MULTI` and `EXEC`, and runs them in order.
+
+use super::lease::Lease;
+use super::script::Invocation;
+use super::scripts::CacheCommand;
+use super::{Body, Runner, Step, Unit, cluster_failure};
+use crate::api::backend::Backend;
+use crate::api::resp::commands::ENDS_MULTI;
+use crate::api::resp::dispatch::{self, Prepared, Resolved};
+use crate::api::resp::error::Refusal;
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::session::{NodeInfo, Server, Session};
+use crate::data::op::Key;
+
+/// A reply of at most this size is kept even if the transaction's reply is over its size limit.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
+const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several keys, which would run without isolation \
+    (setting resp.multi_key_transactions)";
+const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
+
+/// The result of dispatching a command that concerns transactions or scripts.
+pub(in crate::api::resp) enum Dispatched {
+    Reply(Frame),
+    Unit(Box<Unit>),
+}
+
+/// The commands that one connection has queued since `MULTI`.
+#[derive(Default)]
+pub(in crate::api::resp) struct Transaction {
+    queued: Vec<Resolved>,
+    bytes: usize,
+    /// True if a command could not be queued, so that `EXEC` must run nothing.
+    is_aborted: bool,
+}
+
+impl Transaction {
+    /// Returns the memory that the queued commands hold.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Records that a command was refused. That aborts the transaction, if one is open.
+    pub fn note_refusal(&mut self, session: &Session) {
+        *self = Self { is_aborted: session.in_transaction, ..Self::default() };
+    }
+
+    /// Returns true if [`Self::dispatch`] must handle the command.
+    pub fn handles(&mut self, resolved: &Resolved, session: &Session) -> bool {
+        let command = resolved.command();
+        let is_ours = matches!(command.name, "multi" | "exec") || command.group == "scripting";
+        if command.has(ENDS_MULTI) && !is_ours {
+            *self = Self::default();
+            return false;
+        }
+        is_ours || session.in_transaction
+    }
+
+    /// Queues a command of `bytes` bytes, or turns `EXEC` or a scripting command into a unit.
+    pub fn dispatch(
+        &mut self,
+        resolved: Resolved,
+        bytes: usize,
+        session: &mut Session,
+        server: &Server,
+        facts: &dyn NodeInfo,
+    ) -> Result<Dispatched, Refusal> {
+        match resolved.command().name {
+            "exec" => {
+                let transaction = std::mem::take(self);
+                let terms = dispatch::prepare(resolved, session, server, facts)
+                    .inspect_err(|_| self.note_refusal(session))?
+                    .terms;
+                transaction.into_unit(terms, session, server, facts).map(Dispatched::Unit)
+            }
+            name if name != "multi" && session.in_transaction => {
+                self.queue(resolved, bytes, session, server).inspect_err(|_| self.note_refusal(session))?;
+                Ok(Dispatched::Reply(Frame::Simple("QUEUED")))
+            }
+            _ => {
+                let is_barrier = resolved.is_barrier();
+                Ok(match prepare(resolved, session, server, facts)? {
+                    Step::Plan(Plan::Now(reply), _) => Dispatched::Reply(reply),
+                    step => {
+                        let mut keys = Vec::new();
+                        step.add_keys(session.client.namespace(), &mut keys);
+                        Dispatched::Unit(Box::new(Unit { body: Body::Single(step), keys, is_barrier, queued_bytes: 0 }))
+                    }
+                })
+            }
+        }
+    }
+
+    fn queue(&mut self, resolved: Resolved, bytes: usize, session: &Session, server: &Server) -> Result<(), Refusal> {
+        resolved.check(session, server)?;
+        let (bytes, limit) = (self.bytes + bytes + size_of::<Resolved>(), server.options.command_size_max);
+        if bytes > limit {
+            return Err(format!("ERR the commands of one transaction may have {limit} bytes together").into());
+        }
+        if !self.is_aborted {
+            self.bytes = bytes;
+            self.queued.push(resolved);
+        }
+        Ok(())
+    }
+
+    /// Plans the queued commands. Their effects on the session, such as that of `SELECT`, take place now.
+    fn into_unit(
+        self,
+        terms: RequestOptions,
+        session: &mut Session,
+        server: &Server,
+        facts: &dyn NodeInfo,
+    ) -> Result<Box<Unit>, Refusal> {
+        if self.is_aborted {
+            return Err(EARLIER_ERRORS.into());
+        }
+        let is_barrier = self.queued.iter().any(Resolved::is_barrier);
+        let selected = session.client.namespace();
+        let (mut steps, mut keys) = (Vec::with_capacity(self.queued.len()), Vec::new());
+        for resolved in self.queued {
+            let step = match prepare(resolved, session, server, facts) {
+                Ok(step) => step,
+                // Some rights can be checked only on a plan, and the user's rights may have changed.
+                Err(refusal) if refusal.starts_with("NOPERM") => {
+                    session.client.select(selected);
+                    return Err(format!("EXECABORT Transaction discarded because of: {refusal}").into());
+                }
+                Err(refusal) => Step::Plan(Plan::Now(Frame::Error(refusal)), terms),
+            };
+            step.add_keys(session.client.namespace(), &mut keys);
+            steps.push(step);
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        if keys.len() > 1 && !server.scripts.settings.multi_key_transactions {
+            session.client.select(selected);
+            return Err(SEVERAL_KEYS.into());
+        }
+        Ok(Box::new(Unit { body: Body::Transaction(steps, terms), keys, is_barrier, queued_bytes: self.bytes }))
+    }
+}
+
+/// Runs a command's handler and returns its work. The handler of a scripting command only checks the arguments.
+fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &dyn NodeInfo) -> Result<Step, Refusal> {
+    let command = resolved.command();
+    let scripting = (command.group == "scripting").then(|| resolved.arguments().to_vec());
+    let Prepared { plan, terms } = dispatch::prepare(resolved, session, server, facts)?;
+    Ok(match scripting {
+        None if matches!(plan, Plan::Walk(_)) => Step::Scan(plan, terms, session.client.scope()),
+        None => Step::Plan(plan, terms),
+        Some(arguments) if command.name == "script" => match CacheCommand::parse(&arguments) {
+            Some(command) => Step::Cache(command, terms),
+            None => Step::Plan(plan, terms),
+        },
+        Some(arguments) => Step::Script(Box::new(Invocation::new(command.name, &arguments, terms, session, server)?)),
+    })
+}
+
+impl<B: Backend> Runner<B> {
+    /// Runs the commands of a transaction in order. If `keys` has one key, the transaction holds it throughout.
+    pub(super) async fn transaction(&mut self, steps: Vec<Step>, keys: &[Key], terms: RequestOptions) -> Frame {
+        let lease: Result<Option<Lease<B>>, Frame> = match keys {
+            [key] => self.take_key(key, terms).await.map(Some),
+            _ => self.check_client().map(|()| None),
+        };
+        let lease = match lease {
+            Ok(lease) => lease,
+            Err(reply) => return reply,
+        };
+        let count = steps.len();
+        let mut replies = Vec::with_capacity(count);
+        for step in steps {
+            let reply = self.step(step, lease.as_ref()).await;
+            let (has_failed, bytes) = (cluster_failure(&reply).is_some(), reply.weight());
+            let fits = has_failed || bytes <= SMALL_REPLY_BYTES || self.budget.take(1, bytes);
+            replies.push(if fits { reply } else { Frame::error(REPLY_DROPPED) });
+            // A command whose outcome is unknown may still take effect, after the commands that should follow it.
+            if has_failed {
+                let text = format!("ERR not executed, because command {} of the transaction failed", replies.len());
+                replies.resize(count, Frame::error(text));
+                break;
+            }
+        }
+        Frame::Array(replies)
+    }
+}

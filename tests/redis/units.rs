@@ -1,0 +1,234 @@
+//! Transactions and scripts on real clusters.
+
+use crate::harness::{Cluster, Resp, encode, until};
+
+/// Adds one with a read and a write, so it loses updates unless scripts run one at a time.
+const ADD_ONE: &str = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n";
+
+/// Connects with a timeout that a slow machine cannot exceed.
+fn patient(cluster: &Cluster, number: u16) -> Resp {
+    let mut resp = cluster.resp(number);
+    assert_eq!(resp.line("TW.CONSISTENCY TIMEOUT 10000"), "+OK");
+    resp
+}
+
+/// Sends `commands` between `MULTI` and `EXEC`, and returns the reply to `EXEC`.
+fn transaction(resp: &mut Resp, commands: &[&str]) -> String {
+    resp.send(format!("MULTI\r\n{}\r\nEXEC\r\n", commands.join("\r\n")).as_bytes());
+    assert_eq!(resp.reply(), "+OK");
+    commands.iter().for_each(|_| drop(resp.reply()));
+    resp.reply()
+}
+
+#[track_caller]
+fn assert_starts(reply: &str, start: &str) {
+    assert!(reply.starts_with(start), "{reply:?} does not start with {start:?}");
+}
+
+/// Runs `work` on six threads, two per node, and returns all results.
+fn through_all_nodes(cluster: &Cluster, work: impl Fn(&mut Resp) -> Vec<String> + Sync) -> Vec<String> {
+    std::thread::scope(|scope| {
+        let work = &work;
+        let connections = (0..6).map(|at| patient(cluster, at % 3 + 1));
+        let threads: Vec<_> = connections.map(|mut resp| scope.spawn(move || work(&mut resp))).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("no client fails")).collect()
+    })
+}
+
+fn faults(cluster: &Cluster, arguments: &[&str]) {
+    let (nodes, tls) = (cluster.quic_addresses().join(","), cluster.tls_dir().display().to_string());
+    let connect = ["--connect", nodes.as_str(), "--tls-dir", tls.as_str()];
+    cluster.run(env!("CARGO_BIN_EXE_tidewater"), ["faults"].iter().chain(arguments).chain(&connect), "");
+}
+
+#[test]
+fn a_transaction_runs_its_commands_in_order() {
+    let cluster = Cluster::shared();
+    for number in 1..=3 {
+        let resp = &mut patient(&cluster, number);
+        let commands = ["DEL tx:a", "INCR tx:a", "SET tx:a 5", "INCRBY tx:a 2", "PING", "EXPIRE tx:a 900", "GET tx:a"];
+        assert_eq!(&transaction(resp, &commands)[3..], ", :1, +OK, :7, +PONG, :1, 7]");
+        assert_eq!(transaction(resp, &["SET tx:b 1", "SET tx:c 2", "MGET tx:b tx:c"]), "[+OK, +OK, [1, 2]]");
+        let reply = transaction(resp, &["SADD tx:b m", "SET tx:b 1 NONSENSE", "INCR tx:b"]);
+        assert!(reply.starts_with("[-WRONGTYPE") && reply.ends_with("-ERR syntax error, :2]"), "{reply}");
+        let script = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 tx:b";
+        assert_eq!(transaction(resp, &[script, "GET tx:b"]), "[:3, 3]");
+        assert_eq!(transaction(resp, &[script, "GET tx:c"]), "[:4, 2]");
+        assert_eq!(transaction(resp, &["SELECT 9", "SET tx:b nine", "SELECT 0", "GET tx:b"]), "[+OK, +OK, +OK, 4]");
+    }
+}
+
+#[test]
+fn a_transaction_with_a_refused_command_runs_nothing() {
+    let cluster = Cluster::shared();
+    let resp = &mut cluster.resp(1);
+    for refused in ["NOSUCH", "GET", "WATCH tx:none"] {
+        assert_starts(&transaction(resp, &["SET tx:none 1", refused, "SET tx:none 2"]), "-EXECABORT");
+    }
+    assert_eq!(["MULTI", "SET tx:none 1", "DISCARD"].map(|line| resp.line(line)), ["+OK", "+QUEUED", "+OK"]);
+    assert_eq!(transaction(resp, &["GET tx:none"]), "[(nil)]");
+    cluster.check_table(&[
+        ("EXEC", "(error) ERR EXEC without MULTI"),
+        ("DISCARD", "(error) ERR DISCARD without MULTI"),
+        ("MULTI now", "(error) ERR wrong number of arguments for 'multi' command"),
+    ]);
+}
+
+#[test]
+fn units_through_different_nodes_run_one_at_a_time() {
+    let cluster = Cluster::shared();
+    let mut counts =
+        through_all_nodes(&cluster, |resp| (0..20).map(|_| resp.ask(&["EVAL", ADD_ONE, "1", "u:n"])).collect());
+    counts.sort_by_key(|count| count[1..].parse::<u32>().ok());
+    assert_eq!(counts, (1..=120).map(|count| format!(":{count}")).collect::<Vec<_>>());
+
+    let commands = ["INCR u:pair", "GET u:pair", "DECR u:pair"];
+    let replies = through_all_nodes(&cluster, |resp| (0..10).map(|_| transaction(resp, &commands)).collect());
+    assert_eq!(replies, vec!["[:1, 1, :0]"; 60]);
+}
+
+#[test]
+fn a_script_loaded_on_one_node_runs_on_the_others() {
+    let cluster = Cluster::shared();
+    for number in 1..=3 {
+        let (loaded, sent) = (format!("return 'loaded {number}'"), format!("return 'sent {number}'"));
+        let resp = &mut cluster.resp(number);
+        let loaded_id = resp.ask(&["SCRIPT", "LOAD", loaded.as_str()]);
+        let sent_id = resp.ask(&["EVAL", "return redis.sha1hex(ARGV[1])", "0", sent.as_str()]);
+        let other = &mut cluster.resp(number % 3 + 1);
+        assert_eq!(other.line(&format!("SCRIPT EXISTS {loaded_id} {sent_id} nonsense")), "[:1, :0, :0]");
+        assert_starts(&other.line(&format!("EVALSHA {sent_id} 0")), "-NOSCRIPT");
+        resp.send(&[encode(&["EVAL", sent.as_str(), "0"]), encode(&["EVALSHA", sent_id.as_str(), "0"])].concat());
+        assert_eq!([resp.reply(), resp.reply()], [format!("sent {number}"), format!("sent {number}")]);
+        assert_eq!(other.line(&format!("EVALSHA {sent_id} 0")), format!("sent {number}"));
+        assert_eq!(other.line(&format!("EVALSHA {} 0", loaded_id.to_uppercase())), format!("loaded {number}"));
+    }
+}
+
+#[test]
+fn a_script_is_confined_to_its_key() {
+    let cluster = Cluster::shared();
+    let resp = &mut cluster.resp(2);
+    for (command, start) in [
+        (&["EVAL", "return 1", "2", "{s}a", "{s}b"][..], "-ERR a script may declare only one key"),
+        (&["EVAL", "return 1", "2", "s:a"], "-ERR Number of keys can't be greater"),
+        (&["EVAL", "return redis.call('SET', 's:b', 1)", "1", "s:a"], "-ERR a script may use only the one key"),
+        (&["EVAL", "return redis.call('GET', 's:a')", "0"], "-ERR a script may use only the one key"),
+        (&["EVAL", "return redis.call('SINTERCARD', 1, 's:b')", "1", "s:a"], "-ERR a script may use only the one key"),
+        (&["EVAL", "return redis.call('KEYS', '*')", "0"], "-ERR This Redis command is not allowed"),
+        (&["EVAL", "return redis.call('EVAL', 'return 1', 0)", "0"], "-ERR This Redis command is not allowed"),
+        (&["EVAL_RO", "return redis.call('INCR', KEYS[1])", "1", "s:a"], "-ERR Write commands are not allowed"),
+        (&["EVAL", "#!lua flags=no-writes\nredis.call('INCR', KEYS[1])", "1", "s:a"], "-ERR Write commands are not"),
+        (&["SCRIPT", "LOAD", "return +"], "-ERR Error compiling script"),
+        (&["COMMAND", "GETKEYS", "EVAL", "return 1", "1", "s:a", "x"], "[s:a]"),
+    ] {
+        assert_starts(&resp.ask(command), start);
+    }
+    assert_eq!(resp.line("EXISTS s:a s:b"), ":0");
+    assert_eq!(resp.line("SELECT 5"), "+OK");
+    assert_eq!(resp.ask(&["EVAL", ADD_ONE, "1", "s:a"]), ":1");
+    assert_eq!([resp.line("GET s:a"), cluster.resp(2).line("GET s:a")], ["1", "(nil)"]);
+}
+
+#[test]
+fn units_need_the_finalized_cluster_version() {
+    let cluster = Cluster::start("");
+    let resp = &mut cluster.resp(1);
+    until("the node has started", || resp.line("GET k") == "(nil)");
+    for reply in [resp.ask(&["EVAL", ADD_ONE, "1", "k"]), transaction(resp, &["INCR k"])] {
+        assert!(reply.starts_with("-ERR") && reply.contains("tidewater upgrade finalize"), "{reply}");
+    }
+    assert_eq!(resp.line("GET k"), "(nil)");
+}
+
+#[test]
+fn units_obey_the_access_rules() {
+    let cluster = Cluster::start("");
+    cluster.until_all_answer();
+    let resp = &mut patient(&cluster, 1);
+    assert_eq!(resp.line("ACL SETUSER ada on >secret ~own:* %R~shown:* +@read +@write"), "+OK");
+    until("the user exists", || resp.line("AUTH ada secret") == "+OK");
+    assert_eq!(resp.ask(&["EVAL", ADD_ONE, "1", "own:n"]), ":1");
+    assert_starts(&resp.ask(&["EVAL", ADD_ONE, "1", "shown:n"]), "-NOPERM");
+    assert_starts(&resp.ask(&["EVAL", "return 1", "1", "hidden:n"]), "-NOPERM");
+    for refused in ["SET shown:n 1", "GET hidden:n"] {
+        assert_starts(&transaction(resp, &["INCR own:n", refused]), "-EXECABORT");
+    }
+    assert_eq!(resp.line("MGET own:n shown:n"), "[1, (nil)]");
+}
+
+#[test]
+fn the_limits_of_units_follow_the_settings() {
+    let cluster = Cluster::start("script_timeout = \"4s\"\nscript_memory = \"2MiB\"\nmulti_key_transactions = false");
+    cluster.until_all_answer();
+    let (mut endless, mut other) = (patient(&cluster, 1), patient(&cluster, 1));
+    let mut listener = cluster.resp(1);
+    assert_eq!(listener.line("SUBSCRIBE started"), "[subscribe, started, :1]");
+    let script = "redis.call('SET', KEYS[1], 'before') redis.call('PUBLISH', 'started', '') \
+                  while true do pcall(function() while true do end end) end";
+    endless.send(&encode(&["EVAL", script, "1", "busy"]));
+    assert_starts(&listener.reply(), "[message");
+    assert_eq!(other.ask(&["EVAL", ADD_ONE, "1", "free"]), ":1");
+    // The script holds its key for longer than a lease, and for longer than a forwarded request waits for a reply.
+    std::thread::scope(|scope| {
+        for mut resp in [1, 2, 3].map(|number| cluster.resp(number)) {
+            scope.spawn(move || assert_starts(&resp.line("TW.WITH TIMEOUT 1200 -- GETSET busy early"), "-TIMEOUT"));
+        }
+    });
+    assert_eq!(other.line("GETSET busy after"), "before");
+    let stopped = "-INCOMPLETE the script completed 2 commands, 1 of them writes; nothing further was applied: ERR the \
+                   script was stopped after 4000 ms (setting resp.script_timeout)";
+    assert_eq!(endless.reply(), stopped);
+
+    assert_starts(
+        &other.ask(&["EVAL", "return string.rep('x', 3e6)", "0"]),
+        "-ERR the script needs over 2097152 bytes",
+    );
+    assert_starts(&transaction(&mut other, &["INCR free", "INCR busy"]), "-EXECABORT Transaction discarded: it names");
+    assert_eq!(transaction(&mut other, &["INCR free", "INCR free"]), "[:2, :3]");
+    let id = other.ask(&["SCRIPT", "LOAD", "return 1"]);
+    assert_eq!(other.line("SCRIPT FLUSH"), "+OK");
+    assert_starts(&other.line(&format!("EVALSHA {id} 0")), "-NOSCRIPT");
+    cluster.check_alive();
+}
+
+#[test]
+fn a_unit_finishes_after_its_client_has_left() {
+    let cluster = Cluster::shared();
+    let mut listener = cluster.resp(3);
+    assert_eq!(listener.line("SUBSCRIBE left"), "[subscribe, left, :1]");
+    let mut leaving = patient(&cluster, 3);
+    leaving.send(format!("MULTI\r\nPUBLISH left x\r\n{}EXEC\r\n", "INCR u:left\r\n".repeat(100)).as_bytes());
+    assert_starts(&listener.reply(), "[message");
+    drop(leaving);
+    assert_eq!(transaction(&mut patient(&cluster, 1), &["GET u:left"]), "[100]");
+}
+
+#[test]
+fn each_side_of_a_partition_runs_its_own_units_and_increments_merge() {
+    let cluster = Cluster::start_with_faults("");
+    cluster.until_all_answer();
+    faults(&cluster, &["cut", "n1", "n2,n3", "--for", "120s"]);
+    let (mut alone, mut majority) = (patient(&cluster, 1), patient(&cluster, 2));
+    until("n1 knows that it is cut off", || alone.line("CLUSTER INFO").contains("cluster_state:fail"));
+    until("n2 knows that n1 is down", || majority.line("TW.WITH WRITE all -- SET probe 1").starts_with("-NOREPLICAS"));
+
+    let reply =
+        transaction(&mut alone, &["TW.WITH WRITE one -- SET half 1", "INCR half", "TW.WITH WRITE one -- INCR half"]);
+    assert_starts(&reply, "[+OK, -NOREPLICAS");
+    assert!(reply.ends_with("-ERR not executed, because command 2 of the transaction failed]"), "{reply}");
+    assert_starts(&alone.ask(&["EVAL", "return redis.pcall('INCR', KEYS[1]) and 1", "1", "half"]), "-NOREPLICAS");
+    let script = "redis.call('TW.WITH', 'WRITE', 'one', '--', 'SET', KEYS[1], 7) pcall(redis.call, 'INCR', KEYS[1])";
+    assert_starts(&alone.ask(&["EVAL", script, "1", "half"]), "-INCOMPLETE the script completed 1 commands, 1 of them");
+
+    assert_eq!(alone.line("TW.CONSISTENCY READ one WRITE one"), "+OK");
+    for (resp, by) in [(&mut alone, "10"), (&mut majority, "5")] {
+        let script = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+        assert_eq!(resp.ask(&["EVAL", script, "1", "merged", by]), format!(":{by}"));
+    }
+    faults(&cluster, &["heal"]);
+    until("the increments have merged", || {
+        [&mut alone, &mut majority].map(|resp| resp.line("GET merged")) == ["15"; 2]
+    });
+    until("the first write has spread", || majority.line("GET half") == "7");
+}
