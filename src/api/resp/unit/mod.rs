@@ -164,9 +164,10 @@ impl<B: Backend> Runner<B> {
     /// Runs a plan under `lease`. Returns its reply, and true if it submitted a write.
     async fn plan(&mut self, plan: Plan, terms: RequestOptions, lease: Option<&Lease<B>>) -> (Frame, bool) {
         let budget = self.budget.detached().charged_to(self.server.memory.clone());
-        let done = match (lease, &plan) {
-            (Some(lease), Plan::One(..) | Plan::Many(_)) => execute(lease.backend(), 0, plan, terms, budget).await,
-            _ => execute(self.backend.clone(), 0, plan, terms, budget).await,
+        let has_requests = matches!(plan, Plan::One(..) | Plan::Many(_));
+        let done = match lease.filter(|_| has_requests) {
+            Some(lease) => execute(lease.backend(), 0, plan, terms, budget).await,
+            None => execute(self.backend.clone(), 0, plan, terms, budget).await,
         };
         if let Some((receipt, requests)) = done.receipt {
             keep_weaker(&mut self.receipt, receipt);

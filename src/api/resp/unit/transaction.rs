@@ -8,6 +8,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::commands::ENDS_MULTI;
 use crate::api::resp::dispatch::{self, Prepared, Resolved};
 use crate::api::resp::error::Refusal;
+use crate::api::resp::failover::code_if_not_applied;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::session::{NodeInfo, Server, Session};
@@ -174,6 +175,11 @@ impl<B: Backend> Runner<B> {
         let mut replies = Vec::with_capacity(count);
         for step in steps {
             let reply = self.step(step, lease.as_ref()).await;
+            // Nothing was applied, so the error stands for the whole transaction and cluster clients may try another node.
+            let code = cluster_failure(&reply).and_then(code_if_not_applied);
+            if replies.is_empty() && code.is_some_and(|code| code != "INCOMPLETE") {
+                return reply;
+            }
             let (has_failed, bytes) = (cluster_failure(&reply).is_some(), reply.weight());
             let fits = has_failed || bytes <= SMALL_REPLY_BYTES || self.budget.take(1, bytes);
             replies.push(if fits { reply } else { Frame::error(REPLY_DROPPED) });
