@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::request::Parts;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
@@ -31,6 +33,11 @@ impl Connection {
     pub fn new(stream: &TcpStream, peer: SocketAddr) -> Self {
         let (socket, accepted_us) = (stream.as_raw_fd(), clock::mono_us());
         Self { peer, is_tls: false, socket, accepted_us, waited_for_us: Mutex::new(0) }
+    }
+
+    /// Returns the connection on which a request arrived.
+    pub fn of(head: &Parts) -> Arc<Self> {
+        head.extensions.get::<Arc<Self>>().cloned().expect("the listener adds the connection to every request")
     }
 
     /// Returns true if the client closed the connection during or soon after `outage`.

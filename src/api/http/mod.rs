@@ -277,14 +277,19 @@ struct AppState<B> {
 
 fn router<B: Backend>(node: B, options: HttpOptions, api: Option<Api>) -> Router {
     let state = AppState { node, key_size_max: options.key_size_max };
-    let router = Router::new()
+    let api = api.map(Arc::new);
+    let mut reports = Router::new()
+        .route("/status", get(admin::status::<B>))
+        .route("/metrics", get(metrics::metrics::<B>))
+        .route("/where", get(admin::key_location::<B>));
+    if let Some(api) = &api {
+        reports = reports.route_layer(middleware::from_fn_with_state(api.clone(), v1::protect_status));
+    }
+    let router = reports
         .route("/", if api.is_some() { get(dashboard::index) } else { get(admin::index::<B>) })
         .route("/live", get(health::live::<B>))
         .route("/health", get(health::health::<B>))
         .route("/ready", get(health::ready::<B>))
-        .route("/status", get(admin::status::<B>))
-        .route("/metrics", get(metrics::metrics::<B>))
-        .route("/where", get(admin::key_location::<B>))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))

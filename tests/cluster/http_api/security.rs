@@ -1,7 +1,9 @@
 //! The guards in front of the data: the setting, the login, TLS, and the checks of host and origin.
 
+use serde_json::json;
+
 use super::client::Http;
-use crate::harness::{Cluster, output_of};
+use crate::harness::{Cluster, WAIT_MAX, output_of, until};
 
 async fn start_with_password(nodes: u16, http_settings: &str) -> Cluster {
     let mut cluster = Cluster::make(nodes).await;
@@ -89,4 +91,74 @@ async fn with_tls_the_api_needs_it_and_probes_do_not() {
     assert_eq!(written["receipt"]["coordinator"], "n2", "{written}");
     assert_eq!(curl("/v1/kv/k?via=n2&read=one", &[]).await.out, "value");
     assert_eq!(curl("/live", &[]).await.out, "live");
+}
+
+async fn add_users(cluster: &Cluster, users: &[&str]) {
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    let mut resp = cluster.resp(1).await;
+    assert_eq!(resp.line("AUTH secret").await, "+OK");
+    for user in users {
+        assert_eq!(resp.line(&format!("ACL SETUSER {user} on >pw")).await, "+OK");
+    }
+}
+
+#[tokio::test]
+async fn every_route_refuses_a_user_without_the_right() {
+    let cluster = start_with_password(1, "").await;
+    add_users(&cluster, &["nobody ~*", "monitor ~* +@monitor", "reader ~* +@read", "app ~app:* +@read +@write"]).await;
+    let http = Http::new(&cluster, 1);
+    let is_allowed = |user: &str, route: &str| match user {
+        "monitor" => route == "GET /v1/cluster",
+        "reader" => route.starts_with("GET") || route == "POST /v1/batch",
+        "app" => ["GET /v1/cluster", "GET /v1/keys", "POST /v1/batch"].contains(&route),
+        _ => false,
+    };
+    for route in http.routes("k").await {
+        for user in ["nobody", "monitor", "reader", "app"] {
+            let answer = http.login(&format!("{user}:pw")).send(&route, "").await;
+            match is_allowed(user, &route) {
+                true => assert!([200, 400, 404].contains(&answer.status), "{user}: {route}: {}", answer.text()),
+                false => assert_eq!(answer.problem(), "403 NOPERM", "{user}: {route}"),
+            }
+        }
+    }
+
+    let put = |key: &str| json!({ "op": "put", "key": key, "value": "v" });
+    let [admin, reader, app] = ["default:secret", "reader:pw", "app:pw"].map(|user| http.login(user));
+    admin.batch([put("hidden")]).await;
+    assert_eq!(reader.batch([put("k")]).await[0]["error"]["code"], "NOPERM");
+    let results = app.batch([put("app:1"), put("k"), json!({ "op": "get", "key": "hidden" })]).await;
+    let codes: Vec<_> = results.iter().map(|result| result["error"]["code"].as_str()).collect();
+    assert_eq!(codes, [None, Some("NOPERM"), Some("NOPERM")]);
+    assert_eq!(admin.get("/v1/kv/k").await.problem(), "404 NOKEY");
+    let listed = app.get("/v1/keys?timeout=60s").await.ok();
+    assert_eq!(listed, json!({ "keys": [{ "key": "app:1", "type": "string" }], "next": null }));
+}
+
+#[tokio::test]
+async fn protected_status_needs_a_monitoring_user_and_faults_are_audited() {
+    let mut cluster = Cluster::make(2).await;
+    for number in 1..=2 {
+        cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"secret\"]\n");
+        cluster.edit_settings(number, "[http]\n", "[http]\nprotect_status = true\n");
+        cluster.edit_settings(number, "cluster =", "allow_faults = true\ncluster =");
+    }
+    cluster.start_all().await;
+    add_users(&cluster, &["nobody ~*", "monitor +@monitor"]).await;
+    let http = Http::new(&cluster, 1);
+    for path in ["/status", "/metrics", "/where?key=a"] {
+        assert_eq!(http.get(path).await.problem(), "401 NOAUTH", "{path}");
+        assert_eq!(http.login("nobody:pw").get(path).await.problem(), "403 NOPERM", "{path}");
+        assert_eq!(http.login("monitor:pw").get(path).await.status, 200, "{path}");
+    }
+    assert_eq!(http.get("/ready").await.text(), "ready");
+    until("n1 passes the login on to n2", WAIT_MAX, async || {
+        http.login("monitor:pw").get("/v1/cluster").await.ok()["members"][1]["status"]["name"] == "n2"
+    })
+    .await;
+    http.login("default:secret").send("POST /v1/faults", r#"{"fault": "heal"}"#).await.ok();
+    until("the audit log has the fault", WAIT_MAX, async || {
+        cluster.log(1).lines().any(|line| line.contains("audit") && line.contains("http") && line.contains("Heal"))
+    })
+    .await;
 }

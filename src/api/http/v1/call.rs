@@ -10,19 +10,20 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::login::{self, Caller};
 use super::memory::Charge;
 use super::problem::Problem;
 use super::query::{self, Query};
 use super::receipt::Receipt;
 use super::routes::{Handler, Input, Route};
-use super::{Api, body, guard, relay};
+use super::{Api, body, guard, login, relay};
 use crate::api::backend::Through;
 use crate::api::http::connection::Connection;
 use crate::api::http::response;
+use crate::data::acl::{Action, Category, Denial};
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError};
+use crate::host::access::Caller;
 use crate::host::reply::HungUp;
 use crate::host::{clock, paged_delete};
 
@@ -34,7 +35,8 @@ const JSON_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Call {
     pub api: Arc<Api>,
     pub route: &'static Route,
-    pub caller: Caller,
+    /// `None` only on a route that is open to everyone.
+    caller: Option<Caller>,
     pub head: Parts,
     pub query: Query,
     /// The key in the path; empty if the route has none.
@@ -55,8 +57,8 @@ impl Call {
     /// Checks a request and receives its body. The body of a request that is refused is never read.
     pub async fn admit(api: Arc<Api>, route: &'static Route, request: HttpRequest) -> Result<Self, Problem> {
         let (head, unread) = request.into_parts();
-        let connection = head.extensions.get::<Arc<Connection>>().cloned().expect("the listener adds the connection");
-        let caller = authenticate(&api, route, &head, &connection)?;
+        let connection = Connection::of(&head);
+        let caller = authenticate(&api, route, &head, &connection).await?;
         relay::check_addressee(&api, &head.headers)?;
         guard::check_unsupported_headers(&head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), &route.parameters())?;
@@ -64,6 +66,9 @@ impl Call {
             Some(encoded) => query::decode(encoded)?,
             None => Bytes::new(),
         };
+        if let Some(caller) = &caller {
+            caller.authorize(least_right(route, &key, caller), &route.name())?;
+        }
         let namespace = query.number(&query::DB).and_then(|db| Namespace::numbered(db.into())).unwrap_or_default();
         let consistency = query.consistency(api.config.consistency)?;
         let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
@@ -96,6 +101,10 @@ impl Call {
             deadline_us: began_us + timeout_ms * 1_000,
             hung_up: Arc::default(),
         })
+    }
+
+    pub fn caller(&self) -> Result<&Caller, Denial> {
+        self.caller.as_ref().ok_or(Denial::Unauthenticated)
     }
 
     /// Parses the body as JSON.
@@ -141,6 +150,7 @@ impl Call {
     pub async fn execute(&self, key: Bytes, op: Op, number: usize) -> Result<(Reply, Receipt), Problem> {
         let node = &self.api.node;
         let key = self.key_named(key)?;
+        self.caller()?.authorize(Action::of(&key, &op), &self.route.name())?;
         self.check_consistency()?;
         if !op.is_read() {
             self.check_not_abandoned().await?;
@@ -198,25 +208,39 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-fn authenticate(api: &Api, route: &Route, head: &Parts, connection: &Connection) -> Result<Caller, Problem> {
-    if !api.settings.data_api {
+/// Returns the sender of a request, or `None` if the route is open to everyone.
+async fn authenticate(
+    api: &Api,
+    route: &Route,
+    head: &Parts,
+    connection: &Connection,
+) -> Result<Option<Caller>, Problem> {
+    match route.handler {
+        _ if api.settings.data_api => {}
+        Handler::Cluster if api.settings.protect_status => {}
         // This route reports no more than `/status`, which is open, and the dashboard needs it.
-        if matches!(route.handler, Handler::Cluster) {
-            return Ok(Caller { name: "default".into() });
-        }
-        return Err(Problem::forbidden("DISABLED", "the data API is off at this node: set http.data_api = true"));
-    }
-    if api.settings.tls && !connection.is_tls {
-        return Err(Problem::forbidden(
-            "NOTLS",
-            "this node serves the API only over TLS (setting http.tls): use https",
-        ));
+        Handler::Cluster => return Ok(None),
+        _ => return Err(Problem::forbidden("DISABLED", "the data API is off at this node: set http.data_api = true")),
     }
     let view = api.node.view();
     let advertised = view.member(api.node.me()).into_iter().chain(api.config.member()).map(|member| &member.http);
     guard::check_host(&head.headers, advertised.chain(&api.settings.hosts).map(String::as_str))?;
     guard::check_origin(&head.headers)?;
-    login::log_in(api, &head.headers)
+    login::log_in(api, &head.headers, connection).await.map(Some)
+}
+
+/// Returns the right without which a request to `route` is refused before its body is read. Each operation is checked
+/// again when it runs.
+fn least_right<'a>(route: &Route, key: &'a [u8], caller: &Caller) -> Action<'a> {
+    match route.handler {
+        Handler::Action(_) if route.verb.is_write() => Action::Write(key),
+        Handler::Action(_) | Handler::Replica => Action::Read(key),
+        Handler::Batch if caller.allows(Action::Use(Category::Write)) => Action::Use(Category::Write),
+        Handler::Batch => Action::Use(Category::Read),
+        Handler::Keys => Action::Scan,
+        Handler::Cluster => Action::Monitor,
+        Handler::Faults => Action::Maintain,
+    }
 }
 
 fn idempotency_key(head: &Parts, route: &Route) -> Result<Option<OpId>, Problem> {

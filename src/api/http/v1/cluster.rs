@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::header::AUTHORIZATION;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
 use futures_util::future::join_all;
@@ -19,7 +20,7 @@ use utoipa::ToSchema;
 use super::call::Call;
 use super::problem::Problem;
 use super::query::RING;
-use super::{Api, relay};
+use super::relay;
 use crate::api::http::admin::status_json;
 use crate::data::id::Partition;
 use crate::host::clock;
@@ -88,7 +89,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
         None => {
             let mut reports = Vec::new();
             for (at, member) in layout.members.iter().enumerate() {
-                reports.push(report(api, member, at < ASKED_MAX));
+                reports.push(report(call, member, at < ASKED_MAX));
             }
             let members = join_all(reports).await;
             *latest = Some(Survey { finished_us: clock::mono_us(), layout: layout.clone(), members: members.clone() });
@@ -110,9 +111,9 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     }))
 }
 
-async fn report(api: &Api, member: &Member, is_asked: bool) -> MemberReport {
-    let status = if is_asked || member.id == api.node.me() {
-        let status = tokio::time::timeout(STATUS_TIMEOUT, status_of(api, member)).await;
+async fn report(call: &Call, member: &Member, is_asked: bool) -> MemberReport {
+    let status = if is_asked || member.id == call.api.node.me() {
+        let status = tokio::time::timeout(STATUS_TIMEOUT, status_of(call, member)).await;
         status.unwrap_or_else(|_| Err(format!("no answer within {} ms", STATUS_TIMEOUT.as_millis())))
     } else {
         Err(format!("only the first {ASKED_MAX} members are asked"))
@@ -121,13 +122,19 @@ async fn report(api: &Api, member: &Member, is_asked: bool) -> MemberReport {
     MemberReport { name, zone, weight, quic, resp, http, error: status.as_ref().err().cloned(), status: status.ok() }
 }
 
-async fn status_of(api: &Api, member: &Member) -> Result<Value, String> {
+async fn status_of(call: &Call, member: &Member) -> Result<Value, String> {
+    let api = &call.api;
     if member.id == api.node.me() {
         return Ok(status_json(&api.node.status().await));
     }
-    let request = Request::get("/status").body(Body::empty()).map_err(|error| error.to_string())?;
-    // Every node serves `/status` without TLS.
-    let (mut sender, _driver) = relay::connect(member, None).await.map_err(|error| error.to_string())?;
+    let mut request = Request::get("/status").body(Body::empty()).map_err(|error| error.to_string())?;
+    // A `/status` that is not protected needs neither the client's login nor TLS.
+    let is_protected = api.settings.protect_status;
+    if let Some(login) = call.head.headers.get(AUTHORIZATION).filter(|_| is_protected) {
+        request.headers_mut().insert(AUTHORIZATION, login.clone());
+    }
+    let tls = api.tls_identity().filter(|_| is_protected);
+    let (mut sender, _driver) = relay::connect(member, tls).await.map_err(|error| error.to_string())?;
     let response = relay::send(&mut sender, member, request).await.map_err(|error| error.to_string())?;
     if response.status() != StatusCode::OK {
         return Err(format!("its /status responded with {}", response.status()));

@@ -10,7 +10,7 @@ use crate::data::id::NodeId;
 use crate::wire::fault::{FaultOrder, NetworkFault};
 
 /// A fault. Network faults affect only the traffic between nodes, and last until they are healed.
-#[derive(Deserialize, ToSchema)]
+#[derive(Debug, Deserialize, ToSchema)]
 #[serde(tag = "fault", rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Fault {
     /// Drops all packets between this node and the peers.
@@ -36,7 +36,9 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     if !call.api.config.allow_faults {
         return Err(Problem::forbidden("DISABLED", "this node does not allow faults: start it with --allow-faults"));
     }
-    let order = match call.json()? {
+    let fault: Fault = call.json()?;
+    let description = format!("{fault:?}");
+    let order = match fault {
         Fault::Cut { peers } => FaultOrder::cut(ids(call, &peers)?, None),
         Fault::Delay { peers, ms } => {
             FaultOrder::network(ids(call, &peers)?, [NetworkFault::Delay { us: ms.saturating_mul(1_000) }], None)
@@ -46,7 +48,9 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
         Fault::Heal { peers: None } => FaultOrder::Heal,
     };
     call.check_not_abandoned().await?;
-    let client = format!("{} over HTTP from {}", call.caller.name, call.connection.peer);
+    let caller = call.caller()?;
+    caller.audit("fault", &description);
+    let client = format!("{} over HTTP from {}", caller.name(), call.connection.peer);
     let status = node.inject(order, &client).await?;
     Ok(call.respond_json(&FaultResult { node: node.name().into(), healed: status.is_healed() }))
 }

@@ -14,6 +14,7 @@ use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
 use crate::api::resp::glob::Matcher;
+use crate::data::acl::Action;
 use crate::data::id::Partition;
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
 
@@ -113,10 +114,12 @@ async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestEr
     call.api.node.scan(scan.in_namespace(call.namespace)).await
 }
 
-/// Returns the keys of `page` that the request asks for.
+/// Returns the keys of `page` that the request asks for and its user may read.
 fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
     let wanted = call.query.text(&TYPE);
-    let keys = page.keys.into_iter().map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
+    let caller = call.caller()?;
+    let keys = page.keys.into_iter().filter(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+    let keys = keys.map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
     let keys = keys.filter(|listed| wanted.as_ref().is_none_or(|wanted| wanted == listed.kind));
     let matching = matcher.filter(call.query.bytes(&MATCH), keys, |listed| &listed.key.0);
     matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))

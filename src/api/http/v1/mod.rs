@@ -49,6 +49,7 @@ use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::net::tls::Identity;
 use call::Call;
+pub(super) use login::protect_status;
 use problem::Problem;
 use routes::{Handler, ROUTES, Route};
 
@@ -63,6 +64,8 @@ pub(crate) struct ApiSettings {
     pub data_api: bool,
     /// The port also accepts TLS, and the API is served only over TLS.
     pub tls: bool,
+    /// `/status`, `/metrics` and `/where` need a login.
+    pub protect_status: bool,
     /// Host names under which clients reach this node, besides `localhost` and its advertised name.
     pub hosts: Vec<String>,
 }
@@ -98,11 +101,10 @@ impl Api {
     }
 
     /// Returns the routes under `/v1`, and `/openapi.json`.
-    pub(super) fn router(self) -> Router {
-        let api = Arc::new(self);
+    pub(super) fn router(self: Arc<Self>) -> Router {
         let mut router = Router::new();
         for route in ROUTES {
-            let api = api.clone();
+            let api = self.clone();
             let handler = move |request: Request| respond(api.clone(), route, request);
             // A key may contain slashes.
             router = router.route(&route.path.replace("{key}", "{*key}"), on(route.verb.filter(), handler));

@@ -37,7 +37,7 @@ pub(super) struct Problem {
     detail: String,
     outcome: Outcome,
     /// True if another attempt, possibly at another node, may succeed.
-    retryable: bool,
+    pub retryable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     receipt: Option<Box<Receipt>>,
     /// True if the node's request metrics already include this request.
@@ -146,7 +146,7 @@ impl IntoResponse for Problem {
         if let Some(receipt) = &self.receipt {
             receipt.write_headers(headers);
         }
-        if status == StatusCode::SERVICE_UNAVAILABLE {
+        if status == StatusCode::SERVICE_UNAVAILABLE || status == StatusCode::TOO_MANY_REQUESTS {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if status == StatusCode::UNAUTHORIZED {

@@ -87,6 +87,11 @@ impl Handler {
 }
 
 impl Route {
+    /// Returns the method and the path, for logs and metrics.
+    pub fn name(&self) -> String {
+        format!("{} {}", self.verb.method(), self.path)
+    }
+
     /// Returns every query parameter that the route takes.
     pub fn parameters(&self) -> Vec<&'static Parameter> {
         let common: &'static [Parameter] = match self.handler {
