@@ -1,0 +1,259 @@
+"""Sends the same random commands to redis-server and to a Tidewater cluster, and compares the replies.
+
+Each seed is one sequence, on one node and in one protocol version. A difference fails the test unless `KNOWN` allows it
+and the command's row in the manual's command table has a note. `make test-differential` runs this program.
+"""
+
+import argparse
+import contextlib
+import hashlib
+import re
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+
+import grammar
+import servers
+from resp import Connection, Reply
+
+MANUAL = Path(__file__).parents[2] / "docs/redis-compatibility.md"
+# The commands whose array replies have no defined order, with the number of elements that belong together.
+UNORDERED = {"SMEMBERS": 1, "SUNION": 1, "SINTER": 1, "SDIFF": 1, "HKEYS": 1, "HVALS": 1, "KEYS": 1, "HGETALL": 2}
+SCANS = {"SCAN": 1, "SSCAN": 1, "HSCAN": 2, "ZSCAN": 2}
+# The commands that pick entries at random, each with a command that lists the candidates.
+PICKS = {"SPOP": "SMEMBERS", "SRANDMEMBER": "SMEMBERS", "HRANDFIELD": "HGETALL", "ZRANDMEMBER": "ZRANGE"}
+# The commands that return times, each with the difference that the time between the two servers' calls may cause.
+TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
+SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
+NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "FLUSHDB", "FLUSHALL"}
+# The allowed differences: the commands, and patterns for the replies of Redis and of Tidewater.
+KNOWN: list[tuple[str, str, str]] = [
+    ("SETRANGE", "exceeds maximum allowed size", "limits.value_size_max"),
+]
+
+
+class Difference(Exception):
+    """The two servers have given different replies."""
+
+
+class Diverged(Exception):
+    """An allowed difference has left the servers with different data, so the sequence cannot continue."""
+
+
+def sort_elements(reply: Reply, width: int) -> Reply:
+    if not isinstance(reply.value, tuple):
+        return reply
+    groups = sorted((reply.value[at : at + width] for at in range(0, len(reply.value), width)), key=repr)
+    return Reply(reply.kind, tuple(element for group in groups for element in group))
+
+
+def leaves(reply: Reply) -> list[str]:
+    if isinstance(reply.value, tuple):
+        return [leaf for element in reply.value for leaf in leaves(element)]
+    return [] if reply.value is None else [reply.value]
+
+
+def shape(reply: Reply) -> Reply:
+    """Returns the reply without its strings and scores."""
+    if isinstance(reply.value, tuple):
+        return Reply(reply.kind, tuple(map(shape, reply.value)))
+    return Reply(reply.kind, "...") if reply.kind in "$," and reply.value is not None else reply
+
+
+def normalize(words: list[str], reply: Reply) -> Reply:
+    name = words[0]
+    if name in UNORDERED or (name == "PUBSUB" and words[1:2] in (["CHANNELS"], ["SHARDCHANNELS"])):
+        return sort_elements(reply, UNORDERED.get(name, 1))
+    return reply
+
+
+def agree(words: list[str], expected: Reply, actual: Reply) -> bool:
+    if words[0] in TIMES and expected.kind == actual.kind == ":" and min(expected.value, actual.value) > 0:
+        return abs(expected.value - actual.value) <= TIMES[words[0]]
+    return normalize(words, expected) == normalize(words, actual)
+
+
+def scan_to_the_end(connection: Connection, words: list[str]) -> Reply:
+    """Returns all elements of a scan, sorted. A repeated element stays repeated."""
+    reply, found, at = connection.call(*words), [], 1 if words[0] == "SCAN" else 2
+    while not reply.is_error:
+        cursor, page = reply.value
+        found += page.value
+        if cursor.value == "0":
+            return sort_elements(Reply("*", tuple(found)), SCANS[words[0]])
+        reply = connection.call(*words[:at], cursor.value, *words[at + 1 :])
+    return reply
+
+
+def replies_until_pong(connection: Connection, words: list[str]) -> Reply:
+    """Returns the messages that were waiting and the replies to `words`. Redis defines no order for most of them."""
+    connection.send(*words)
+    connection.send("PING", "end")
+    replies = []
+    while "end" not in leaves(reply := connection.read()):
+        replies.append(reply)
+    if len(words) == 1:
+        # A command that ends all subscriptions counts them down in any order.
+        replies = [part for reply in replies for part in (reply.value if reply.kind in "*>" else [reply])]
+    return Reply("*", (*sorted(replies, key=repr), reply))
+
+
+class Sequence:
+    """One seed's commands, sent to both servers."""
+
+    def __init__(self, seed: int, ports: tuple[int, int], sent: Counter[str]) -> None:
+        self.random, self.sent, self.history = Random(seed), sent, []
+        protocol = 2 + seed % 2
+        self.redis, self.tidewater = (Connection(port, protocol) for port in ports)
+        self.subscribers = [Connection(port, protocol) for port in ports]
+
+    def close(self) -> None:
+        for connection in (self.redis, self.tidewater, *self.subscribers):
+            with contextlib.suppress(OSError):
+                # The next sequence must not find these subscriptions.
+                replies_until_pong(connection, ["RESET"])
+            connection.close()
+
+    def run(self, length: int) -> None:
+        self.both(["FLUSHALL"])
+        for script in grammar.WORDS["script"]:
+            self.both(["SCRIPT", "LOAD", script])
+        for _ in range(length):
+            if self.random.random() < 0.04:
+                self.transaction()
+            else:
+                self.step(self.command())
+        self.compare_data()
+
+    def command(self) -> list[str]:
+        words = grammar.command(self.random)
+        if words[0].startswith("EVALSHA"):
+            words[1] = hashlib.sha1(words[1].encode()).hexdigest()
+        return words
+
+    def record(self, words: list[str]) -> None:
+        self.history.append(words)
+        self.sent[words[0]] += 1
+
+    def check(self, words: list[str], expected: Reply, actual: Reply) -> None:
+        if agree(words, expected, actual):
+            return
+        for names, of_redis, of_tidewater in KNOWN:
+            matches = re.search(of_redis, repr(expected)) and re.search(of_tidewater, repr(actual))
+            if matches and words[0] in names.split():
+                if expected.is_error and actual.is_error:
+                    return
+                raise Diverged
+        raise Difference(f"{words}\n    Redis:     {expected}\n    Tidewater: {actual}")
+
+    def both(self, words: list[str]) -> Reply:
+        self.record(words)
+        expected = self.redis.call(*words)
+        self.check(words, expected, self.tidewater.call(*words))
+        return expected
+
+    def step(self, words: list[str]) -> None:
+        name = words[0]
+        if name in SUBSCRIPTIONS:
+            self.record(words)
+            self.check(words, *(replies_until_pong(connection, words) for connection in self.subscribers))
+        elif name in SCANS:
+            self.record(words)
+            self.check(words, scan_to_the_end(self.redis, words), scan_to_the_end(self.tidewater, words))
+        elif name == "RANDOMKEY" or (name in PICKS and len(words) > 1):
+            self.pick(words)
+        else:
+            self.both(words)
+
+    def pick(self, words: list[str]) -> None:
+        """Checks that a random pick has Redis's form and consists of existing entries."""
+        self.record(words)
+        name = words[0]
+        listing = [PICKS[name], words[1]] if name in PICKS else ["KEYS", "*"]
+        candidates = leaves(self.redis.call(*listing, *(["0", "-1", "WITHSCORES"] if name == "ZRANDMEMBER" else [])))
+        actual = self.tidewater.call(*words)
+        if name == "SPOP":
+            # Redis pops from a copy, and then removes the members that Tidewater has picked.
+            self.redis.call("COPY", words[1], "copy")
+            expected = self.redis.call(name, "copy", *words[2:])
+            self.redis.call("DEL", "copy")
+            if not actual.is_error and leaves(actual):
+                self.redis.call("SREM", words[1], *leaves(actual))
+        else:
+            expected = self.redis.call(*words)
+        self.check(words, shape(expected), shape(actual))
+        if not actual.is_error and not set(leaves(actual)) <= set(candidates):
+            raise Difference(f"{words}\n    Candidates: {candidates}\n    Tidewater:  {actual}")
+
+    def transaction(self) -> None:
+        self.both(["MULTI"])
+        commands = [self.command() for _ in range(self.random.randint(0, 5))]
+        allowed = [words for words in commands if words[0] not in NOT_IN_TRANSACTIONS]
+        queued = [words for words in allowed if not self.both(words).is_error]
+        if self.random.random() < 0.2:
+            self.both(["DISCARD"])
+            return
+        self.record(["EXEC"])
+        expected, actual = self.redis.call("EXEC"), self.tidewater.call("EXEC")
+        if expected.kind == actual.kind == "*" and len(expected.value) == len(actual.value):
+            for words, of_redis, of_tidewater in zip(queued, expected.value, actual.value, strict=True):
+                self.check(words, of_redis, of_tidewater)
+        else:
+            self.check(["EXEC"], expected, actual)
+
+    def compare_data(self) -> None:
+        readers = {"string": ["GET"], "set": ["SMEMBERS"], "hash": ["HGETALL"]}
+        readers["zset"] = ["ZRANGE", "0", "-1", "WITHSCORES"]
+        for db in sorted(set(grammar.WORDS["db"])):
+            self.both(["SELECT", db])
+            for key in sorted(leaves(self.both(["KEYS", "*"]))):
+                name, *rest = ["PFCOUNT"] if key in grammar.WORDS["hll"] else readers[self.both(["TYPE", key]).value]
+                self.both([name, key, *rest])
+                self.both(["PTTL", key])
+
+
+def check_coverage(port: int) -> Iterator[str]:
+    """Yields the commands that the test does not send, and the allowed differences that the manual does not list."""
+    with contextlib.closing(Connection(port, 2)) as connection:
+        offered = {name.upper() for name in leaves(connection.call("COMMAND", "LIST")) if not name.startswith("tw.")}
+    for name in sorted(offered - grammar.GENERATED - grammar.NOT_COMPARED):
+        yield f"{name} has no template in grammar.py"
+    with_notes = set(re.findall(r"^\| `(\w+)` \|[^|]+\| \S.* \|$", MANUAL.read_text(), re.MULTILINE))
+    for name in sorted({name for names, _, _ in KNOWN for name in names.split()} - with_notes):
+        yield f"{name} differs from Redis, but its row in {MANUAL.name} has no note"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("tidewater", type=Path, help="the tidewater program")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--seeds", type=int, default=100, help="the number of seeds")
+    parser.add_argument("--length", type=int, default=500, help="the number of steps of each seed")
+    parser.add_argument("--history", type=int, default=10, help="the number of commands to print before a difference")
+    options = parser.parse_args()
+    sent: Counter[str] = Counter()
+    diverged = 0
+    with servers.redis_server() as redis_port, servers.tidewater_dev(options.tidewater) as ports:
+        failures = list(check_coverage(ports[0]))
+        print(*failures, sep="\n", end="\n" if failures else "")
+        for seed in range(options.first, options.first + options.seeds):
+            with contextlib.closing(Sequence(seed, (redis_port, ports[seed % len(ports)]), sent)) as sequence:
+                try:
+                    sequence.run(options.length)
+                except Diverged:
+                    diverged += 1
+                except Difference as difference:
+                    before = "".join(f"  {words}\n" for words in sequence.history[-1 - options.history : -1])
+                    failures.append(f"seed {seed}:\n{before}  {difference}")
+                    print(failures[-1], flush=True)
+    print(
+        f"{options.seeds} seeds, {sent.total()} commands of {len(sent)} kinds, {len(failures)} failures; "
+        f"{diverged} seeds ended early at a difference that the manual lists"
+    )
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,171 @@
+"""The commands that the differential test sends, as templates.
+
+In a template, `[a|b]` is an optional choice, `(a|b)` is a required one, `...` repeats the group before it, and `$name`
+is a random entry of `WORDS`. Expiry times are either in the past or far in the future, so no key expires during a run.
+"""
+
+import re
+from random import Random
+
+KEYS = {"string": ["s1", "s2", "s3"], "set": ["t1", "t2", "t3"], "hash": ["h1", "h2"], "zset": ["z1", "z2"]}
+ANY_KEY = [key for keys in KEYS.values() for key in keys]
+WORDS = {
+    **KEYS,
+    "key": ANY_KEY,
+    # In Redis a HyperLogLog is a string that string commands can read, so its keys stay apart from the others.
+    "hll": ["p1", "p2", "p3"],
+    "value": ["", "a", "hello world", "\x00\xff\r\n", "0", "7", "-12", "1.5", "007", "9223372036854775806"],
+    "member": ["", "a", "b", "c", "d", "e", "10", "\xfe"],
+    "integer": ["0", "1", "-1", "5", "-40", "1000"],
+    "float": ["0", "1", "-2", "0.5", "-1.25", "1e3"],
+    "score": ["0", "1", "2", "-2", "0.5", "1e3", "inf", "-inf"],
+    "bound": ["-inf", "+inf", "0", "(0", "1", "(2", "1000"],
+    "lex": ["-", "+", "[a", "(a", "[c", "(d"],
+    "index": ["0", "1", "2", "-1", "-2", "5", "-100", "100"],
+    "count": ["0", "1", "2", "10"],
+    "offset": ["0", "1", "4", "20"],
+    "seconds": ["10000", "20000", "30000"],
+    "ms": ["15000000", "25000000"],
+    "time": ["1", "4000000000", "4100000000"],
+    "time_ms": ["1", "4050000000000", "4150000000000"],
+    "db": ["0", "0", "1", "15"],
+    "pattern": ["*", "s*", "?1", "[ab]", "[^t]2", "nothing"],
+    "channel": ["a", "b", "s1", "t2"],
+    "script": [
+        "return redis.call('INCRBY', KEYS[1], ARGV[1])",
+        "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0",
+        "return {redis.pcall('SADD', KEYS[1], ARGV[1]), redis.call('TYPE', KEYS[1]), 3.9, true, false, 'x'}",
+        "return cjson.encode(cjson.decode('[1,\"' .. #ARGV[1] .. '\"]'))",
+        "return redis.call('HGET', KEYS[1], 'a') or redis.status_reply('NONE')",
+        "return redis.error_reply('MINE failed')",
+    ],
+}
+# Arguments that replace a valid one now and then, to compare the errors.
+JUNK = ["x", "", "0", "-1", "1.5x", "9223372036854775807", "9223372036854775808"]
+
+EXPIRY = "EX $seconds|PX $ms|EXAT $time|PXAT $time_ms"
+LIMIT = "[LIMIT $count $index]"
+TEMPLATES = {
+    "GET STRLEN GETDEL INCR DECR": "$string",
+    "SET": f"$string $value [NX|XX] [GET] [{EXPIRY}|KEEPTTL]",
+    "SETNX GETSET APPEND": "$string $value",
+    "SETEX": "$string $seconds $value",
+    "PSETEX": "$string $ms $value",
+    "GETEX": f"$string [{EXPIRY}|PERSIST]",
+    "GETRANGE SUBSTR": "$string $index $index",
+    "SETRANGE": "$string $offset $value",
+    "MGET": "($string)...",
+    "MSET": "($string $value)...",
+    "INCRBY DECRBY": "$string $integer",
+    "INCRBYFLOAT": "$string $float",
+    "SADD SREM SMISMEMBER": "$set ($member)...",
+    "SMEMBERS SCARD": "$set",
+    "SISMEMBER": "$set $member",
+    "SPOP": "$set [$count]",
+    "SRANDMEMBER": "$set [$index]",
+    "SSCAN": "$set 0 [MATCH $pattern] [COUNT 2]",
+    "SUNION SINTER SDIFF": "($set)...",
+    "SUNIONSTORE SINTERSTORE SDIFFSTORE": "$set ($set)...",
+    "SINTERCARD": "(1 $set|2 $set $set) [LIMIT $count]",
+    "SMOVE": "$set $set $member",
+    "HSET HMSET": "$hash ($member $value)...",
+    "HSETNX": "$hash $member $value",
+    "HGET HEXISTS HSTRLEN": "$hash $member",
+    "HMGET HDEL": "$hash ($member)...",
+    "HGETALL HLEN HKEYS HVALS": "$hash",
+    "HINCRBY": "$hash $member $integer",
+    "HINCRBYFLOAT": "$hash $member $float",
+    "HSCAN": "$hash 0 [MATCH $pattern] [COUNT 2]",
+    "HRANDFIELD": "$hash [$index|$index WITHVALUES]",
+    "ZADD": "$zset [NX|XX] [GT|LT] [CH] (INCR $score $member|$score $member|$score $member $score $member)",
+    "ZINCRBY": "$zset $score $member",
+    "ZREM ZMSCORE": "$zset ($member)...",
+    "ZSCORE ZRANK ZREVRANK": "$zset $member",
+    "ZCARD": "$zset",
+    "ZCOUNT ZREMRANGEBYSCORE": "$zset $bound $bound",
+    "ZREMRANGEBYRANK": "$zset $index $index",
+    "ZRANGE": f"$zset ($index $index|$bound $bound BYSCORE) [REV] {LIMIT} [WITHSCORES]",
+    "ZREVRANGE": "$zset $index $index [WITHSCORES]",
+    "ZRANGEBYSCORE ZREVRANGEBYSCORE": f"$zset $bound $bound [WITHSCORES] {LIMIT}",
+    # Ranges of members are defined only if all scores are equal.
+    "ZADD ZADD": "lex (0 $member)...",
+    "ZRANGEBYLEX ZREVRANGEBYLEX": f"lex $lex $lex {LIMIT}",
+    "ZLEXCOUNT ZREMRANGEBYLEX": "lex $lex $lex",
+    "ZPOPMIN ZPOPMAX": "$zset [$count]",
+    "ZMPOP": "1 $zset (MIN|MAX) [COUNT $count]",
+    "ZRANDMEMBER": "$zset [$index|$index WITHSCORES]",
+    "ZSCAN": "$zset 0 [MATCH $pattern] [COUNT 2]",
+    "PFADD": "$hll [$member]...",
+    "PFCOUNT PFMERGE": "($hll)...",
+    "DEL UNLINK EXISTS TOUCH": "($key|$key|$hll)...",
+    "TYPE PERSIST TTL PTTL EXPIRETIME PEXPIRETIME": "($key|$key|$key|$hll)",
+    "EXPIRE": "($key|$key|$hll) $seconds [NX|XX]",
+    "PEXPIRE": "$key $ms [NX|XX]",
+    "EXPIREAT": "$key $time [NX|XX] [GT|LT]",
+    "PEXPIREAT": "$key $time_ms [NX|XX] [GT|LT]",
+    "RENAME RENAMENX": "($key $key|$key $key|$hll $hll)",
+    "COPY": "($key $key|$key $key|$hll $hll) [DB $db] [REPLACE]",
+    "MOVE": "$key $db",
+    "SELECT": "$db",
+    "ECHO": "$value",
+    "PING": "[$value]",
+    "EVAL EVAL_RO EVALSHA EVALSHA_RO": "$script 1 $key $integer",
+    "SCRIPT": "LOAD $script",
+    "PUBLISH SPUBLISH": "$channel $value",
+    "PUBSUB": "(CHANNELS|CHANNELS $pattern|NUMSUB $channel $channel|NUMPAT|SHARDCHANNELS|SHARDNUMSUB $channel)",
+    "SUBSCRIBE": "($channel)...",
+    "PSUBSCRIBE": "($pattern)...",
+    "SSUBSCRIBE": "$channel",
+    "UNSUBSCRIBE SUNSUBSCRIBE": "[$channel]",
+    "PUNSUBSCRIBE": "[$pattern]",
+}
+# These commands visit every partition, so they are sent less often.
+RARE_TEMPLATES = {
+    "SCAN": "0 [MATCH $pattern] [COUNT 2] [TYPE set|TYPE hash|TYPE string|TYPE zset]",
+    "KEYS": "$pattern",
+    "DBSIZE RANDOMKEY": "",
+    "FLUSHDB FLUSHALL": "[SYNC|ASYNC]",
+}
+# The differential test composes these itself.
+TRANSACTION_COMMANDS = {"MULTI", "EXEC", "DISCARD"}
+# The replies of these commands describe the server or the connection, so they differ by design.
+NOT_COMPARED = {
+    *"ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG HELLO INFO LOLWUT OBJECT QUIT READONLY READWRITE RESET".split(),
+    *"SLOWLOG TIME WAIT".split(),
+}
+
+
+def choices(templates: dict[str, str]) -> list[tuple[str, str]]:
+    return [(name, template) for names, template in templates.items() for name in names.split()]
+
+
+COMMON, RARE = choices(TEMPLATES), choices(RARE_TEMPLATES)
+# Commands that add data are listed again, so that most keys exist most of the time.
+WEIGHTED = COMMON + [choice for choice in COMMON if choice[0] in {"SET", "SADD", "HSET", "ZADD", "PFADD"}] * 3
+GENERATED = {name for name, _ in COMMON + RARE} | TRANSACTION_COMMANDS
+
+
+def expand(template: str, random: Random) -> list[str]:
+    def group(match: re.Match[str]) -> str:
+        bracket, alternatives, repeats = match.groups()
+        count = random.randint(0 if bracket == "[" else 1, 3 if repeats else 1)
+        return " ".join(random.choice(alternatives.split("|")) for _ in range(count))
+
+    def word(token: str) -> str:
+        if not token.startswith("$"):
+            return token
+        # Now and then a command gets a key of another type.
+        is_stray = token[1:] in KEYS and random.random() < 0.1
+        return random.choice(ANY_KEY if is_stray else WORDS[token[1:]])
+
+    return [word(token) for token in re.sub(r"([\[(])(.*?)[\])](\.\.\.)?", group, template).split()]
+
+
+def command(random: Random) -> list[str]:
+    """Returns a random command. One in twelve has a wrong, missing or extra last argument."""
+    name, template = random.choice(RARE if random.random() < 0.01 else WEIGHTED)
+    arguments = expand(template, random)
+    if random.random() < 1 / 12 and "$hll" not in template and "$script" not in template and "lex" not in arguments:
+        kept = arguments[: len(arguments) - random.randint(0, 1)]
+        arguments = kept + random.choice([[], [random.choice(JUNK)], [random.choice(JUNK)]])
+    return [name, *arguments]

@@ -1,0 +1,94 @@
+"""Starts `tidewater dev` and `redis-server` on free loopback ports, and stops them again."""
+
+import contextlib
+import os
+import random
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+HOST = "127.0.0.1"
+NODES = 3
+# The RESP, HTTP and cluster client ports of a cluster are consecutive blocks.
+CLUSTER_PORT_OFFSET = 2 * NODES
+DEV_READY = "owners of each key"
+START_SECONDS = 120
+STOP_SECONDS = 30
+
+
+def free_ports(count: int) -> int:
+    """Returns the first of `count` consecutive ports that are free for TCP and UDP, below the ephemeral range."""
+    for _ in range(100):
+        first = random.SystemRandom().randrange(10_000, 19_000)
+        with contextlib.suppress(OSError), contextlib.ExitStack() as sockets:
+            for port in range(first, first + count):
+                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+                    sockets.enter_context(socket.socket(type=kind)).bind((HOST, port))
+            return first
+    raise RuntimeError(f"found no {count} free ports")
+
+
+@contextlib.contextmanager
+def running(command: list[str], folder: Path, ready_text: str) -> Iterator[None]:
+    """Runs `command` until the block ends. The block starts once the command has printed `ready_text`."""
+    log = folder / "output.log"
+    with log.open("wb") as output:
+        process = subprocess.Popen(
+            command,
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+    try:
+        deadline = time.monotonic() + START_SECONDS
+        while ready_text not in log.read_text():
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"{command[0]} did not start:\n{log.read_text()}")
+            time.sleep(0.05)
+        yield
+    finally:
+        process.terminate()
+        try:
+            process.wait(STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+
+@contextlib.contextmanager
+def tidewater_dev(program: Path, resp_settings: str = "") -> Iterator[list[int]]:
+    """Runs a new three-node cluster and yields its RESP ports. Fails afterwards if a node has panicked.
+
+    `resp_settings` are added to the `[resp]` section of every node.
+    """
+    first = free_ports(3 * NODES)
+    ports = ["--resp-port", str(first), "--quic-port", str(first), "--http-port", str(first + NODES)]
+    with tempfile.TemporaryDirectory(prefix="tidewater-") as name:
+        folder = Path(name)
+        command = [str(program.resolve()), "dev", *ports]
+        if resp_settings:
+            # The first start writes the settings files.
+            with running(command, folder, DEV_READY):
+                for settings in folder.glob("tidewater-data/*/node.toml"):
+                    settings.write_text(settings.read_text().replace("[resp]\n", f"[resp]\n{resp_settings}\n"))
+        with running(command, folder, DEV_READY):
+            yield list(range(first, first + NODES))
+        for log in folder.glob("tidewater-data/*/*.log"):
+            if "panicked" in (text := log.read_text()):
+                raise RuntimeError(f"a node panicked:\n{text}")
+
+
+@contextlib.contextmanager
+def redis_server() -> Iterator[int]:
+    """Runs an empty Redis server without persistence and yields its port."""
+    port = free_ports(1)
+    command = ["redis-server", "--bind", HOST, "--port", str(port), "--save", ""]
+    with tempfile.TemporaryDirectory(prefix="redis-") as name:
+        with running(command, Path(name), "Ready to accept connections"):
+            yield port
