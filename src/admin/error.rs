@@ -7,6 +7,7 @@ use thiserror::Error;
 use crate::client::ClientError;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
+use crate::host::backup::BackupError;
 
 /// Exit code: the command succeeded and the requested item exists.
 pub const EXIT_DONE: u8 = 0;
@@ -61,6 +62,12 @@ fn advice(error: &ClientError) -> String {
                 .to_owned()
         }
         _ => String::new(),
+    }
+}
+
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> Self {
+        Self::failed(error.0)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The clap definitions and help texts of all subcommands.
 
+pub(super) mod backup;
 pub(super) mod database;
 pub mod faults;
 pub mod keys;
@@ -46,6 +47,7 @@ Examples:
   tidewater where greeting               show the nodes that hold a key
   tidewater status                       show each node's health
   tidewater layout add db4:9001          plan the addition of a node
+  tidewater backup create                back up the cluster
 
 Exit codes:
   0  success
@@ -351,9 +353,13 @@ pub(super) fn command() -> Command {
     let released = Cli::command();
     let about = released.get_about().cloned().unwrap_or_default();
     // Deriving from a type also copies its doc comment into the help text.
-    let command = layout::ClusterVerb::augment_subcommands(released).about(about).long_about(None);
+    let command = layout::ClusterVerb::augment_subcommands(backup::BackupVerb::augment_subcommands(released))
+        .about(about)
+        .long_about(None);
     let command = database::add_flags(command);
-    command.mut_subcommand("import", |import| import.arg(format)).mut_subcommand("dev", start::Resize::add_flags)
+    command
+        .mut_subcommand("import", |import| import.arg(format))
+        .mut_subcommand("dev", |dev| backup::DevRestore::add_flags(start::Resize::add_flags(dev)))
 }
 
 /// `tidewater export`

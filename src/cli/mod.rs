@@ -9,6 +9,7 @@
 
 mod aliases;
 pub mod args;
+mod backup;
 pub mod bench;
 pub mod completions;
 pub mod config;
@@ -40,6 +41,7 @@ use tokio::runtime::{self, Runtime};
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
 #[doc(hidden)]
 pub use aliases::*;
+use args::backup::{BackupVerb, DevRestore};
 use args::layout::ClusterVerb;
 use args::start::Resize;
 use args::{Cli, ImportFormat, Verb};
@@ -60,6 +62,9 @@ pub fn main() -> ExitCode {
     let matches = args::command().get_matches();
     let result = match matches.subcommand_name().is_some_and(ClusterVerb::has_subcommand) {
         true => wait(layout::run(parsed(&matches))),
+        false if matches.subcommand_name().is_some_and(BackupVerb::has_subcommand) => {
+            wait(backup::run(parsed(&matches)))
+        }
         false => run(parsed::<Cli>(&matches).verb, &matches),
     };
     match result {
@@ -105,7 +110,10 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         Verb::Completions(args) => completions::run(args),
         Verb::Dev(args) => match Resize::of(matches) {
             Some(resize) => wait(dev::resize(args, resize)),
-            None => wait(dev::run(args)),
+            None => match DevRestore::of(matches) {
+                Some(restore) => wait(backup::dev(args, restore)),
+                None => wait(dev::run(args)),
+            },
         },
         Verb::Node(args) => node::run(args),
         Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches), args::tls::issued_user(matches)),

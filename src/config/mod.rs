@@ -1,6 +1,7 @@
 //! Builds a [`NodeConfig`] from the configuration file, the environment and `--set`. Errors name the line, the setting
 //! and the allowed values. `deploy/node.toml` documents every setting, and a test keeps it in step with this module.
 
+mod backup;
 mod http;
 pub mod kinds;
 pub mod reader;
@@ -183,6 +184,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     read_limits(reader, root, &mut config);
     read_consistency(reader, root, &mut config);
     config.swim = read_swim(reader, root);
+    extra.host.backup = backup::read(reader, root, base);
     let log = reader.section(root, "log");
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");

@@ -42,6 +42,7 @@ pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), CliError> 
 
 /// Fails if `data` contains files that `tidewater dev` did not create.
 pub(super) fn refuse_foreign_folder(data: &Path) -> Result<(), CliError> {
+    super::restored::refuse_incomplete(data)?;
     let mut entries = match fs::read_dir(data) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -80,5 +81,5 @@ pub(super) fn make_certificates(data: &Path, nodes: &[LocalNode]) -> Result<(), 
     if !exists(&folder, ADMIN) {
         issue_admin_certificate(&authority, &folder, ADMIN, &[], CERTIFICATE_DAYS, true)?;
     }
-    nodes.iter().try_for_each(|node| issue(&data.join(&node.name), &node.name, Role::Node))
+    nodes.iter().try_for_each(|node| issue(&data.join(format!("n{}", node.number)), &node.name, Role::Node))
 }

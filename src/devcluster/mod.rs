@@ -5,6 +5,7 @@
 //!  DIR/nodes.toml      the present nodes and their ports, if `dev.toml` does not imply them
 //!  DIR/dev.lock        locked by the process that supervises the nodes
 //!  DIR/resize.lock     locked by the process that adds or removes nodes
+//!  DIR/backups/        the backup target of all nodes
 //!  DIR/tls/            ca.crt ca.key client.crt client.key admin.crt admin.key
 //!  DIR/nK/node.toml    generated once; the user may edit any setting except `[layout]` and `join`
 //!  DIR/nK/node.log     the node's output; the previous log is node.log.1
@@ -24,6 +25,7 @@ mod node;
 mod plan;
 pub mod process;
 mod resize;
+mod restored;
 mod roster;
 mod settings;
 mod signals;
@@ -32,5 +34,6 @@ pub use cluster::LocalCluster;
 pub use node::{LocalEvent, LocalNode, own_program, restart, restart_command};
 pub use plan::{ClusterSpec, Plan};
 pub use resize::{Resized, Resizer};
+pub(crate) use restored::{Purpose, create_restored};
 pub(crate) use roster::resized_addresses;
 pub use signals::StopSignals;

@@ -56,8 +56,9 @@ pub enum LocalEvent {
 impl LocalNode {
     /// Describes a node of the cluster in `data`. It counts as down until it is polled.
     pub(super) fn new(data: &Path, entry: &Entry) -> Self {
-        let name = format!("n{}", entry.number);
-        let folder = data.join(&name);
+        let numbered = format!("n{}", entry.number);
+        let folder = data.join(&numbered);
+        let name = entry.name.clone().unwrap_or(numbered);
         let address = |port: u16| format!("127.0.0.1:{port}");
         Self {
             number: entry.number,

@@ -24,9 +24,12 @@ pub(super) struct Roster {
 }
 
 /// One node of a [`Roster`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub number: u16,
+    /// The name of a restored node that is not called `nK`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub resp_port: u16,
     pub quic_port: u16,
     pub http_port: u16,
@@ -39,6 +42,7 @@ impl Roster {
     pub(super) fn first(plan: &Plan) -> Self {
         let entry = |offset: u16| Entry {
             number: offset + 1,
+            name: None,
             resp_port: plan.resp_port + offset,
             quic_port: plan.quic_port + offset,
             http_port: plan.http_port + offset,
@@ -106,9 +110,16 @@ impl Roster {
         let mut tcp: Vec<u16> = self.nodes.iter().flat_map(|node| [node.resp_port, node.http_port]).collect();
         let (quic_port, resp_port) = (next(plan.quic_port, &udp)?, next(plan.resp_port, &tcp)?);
         tcp.push(resp_port);
-        let entry = Entry { number, resp_port, quic_port, http_port: next(plan.http_port, &tcp)?, is_joining: true };
+        let entry = Entry {
+            number,
+            name: None,
+            resp_port,
+            quic_port,
+            http_port: next(plan.http_port, &tcp)?,
+            is_joining: true,
+        };
         self.last_number = number;
-        self.nodes.push(entry);
+        self.nodes.push(entry.clone());
         Ok(entry)
     }
 }

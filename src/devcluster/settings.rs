@@ -32,6 +32,11 @@ pub(super) fn follow(plan: &Plan, nodes: &[LocalNode]) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Returns the file of a node whose store already has the cluster record.
+pub(super) fn of_member(node: &LocalNode, zone: &str, nodes: &[LocalNode]) -> String {
+    joining(&own_settings(node, nodes.len()), zone, &seeds(node, nodes))
+}
+
 /// Returns the addresses of the other nodes, or the node's own if it is the only one.
 fn seeds<'a>(node: &LocalNode, nodes: &'a [LocalNode]) -> Vec<&'a str> {
     let others = nodes.iter().filter(|other| other.number != node.number || nodes.len() == 1);
@@ -49,6 +54,7 @@ fn own_settings(node: &LocalNode, node_count: usize) -> String {
          cluster = \"{CLUSTER}\"\nname = \"{name}\"\ndata = \"store\"\nmemory = \"256MiB\"\nthreads = {threads}\n\n\
          [quic]\nlisten = \"{quic}\"\n\n[resp]\nlisten = \"{resp}\"\nallow_flush = true\n\n\
          [http]\nlisten = \"{http}\"\ndata_api = true\n\n\
+         [backup]\ntarget = \"../backups\"\n\n\
          [tls]\nauthority = \"ca.crt\"\ncertificate = \"{name}.crt\"\nkey = \"{name}.key\"\n"
     )
 }

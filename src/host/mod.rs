@@ -6,6 +6,7 @@
 //!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
 //!  control (tasks): the cluster record -> gossip; admin requests
 //!  access (task): the users -> the checks of all frontends
+//!  backup (thread): checkpoints -> the backup target
 //!  disk_monitor (threads): periodic fsync, free space, hung-disk detection
 //! ```
 //!
@@ -14,6 +15,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admission;
+pub(crate) mod backup;
 pub mod blocking;
 pub mod breaker;
 pub mod clock;
@@ -72,6 +74,7 @@ use crate::net::fault::FaultControl;
 use crate::net::link::CloseCode;
 use crate::net::options::NetOptions;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
+use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
 use crate::node::control::ControlState;
 use crate::node::io::ShardOptions;
@@ -86,6 +89,7 @@ use crate::storage::{
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
 use access::{RunningUsersTask, UsersTask};
+use backup::Backups;
 use blocking::StoreCalls;
 use control::{ControlPort, ControlTasks};
 use disk_monitor::DiskMonitor;
@@ -136,6 +140,7 @@ pub struct Host {
     gossip: gossip::GossipSender,
     lanes: Vec<tokio::task::JoinHandle<()>>,
     control: ControlTasks,
+    backups: Backups,
     users: RunningUsersTask,
     disk_monitor: DiskMonitor,
 }
@@ -186,6 +191,7 @@ impl Host {
         let tail_lost = resumed.is_none() && !start.first;
         let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
         let (access, users) = UsersTask::load(config, settings, &*store)?;
+        let admin_identity = identity.clone();
         let identity = identity.with_layout(state.record.origin);
         let net = NetOptions {
             stream_window_bytes: settings.stream_window_bytes.try_into().unwrap_or(u32::MAX),
@@ -230,7 +236,8 @@ impl Host {
         for lane in 0..lane_count {
             let options = ShardOptions { store: store_id, tail_lost, ..shard_options(config, lane, lane_count) };
             let mut turn = Turn::new(&*store as &dyn Storage);
-            let shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut turn)?;
+            let mut shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut turn)?;
+            shard.obey_hint_lease(port.backups().lease.clone());
             drop(turn);
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
@@ -244,6 +251,7 @@ impl Host {
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
         let limits = (requests_max, waiting_bytes_max);
         let handle = Handle::new(me, incarnation, senders, port, shared.clone(), access, limits);
+        let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
         dispatcher.ready(&handle);
@@ -270,6 +278,7 @@ impl Host {
             gossip: gossip_sender,
             lanes,
             control,
+            backups,
             users,
             disk_monitor,
         })
@@ -287,7 +296,20 @@ impl Host {
     /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
     /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
-        let Self { handle, folder, incarnation, shared, endpoint, gossip, lanes, control, users, disk_monitor } = self;
+        let Self {
+            handle,
+            folder,
+            incarnation,
+            shared,
+            endpoint,
+            gossip,
+            lanes,
+            control,
+            backups,
+            users,
+            disk_monitor,
+        } = self;
+        drop(backups);
         let (done, left) = oneshot::channel();
         if gossip.send(GossipInput::Leave(done)).await.is_ok() {
             drop(tokio::time::timeout(Duration::from_millis(500), left).await);
@@ -459,15 +481,13 @@ fn memory_shares(config: &NodeConfig) -> MemoryShares {
 
 /// Returns the store's ID, generating a random one if the store is new. Wiping the store therefore changes its ID.
 fn store_id(store: &dyn Storage) -> Result<StoreId, StoreError> {
-    // The key of the ID in the `Meta` space.
-    const AT: &[u8] = b"i";
-    if let Some(bytes) = store.get(Space::Meta, AT)? {
+    if let Some(bytes) = store.get(Space::Meta, STORE_ID_KEY)? {
         let damaged = || StoreError::Corrupt { doing: "starting", message: "the store's id is not 8 bytes".into() };
         return Ok(StoreId(u64::from_be_bytes(bytes[..].try_into().map_err(|_| damaged())?)));
     }
     let id = StoreId(clock::random_u64().max(1));
     let mut batch = Batch::new();
-    batch.put(Space::Meta, AT, id.0.to_be_bytes().to_vec());
+    batch.put(Space::Meta, STORE_ID_KEY, id.0.to_be_bytes().to_vec());
     store.commit(&batch, true)?;
     Ok(id)
 }

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::id::{NodeId, StoreId};
 use crate::ring::view::View;
-use crate::storage::{Space, Storage, StoreError};
+use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::message::Fence;
 
 use super::replica::{Turn, upper_bound};
@@ -395,6 +395,13 @@ pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, Store
         .into_iter()
         .flat_map(|(node, stores)| stores.into_iter().map(move |store| (node, store)))
         .collect())
+}
+
+/// Adds the deletion of all fences, known store IDs and catch-up marks to `batch`.
+pub(crate) fn delete_all(batch: &mut Batch) {
+    for tag in [TAG, STORE_TAG, AWAY_TAG] {
+        batch.delete_range(Space::Meta, vec![tag], upper_bound(&[tag]));
+    }
 }
 
 fn fence_key(fence: Fence) -> Vec<u8> {

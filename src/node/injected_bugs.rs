@@ -84,11 +84,15 @@ pub enum InjectedBug {
     UnitsNotAwaited,
     LostHoldsUsed,
     ExpiryInsideUnits,
+    HintLeaseIgnored,
+    RestoreResumesIncarnation,
+    RestoreOmitsContexts,
+    RestoreKeepsOrigin,
 }
 
 impl InjectedBug {
     /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 75] = [
+    pub const ALL: [InjectedBug; 79] = [
         InjectedBug::ExpiredRequestsRun,
         InjectedBug::GenerationsUnordered,
         InjectedBug::BootstrappingOwnersCount,
@@ -164,12 +168,20 @@ impl InjectedBug {
         InjectedBug::UnitsNotAwaited,
         InjectedBug::LostHoldsUsed,
         InjectedBug::ExpiryInsideUnits,
+        InjectedBug::HintLeaseIgnored,
+        InjectedBug::RestoreResumesIncarnation,
+        InjectedBug::RestoreOmitsContexts,
+        InjectedBug::RestoreKeepsOrigin,
     ];
 
     /// Returns the name that selects this bug in `tidewater sim --plant`.
     pub fn name(self) -> &'static str {
         match self {
             InjectedBug::None => "none",
+            InjectedBug::HintLeaseIgnored => "hint_lease_ignored",
+            InjectedBug::RestoreResumesIncarnation => "restore_resumes_incarnation",
+            InjectedBug::RestoreOmitsContexts => "restore_omits_contexts",
+            InjectedBug::RestoreKeepsOrigin => "restore_keeps_origin",
             InjectedBug::UnitsNotAwaited => "units_not_awaited",
             InjectedBug::LostHoldsUsed => "lost_holds_used",
             InjectedBug::ExpiryInsideUnits => "expiry_inside_units",
@@ -252,6 +264,12 @@ impl InjectedBug {
     pub fn breaks(self) -> &'static str {
         match self {
             InjectedBug::None => "nothing",
+            InjectedBug::HintLeaseIgnored => {
+                "a member deletes no hint between the start of a backup and its checkpoint"
+            }
+            InjectedBug::RestoreResumesIncarnation => "a restored node uses a new incarnation",
+            InjectedBug::RestoreOmitsContexts => "causal contexts are restored together with the rows",
+            InjectedBug::RestoreKeepsOrigin => "a restored cluster refuses the nodes of the old one",
             InjectedBug::UnitsNotAwaited => "a command waits for the transaction or script that holds its key",
             InjectedBug::LostHoldsUsed => "a transaction or script that lost its key runs no further command",
             InjectedBug::ExpiryInsideUnits => "a transaction or script lets an imminent expiry pass first",

@@ -14,6 +14,7 @@
 //!                   └── scrub          compares stored rows between owners
 //! commands ───── control              agrees on the cluster record and advances layout changes
 //! ACL changes ── users                replicates the users and their rights
+//! checkpoints ── backup               decides what a backup contains, and prepares restored stores
 //! datagrams ──┬── membership           detects which members are up (SWIM)
 //!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
@@ -27,6 +28,7 @@
 
 pub mod anti_entropy;
 pub(crate) mod availability;
+pub(crate) mod backup;
 pub mod clock_sync;
 pub mod conditions;
 pub(crate) mod control;

@@ -57,6 +57,11 @@ impl SimDisk {
         Self { live: self.durable.clone(), ..Self::default() }
     }
 
+    /// Returns a disk on which all committed batches are durable, like a checkpoint.
+    pub(crate) fn checkpoint_copy(&self) -> Self {
+        Self { live: self.live.clone(), durable: self.live.clone(), ..Self::default() }
+    }
+
     /// Erases the disk, as if it had been replaced.
     pub fn wipe(&self) {
         *self.live.borrow_mut() = Spaces::default();

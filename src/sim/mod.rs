@@ -139,10 +139,15 @@ pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
 fn run_world(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
-    let mut world =
-        World::start_all(seed, plan, trace, options.planted, matches!(options.aim, Aim::Moves | Aim::UnitMoves));
+    let has_restore = options.aim == Aim::Backups;
+    let has_moves = matches!(options.aim, Aim::Moves | Aim::UnitMoves) || has_restore && world::resizes(seed, &plan);
+    let mut world = World::start_all(seed, plan, trace, options.planted, has_moves);
+    let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);
+    if let Some(Err(message)) = restore.map(|restore| restore.check(&world)) {
+        world.violate("backups", message);
+    }
     world.finish();
     Verdict {
         seed,

@@ -531,7 +531,7 @@ impl Knowledge {
         self.hinted.contains(&at) || self.seen.get(&at.0).is_some_and(|seen| seen.contains(at.1))
     }
 
-    fn dots(&self) -> impl Iterator<Item = GlobalDot> + '_ {
+    pub(crate) fn dots(&self) -> impl Iterator<Item = GlobalDot> + '_ {
         let seen = self.seen.iter().flat_map(|(partition, seen)| {
             let vector = seen
                 .vector()

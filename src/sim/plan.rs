@@ -129,10 +129,12 @@ pub enum Aim {
     Units,
     /// The same workload during layout changes.
     UnitMoves,
+    /// A backup under faults, the loss of every disk, and a restore.
+    Backups,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 17] = [
+    pub const ALL: [Aim; 18] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -150,6 +152,7 @@ impl Aim {
         Aim::Moves,
         Aim::Units,
         Aim::UnitMoves,
+        Aim::Backups,
     ];
 
     pub fn name(self) -> &'static str {
@@ -169,6 +172,7 @@ impl Aim {
             Aim::Partitions => "partitions",
             Aim::LostCopies => "lost_copies",
             Aim::Moves => "moves",
+            Aim::Backups => "backups",
             Aim::Units => "units",
             Aim::UnitMoves => "unit_moves",
         }
@@ -274,6 +278,7 @@ impl Plan {
             Aim::Partitions => usual.of_partitions(&mut draw),
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
+            Aim::Backups => usual.of_backups(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
         }
@@ -559,6 +564,18 @@ impl Plan {
             skew_ms: 0,
             ..aimed
         }
+    }
+
+    /// Picks a plan whose checkpoints differ in a way that a restore must reconcile: by hints in transit, by removals and
+    /// their garbage collection, by fences, or by any fault.
+    fn of_backups(self, draw: &mut Random) -> Self {
+        let plan = match draw.below(6) {
+            0 | 1 => self.of_hints(draw),
+            2 => self.of_removals(draw),
+            3 => self.of_absences(draw),
+            _ => self.of_moves(draw),
+        };
+        Self { nodes: plan.nodes.max(4), ..plan }
     }
 
     fn of_lost_copies(self, draw: &mut Random) -> Self {

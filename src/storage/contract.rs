@@ -12,6 +12,7 @@
 //!    the next start is unknown, so wrap the engine in [`FailStop`](super::FailStop) to stop using it.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -227,6 +228,13 @@ pub trait Storage {
         self.sync()
     }
 
+    /// Creates the directory `to` with a store that holds every batch committed before this call, and no part of a
+    /// batch. It shares unchanged files with this store, so `to` must be on the same file system. An error leaves this
+    /// store usable.
+    fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
+        Err(StoreError::Invalid { what: format!("this engine cannot write a checkpoint to {}", to.display()) })
+    }
+
     /// Reports an error from the engine's background work, such as a failed flush. It is cheap; call it about once a
     /// second, because an idle node would not otherwise notice.
     fn check(&self) -> Result<(), StoreError> {
@@ -297,6 +305,9 @@ macro_rules! forward_storage {
             }
             fn flush(&self) -> Result<(), StoreError> {
                 (**self).flush()
+            }
+            fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
+                (**self).checkpoint(to)
             }
             fn check(&self) -> Result<(), StoreError> {
                 (**self).check()

@@ -5,6 +5,7 @@
 //! served some keys would look healthy while failing others. So every call after the first error returns
 //! [`StoreError::Fenced`] with the original cause, which the node reports to peers, clients and operators.
 
+use std::path::Path;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -113,6 +114,13 @@ impl<S: Storage> Storage for FailStop<S> {
     /// Fails on a stopped store, so that a shutdown after an error is not recorded as clean.
     fn flush(&self) -> Result<(), StoreError> {
         self.guard(|storage| storage.flush())
+    }
+
+    /// Fails on a stopped store. A failed checkpoint does not stop the store.
+    fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
+        self.ensure_open()?;
+        self.storage.checkpoint(to)?;
+        self.ensure_open()
     }
 
     fn check(&self) -> Result<(), StoreError> {

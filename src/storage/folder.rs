@@ -6,6 +6,8 @@
 //! clean            the clean-shutdown marker; written last at shutdown, removed first at startup
 //! store/           the engine's files
 //! store/DAMAGED    present once corruption has been found (see `damage`)
+//! store/checkpoints/   the checkpoint of a running backup
+//! restore-incomplete   present while a restore fills the directory (see `restore`)
 //! wipe             fault injection only: the next start discards the store (see `wipe`)
 //! ```
 //!
@@ -23,6 +25,8 @@
 //! the shutdown reveals that, so [`Start::stopped_ms`] reports it and the caller resumes only after a very recent one.
 //! Rejecting a valid marker only costs a new incarnation.
 
+mod restore;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -36,6 +40,7 @@ use thiserror::Error;
 
 use super::wipe::WIPE;
 use crate::data::id::{Incarnation, hash64};
+pub(crate) use restore::RestoreFolder;
 
 /// The on-disk format of a new data directory, which the first release reads too.
 pub const FORMAT: u64 = 6;
@@ -362,6 +367,7 @@ fn refuse_foreign(path: &Path) -> Result<(), FolderError> {
     if path.join(MARKER).try_exists().map_err(failed)? {
         return Ok(());
     }
+    restore::refuse_incomplete(path)?;
     for entry in fs::read_dir(path).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();

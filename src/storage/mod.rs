@@ -45,4 +45,6 @@ pub use folder::{DataFolder, FolderError, Start};
 pub use memory::MemoryStore;
 pub use overlay::Overlay;
 #[cfg(feature = "rocks")]
+pub(crate) use rocks::checkpoint::ReadOnlyStore;
+#[cfg(feature = "rocks")]
 pub use rocks::{RocksOptions, RocksStore};

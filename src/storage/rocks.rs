@@ -9,6 +9,8 @@
 //! without a clean-shutdown marker takes a new incarnation and syncs with its peers, which hold the writes that it
 //! acknowledged.
 
+pub(super) mod checkpoint;
+
 use std::ffi::{CStr, CString};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -375,6 +377,10 @@ impl Storage for RocksStore {
         self.db
             .flush_cfs_opt(&families.each_ref().map(|family| *family), &flushing)
             .map_err(|error| failed("flushing the store", error))
+    }
+
+    fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
+        checkpoint::create(&self.db, to)
     }
 
     fn check(&self) -> Result<(), StoreError> {

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::{BackupReply, BackupRequest};
 use crate::data::id::Partition;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
@@ -23,11 +24,17 @@ pub(crate) enum AdminRequest {
     /// Asks for the approximate size of each partition that the node holds. Any certificate of the cluster may ask.
     Sizes,
     /// Keeps a planned layout in the node's memory under its plan hash. This needs an admin certificate.
-    Stage { hash: u64, layout: Layout },
+    Stage {
+        hash: u64,
+        layout: Layout,
+    },
     /// Asks for the layout that was staged under a plan hash. Any certificate of the cluster may ask.
-    Staged { hash: u64 },
+    Staged {
+        hash: u64,
+    },
     /// Carries out a command, and replies when its outcome is known. This needs an admin certificate.
     Run(Command),
+    Backup(BackupRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -43,6 +50,7 @@ pub(crate) enum AdminReply {
     Refused(CommandError),
     /// The request needs an admin certificate.
     NotAdmin,
+    Backup(BackupReply),
 }
 
 /// One node's part in the cluster record and in the current layout change.

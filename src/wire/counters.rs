@@ -5,11 +5,16 @@ use super::status::{
     HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME, WALL_CLOCK,
 };
 
+pub(crate) const BACKUP_AGE: &str = "backup_last_success_age_seconds";
+pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
+
 /// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
 /// gauges.
 pub const COUNTERS: &[(&str, &str)] = &[
     ("access_denied_total", "requests refused because their user lacks a right"),
     ("background_sent_bytes_total", "bytes of background traffic (anti-entropy, hints, repair) sent to other nodes"),
+    (BACKUP_INTERVAL, "seconds between scheduled backups; 0 without a schedule"),
+    (BACKUP_AGE, "seconds since the last complete backup began or, if there is none, since a target was configured"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),

@@ -5,6 +5,7 @@
 
 pub(crate) mod admin;
 #[doc(hidden)]
+pub(crate) mod backup;
 pub mod client;
 #[doc(hidden)]
 pub mod codec;
@@ -23,6 +24,6 @@ pub(crate) mod relay;
 pub mod status;
 pub(crate) mod transit;
 pub(crate) mod typed;
-pub(crate) mod window;
 pub(crate) mod unit;
 pub(crate) mod users;
+pub(crate) mod window;

@@ -5,6 +5,7 @@
 //!  outage     behaviour while nodes are killed, paused or wiped
 //!  resize     nodes join and leave under the checked load of `ledger`, also during faults
 //!  layout     the outcomes of `tidewater layout` and `tidewater upgrade`
+//!  backup     backups and restores under checked load, and their failures
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
 //!  commands   the subcommands of the command line
 //!  transfer   import and export
@@ -13,6 +14,7 @@
 
 #![cfg(feature = "rocks")]
 
+mod backup;
 mod bad_input;
 mod commands;
 mod damage;

@@ -14,6 +14,7 @@ Examples:
   tidewater dev                               three nodes; redis-cli -p 7001 set a 1
   tidewater dev --nodes 5 --zones 3           five nodes in three zones
   tidewater dev --data /tmp/tide --resp-port 7101 --quic-port 9101 --http-port 8101
+  tidewater dev --data copy --restore tidewater-data/backups   start a new cluster from the latest backup
   tidewater dev --allow-faults                let `tidewater faults` partition, pause and kill the nodes
   tidewater dev --restart 2                   from another terminal: start node 2 again after it was killed
   tidewater dev --add-node                    from another terminal: grow the running cluster by one node

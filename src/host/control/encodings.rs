@@ -173,6 +173,7 @@ fn version_6_keeps_its_encodings() {
     }
     encoded.extend(relay_frames().map(|(name, frame)| (name, frame.encode())));
     encoded.extend(users_encodings());
+    encoded.extend(crate::wire::backup::samples::encodings());
     let mut actual = String::new();
     for (name, bytes) in encoded {
         let _ = writeln!(actual, "{name} {bytes:x}");

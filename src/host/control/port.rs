@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
 use crate::data::id::NodeId;
+use crate::host::backup::BackupPort;
 use crate::host::clock;
 use crate::host::options::NodeConfig;
 use crate::net::link::Link;
@@ -88,6 +89,7 @@ pub(in crate::host) struct ControlPort {
     progress: Vec<Mutex<Progress>>,
     page_bytes: AtomicU64,
     snapshot: watch::Sender<Snapshot>,
+    backups: BackupPort,
 }
 
 impl ControlPort {
@@ -101,8 +103,13 @@ impl ControlPort {
             progress: (0..lanes).map(|_| Mutex::default()).collect(),
             page_bytes: AtomicU64::new(0),
             snapshot: watch::Sender::new(Snapshot::new(state, config.first_layout(), 0)),
+            backups: BackupPort::default(),
         };
         (Arc::new(port), ControlInputs { messages, requests })
+    }
+
+    pub(in crate::host) fn backups(&self) -> &BackupPort {
+        &self.backups
     }
 
     /// Queues a peer's control message.

@@ -81,6 +81,7 @@ impl Handle {
         counters.insert(WALL_CLOCK.into(), clock::machine_wall_ms());
         counters.insert(TIME.into(), clock::wall_ms());
         counters.extend(self.record_gauges().map(|(name, value)| (name.to_owned(), value)));
+        counters.extend(self.control().backups().gauges());
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
         let (traffic, (failed_logins, refused_actions)) = (&shared.traffic, self.access().denial_counts());

@@ -268,7 +268,8 @@ impl Shard {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         if let Some(delivery) = self.deliveries.remove(ticket) {
-            if result.is_ok() {
+            // During a backup the hint stays, because the owner's checkpoint may be older than this delivery.
+            if result.is_ok() && !self.hint_lease.is_held(now.mono_us) {
                 self.hints.drop_one(turn, &delivery.at)?;
                 self.stats.add("hints_delivered_total", 1);
                 self.continue_handoff(now, delivery, turn, out)?;
@@ -276,7 +277,7 @@ impl Shard {
             return Ok(());
         }
         if let Some(at) = self.offload_tickets.remove(&ticket) {
-            let is_taken = result.is_ok();
+            let is_taken = result.is_ok() && !self.hint_lease.is_held(now.mono_us);
             self.handle_offload_ack(from, at, is_taken, turn)?;
             if is_taken && self.offloads.is_empty() {
                 self.offload_next(now, turn, out)?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
+use crate::node::backup::HintLease;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Outbox;
 use crate::node::replica::{Turn, upper_bound};
@@ -93,6 +94,11 @@ impl Deliveries {
 }
 
 impl Shard {
+    /// Makes the shard keep its hints whenever `lease` is held.
+    pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
+        self.hint_lease = lease;
+    }
+
     /// Returns true if hints use more than three quarters of their size limit. The shard then frees space by sending
     /// hints to the partition's other owners instead of waiting for the intended one.
     pub(super) fn hints_nearly_full(&self) -> bool {
@@ -118,7 +124,7 @@ impl Shard {
             offloads.range(from..to).next().is_some()
         });
         let mut bytes: usize = self.deliveries.offloading.values().sum();
-        if bytes >= OFFLOAD_BYTES_MAX {
+        if bytes >= OFFLOAD_BYTES_MAX || self.hint_lease.is_held(now.mono_us) {
             return Ok(());
         }
         let is_short = self.hints_nearly_full();
@@ -289,6 +295,7 @@ impl Shard {
             || !self.view.is_up(owner)
             || self.fences.is_fenced(&self.view, owner)
             || !self.view.is_holder(partition, owner)
+            || self.hint_lease.is_held(now.mono_us)
         {
             return Ok(());
         }

@@ -40,6 +40,7 @@ use crate::storage::{Storage, StoreError};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 
 use super::anti_entropy::AntiEntropy;
+use super::backup::HintLease;
 use super::conditions::{NodeCondition, ShardConditions};
 use super::coordinator::{Coordinator, CoordinatorContext, Origin};
 use super::fence::Fences;
@@ -77,6 +78,8 @@ pub struct Shard {
     replica: Replica,
     coordinator: Coordinator,
     hints: Hints,
+    /// While a backup holds this lease, the shard neither sends nor deletes hints.
+    hint_lease: HintLease,
     anti_entropy: AntiEntropy,
     gc_rounds: GcRounds,
     fences: Fences,
@@ -170,6 +173,7 @@ impl Shard {
             coordinator: Coordinator::new(tickets),
             replica,
             hints,
+            hint_lease: HintLease::default(),
             anti_entropy,
             gc_rounds,
             fences,

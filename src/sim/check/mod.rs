@@ -17,6 +17,7 @@ use crate::wire::codec;
 
 pub mod answers;
 pub(crate) mod availability;
+pub(crate) mod backups;
 pub mod convergence;
 pub mod counters;
 pub mod expiry;

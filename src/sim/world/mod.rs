@@ -3,6 +3,7 @@
 //! Each node runs real [`Shard`]s. Events replace the host's threads and sockets: inputs queue up, a batch handles
 //! them, the batch is committed, and only then are its messages sent.
 
+mod backup;
 mod clients;
 mod control;
 mod events;
@@ -39,6 +40,7 @@ use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
 use crate::wire::message::{Body, Ticket};
+pub(crate) use backup::resizes;
 use clients::Attempt;
 pub(crate) use control::Moves;
 use events::{Event, Item};

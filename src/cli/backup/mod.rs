@@ -1,0 +1,107 @@
+//! `tidewater backup`, `tidewater restore` and `tidewater dev --restore`.
+//!
+//! A node creates backups. Listing and pruning run on a node too, or in this process if the flags name a target.
+//! Verifying and restoring always read the target from this process.
+
+mod drill;
+mod remote;
+mod restore;
+mod show;
+mod verify;
+
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::process::ExitCode;
+
+use serde_json::Value;
+
+use self::remote::Node;
+use super::args::Output;
+use super::args::backup::{BackupAction, BackupVerb, SourceArgs};
+use super::config::usage_error;
+use super::{CliError, EXIT_FAILED, print, render};
+use crate::admin::progress::ShareProgress;
+use crate::config::{self, ExtraSettings, Loaded};
+use crate::host::backup::{BackupSettings, Catalog, Target, prune};
+use crate::wire::backup::PruneOptions;
+
+pub(super) use restore::dev;
+
+pub(super) async fn run(verb: BackupVerb) -> Result<ExitCode, CliError> {
+    match verb {
+        BackupVerb::Restore(args) => restore::run(args).await,
+        BackupVerb::Backup(BackupAction::Create { quiet, connect }) => remote::create(&connect, quiet).await,
+        BackupVerb::Backup(BackupAction::List(source)) => list(&source).await,
+        BackupVerb::Backup(BackupAction::Verify(args)) => verify::run(args).await,
+        BackupVerb::Backup(BackupAction::Prune { keep, keep_for, delete, dry_run, source }) => {
+            let keep_for_ms = keep_for.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            run_prune(&source, PruneOptions { keep, keep_for_ms, delete, is_dry_run: dry_run }).await
+        }
+    }
+}
+
+async fn list(source: &SourceArgs) -> Result<ExitCode, CliError> {
+    let listing = match local_settings(source)? {
+        Some(settings) => Catalog::load(&Target::open(&settings).await?).await?.listing(),
+        None => Node::find(&source.connect).await?.list().await?,
+    };
+    emit(source.connect.output, show::listing(&listing), show::listing_json(&listing))?;
+    for (id, why) in &listing.unreadable {
+        eprintln!("tidewater: the manifest of backup {id} cannot be used: {why}");
+    }
+    Ok(if listing.unreadable.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+async fn run_prune(source: &SourceArgs, options: PruneOptions) -> Result<ExitCode, CliError> {
+    let is_dry_run = options.is_dry_run;
+    let has_no_rule = options.keep.is_none() && options.delete.is_empty() && source.config.is_none();
+    let report = match local_settings(source)? {
+        Some(_) if has_no_rule => {
+            return Err(CliError::usage(
+                "with --from the cluster's retention is unknown: add --keep, --delete or --config",
+            ));
+        }
+        Some(settings) => prune(&Target::open(&settings).await?, &settings, None, &options).await?,
+        None => Node::find(&source.connect).await?.prune(options).await?,
+    };
+    emit(source.connect.output, show::pruned(&report, is_dry_run), show::pruned_json(&report, is_dry_run))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the settings that `--from` and `--config` give, or `None` if the command has neither.
+fn local_settings(source: &SourceArgs) -> Result<Option<BackupSettings>, CliError> {
+    let settings = match &source.config {
+        Some(file) => load_config(file, &[])?.1.host.backup,
+        None if source.from.is_none() => return Ok(None),
+        None => BackupSettings::default(),
+    };
+    Ok(Some(BackupSettings { target: source.from.clone().or(settings.target), ..settings }))
+}
+
+fn load_config(file: &Path, overrides: &[String]) -> Result<(Loaded, ExtraSettings), CliError> {
+    let environment: Vec<(String, String)> = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    config::load(file, &environment, overrides).map_err(usage_error)
+}
+
+fn emit(output: Output, text: String, json: Value) -> Result<(), CliError> {
+    print(&if output == Output::Json { format!("{json}\n") } else { text })
+}
+
+/// Returns a callback that counts downloaded bytes and shows them as a share of `total_bytes`, until it is dropped.
+fn download_progress(label: &'static str, total_bytes: u64, quiet: bool) -> impl Fn(u64) {
+    let (bar, done_bytes) = (RefCell::new((!quiet).then(|| ShareProgress::new(label))), Cell::new(0));
+    move |bytes| {
+        done_bytes.set(done_bytes.get() + bytes);
+        if let Some(bar) = bar.borrow_mut().as_mut() {
+            show_bytes(bar, "downloading", done_bytes.get(), total_bytes);
+        }
+    }
+}
+
+fn show_bytes(bar: &mut ShareProgress, activity: &str, done_bytes: u64, total_bytes: u64) {
+    let permille = done_bytes.saturating_mul(1_000).checked_div(total_bytes).unwrap_or(0).min(1_000);
+    let amount = format!(", {} of {}", render::bytes(done_bytes), render::bytes(total_bytes));
+    bar.show(permille as u32, format!("{activity}{}", if total_bytes > 0 { &amount[..] } else { "" }));
+}

@@ -1,0 +1,95 @@
+//! `tidewater restore`, which restores one node, and `tidewater dev --restore`, which restores a local cluster.
+
+use std::process::ExitCode;
+
+use super::{download_progress, load_config, show};
+use crate::cli::args::backup::{DevRestore, RestoreArgs};
+use crate::cli::args::start::DevArgs;
+use crate::cli::{CliError, print, render};
+use crate::devcluster::{ClusterSpec, Purpose, create_restored};
+use crate::host::backup::{BackupSettings, Catalog, Manifest, Target, refuse_other_clusters, restore_member};
+use crate::host::identity;
+use crate::host::options::NodeConfig;
+use crate::node::backup::restored_record;
+use crate::ring::layout::Layout;
+
+pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
+    let (loaded, extra) = load_config(&args.config, &args.overrides)?;
+    let (config, settings) = (loaded.config, extra.host.backup);
+    let target = Target::open(&BackupSettings { target: args.from.or(settings.target), ..settings }).await?;
+    let manifest = Catalog::select(&target, args.backup.as_deref()).await?;
+    let record = restored_record(&manifest.id, &args.restore_id, manifest.epoch, &new_layout(&manifest, &config)?);
+    let identity = identity(&config.tls).map_err(|error| CliError::failed(error.to_string()))?;
+    refuse_other_clusters(identity, &record).await?;
+
+    let bytes = manifest.member_bytes(&config.name);
+    let advance = download_progress("restore", bytes, args.quiet);
+    let restored = restore_member(&target, &manifest, &record, (&config.cluster, &config.name), &config.data, &advance);
+    restored.await.map_err(|error| CliError::failed(format!("cannot restore backup {}: {error}", manifest.id)))?;
+    drop(advance);
+
+    let mut rows = vec![["NODE", "QUIC", "REDIS", "HTTP"].map(str::to_owned).to_vec()];
+    let members = record.layout.members.iter().cloned();
+    rows.extend(members.map(|member| vec![member.name, member.quic, member.resp, member.http]));
+    print(&format!(
+        "Restored {} ({}) from {}.\n\n{}\nThe new cluster's origin is {:016x}, which must be the same on every node.\n\
+         Restore the other nodes with --backup {} and the same --restore-id. Then start all nodes, and run\n\
+         `tidewater status --wait in-sync` before you let clients connect.\n",
+        config.name,
+        render::bytes(bytes),
+        describe(&manifest),
+        render::columns(&rows),
+        record.origin,
+        manifest.id,
+    ))?;
+    if config.first_layout().is_some() {
+        print("Afterwards, replace [layout] by `join`. A node that loses its disk can rejoin only through `join`.\n")?;
+    }
+    show::warn_if_partial(&manifest.summary());
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Restores a backup into a new local cluster, and then runs that cluster like `tidewater dev`.
+pub(in crate::cli) async fn dev(args: DevArgs, restore: DevRestore) -> Result<ExitCode, CliError> {
+    let target = Target::open(&BackupSettings { target: Some(restore.from), ..BackupSettings::default() }).await?;
+    let manifest = Catalog::select(&target, restore.backup.as_deref()).await?;
+    let DevArgs { resp_port, quic_port, http_port, .. } = args;
+    let spec = ClusterSpec { resp_port, quic_port, http_port, ..ClusterSpec::default() };
+    let advance = download_progress("restore", manifest.summary().bytes, false);
+    create_restored(&args.data, &spec, &target, &manifest, Purpose::Development, &advance).await?;
+    drop(advance);
+    print(&format!("Restored {}.\n", describe(&manifest)))?;
+    show::warn_if_partial(&manifest.summary());
+    crate::cli::dev::run(args).await
+}
+
+fn describe(manifest: &Manifest) -> String {
+    let age = render::duration(show::age(&manifest.summary()));
+    format!("backup {} of the cluster {}, which is {age} old", manifest.id, manifest.cluster)
+}
+
+/// Returns the backup's layout with the addresses in the node's `[layout]`, if it has one.
+fn new_layout(manifest: &Manifest, config: &NodeConfig) -> Result<Layout, CliError> {
+    let mut layout = manifest.layout.clone();
+    let names = |layout: &Layout| layout.members.iter().map(|one| &one.name[..]).collect::<Vec<_>>().join(", ");
+    let mismatch = |what: String| {
+        CliError::usage(format!(
+            "{what}, but backup {} has the members {}. Restore under those names, and then change the layout with \
+             `tidewater layout`",
+            manifest.id,
+            names(&manifest.layout)
+        ))
+    };
+    if !manifest.has_member(&config.name) {
+        return Err(mismatch(format!("this node is called {}", config.name)));
+    }
+    let Some(configured) = config.first_layout() else { return Ok(layout) };
+    if names(configured) != names(&layout) {
+        return Err(mismatch(format!("[layout] lists {}", names(configured))));
+    }
+    for (member, new) in layout.members.iter_mut().zip(configured.members.iter().cloned()) {
+        (member.quic, member.resp, member.http) = (new.quic, new.resp, new.http);
+    }
+    layout.validate().map_err(|error| CliError::usage(format!("the addresses in [layout] are invalid: {error}")))?;
+    Ok(layout)
+}

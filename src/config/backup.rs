@@ -1,0 +1,108 @@
+//! Reads the `[backup]` section.
+
+use std::path::Path;
+
+use super::DAY_MS;
+use super::kinds::{Kind, Raw, size, switch, time_ms, whole};
+use super::reader::{Reader, Section};
+use crate::host::backup::{BackupSettings, S3Settings, TargetUrl};
+use crate::host::options::Password;
+
+pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> BackupSettings {
+    let (section, default) = (reader.section(root, "backup"), BackupSettings::default());
+    let base = base.to_owned();
+    let parse_target = move |text: &str, is_in_file: bool| {
+        TargetUrl::parse(text, if is_in_file { base.as_path() } else { Path::new("") })
+    };
+    let target = reader.or(&section, "target", optional(parse_target, TargetUrl::to_string, TargetUrl::ALLOWED), None);
+    let settings = BackupSettings {
+        target,
+        interval_ms: reader.or(&section, "interval", time_ms(0, 365 * DAY_MS), default.interval_ms),
+        keep: reader.or(&section, "keep", whole(1, 10_000), default.keep),
+        keep_for_ms: reader.or(&section, "keep_for", time_ms(0, 3_650 * DAY_MS), default.keep_for_ms),
+        bytes_per_second: reader.or(&section, "rate", size(0, 1 << 40), default.bytes_per_second),
+        recheck: reader.or(&section, "recheck", switch(), default.recheck),
+        s3: read_s3(reader, &section),
+    };
+    if settings.interval_ms > 0 && settings.target.is_none() && reader.is_fine() {
+        reader.fault("backup.interval", "needs a place for the backups: set backup.target".to_owned());
+    }
+    settings
+}
+
+fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>) -> S3Settings {
+    let section = reader.section(backup, "s3");
+    let text = |is_fine: fn(&str) -> bool, allowed: &str| {
+        optional(move |text: &str, _| is_fine(text).then(|| text.to_owned()), String::clone, allowed)
+    };
+    let secret = || {
+        let parse = |text: &str, _| text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| Password(text.to_owned()));
+        optional(parse, |_| "(given)".to_owned(), "printable ASCII characters without spaces")
+    };
+    let is_region = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let endpoint = text(S3Settings::is_endpoint, "an http:// or https:// URL without credentials");
+    S3Settings {
+        endpoint: reader.or(&section, "endpoint", endpoint, None),
+        region: reader.or(&section, "region", text(is_region, "a region such as \"eu-west-1\""), None),
+        access_key_id: reader.or(&section, "access_key_id", secret(), None),
+        secret_access_key: reader.or(&section, "secret_access_key", secret(), None),
+        instance_credentials: reader.or(&section, "instance_credentials", switch(), false),
+    }
+}
+
+/// A text setting for which the empty text means "not set". The second argument of `parse` is true if the text is in the
+/// file. Errors do not repeat the value, because a malformed URL may contain credentials too.
+fn optional<T: 'static>(
+    parse: impl Fn(&str, bool) -> Option<T> + 'static,
+    show: fn(&T) -> String,
+    allowed: &str,
+) -> Kind<Option<T>> {
+    let read = move |raw: Raw| {
+        let (text, is_in_file) = match raw {
+            Raw::Toml(value) => (value.as_str()?, true),
+            Raw::Typed(text) => (text, false),
+        };
+        if text.is_empty() { Some(None) } else { parse(text, is_in_file).map(Some) }
+    };
+    let show = move |value: &Option<T>| value.as_ref().map_or_else(|| "\"\"".to_owned(), show);
+    Kind { read: Box::new(read), show: Box::new(show), allowed: allowed.to_owned(), secret: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::parse_all;
+
+    fn parsed(backup: &str) -> Result<(String, BackupSettings), String> {
+        let text = format!(
+            "cluster = 'c'\nname = 'n'\ndata = 'd'\ntls = {{ authority = 'a', certificate = 'c', key = 'k' }}\n\
+             join = 'h:1'\nquic.listen = '127.0.0.1:1'\nresp.listen = '127.0.0.1:2'\nhttp.listen = '127.0.0.1:3'\n\
+             [backup]\n{backup}"
+        );
+        match parse_all("node.toml", &text, Path::new("/etc"), &[], &[]) {
+            Ok((loaded, extra)) => Ok((format!("{loaded:?} {extra:?}"), extra.host.backup)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    #[test]
+    fn a_target_is_a_directory_or_a_bucket() {
+        let target = |text: &str| parsed(&format!("target = '{text}'")).map(|(_, settings)| settings.target);
+        assert_eq!(target(""), Ok(None));
+        assert_eq!(target("b"), Ok(Some(TargetUrl::Directory("/etc/b".into()))));
+        assert_eq!(target("s3://b/x/y/"), Ok(Some(TargetUrl::S3 { bucket: "b".into(), prefix: "x/y".into() })));
+        for text in ["s3://", "s3://b/../x", "s3://b//x", "gs://b"] {
+            assert!(target(text).unwrap_err().contains("use a directory, or s3://BUCKET/PREFIX"), "{text}");
+        }
+        assert!(parsed("interval = '1h'").unwrap_err().contains("set backup.target"));
+    }
+
+    #[test]
+    fn credentials_appear_in_no_listing_and_no_error() {
+        let (shown, settings) = parsed("s3 = { access_key_id = 'hush1', secret_access_key = 'hush2' }").unwrap();
+        assert!(!shown.contains("hush") && settings.s3.secret_access_key == Some(Password("hush2".into())));
+        for text in ["target = 's3://a:hush@b'", "s3.endpoint = 'http://a:hush@b'", "s3.secret_access_key = 'hush '"] {
+            assert!(!parsed(text).unwrap_err().contains("hush"), "{text}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads the manifests of a target, and selects backups from them.
+
+use super::settings::is_plain_name;
+use super::target::{Entry, Folder};
+use super::{BackupError, Manifest, Target};
+use crate::wire::backup::Listing;
+
+/// The largest manifest that is read. That is enough for about a million files.
+const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+const EXTENSION: &str = ".json";
+
+pub(super) fn file_name(id: &str) -> String {
+    format!("{id}{EXTENSION}")
+}
+
+/// All backups in a target.
+pub(crate) struct Catalog {
+    /// The backups, oldest first.
+    pub(super) manifests: Vec<Manifest>,
+    /// The ID of each backup whose manifest cannot be used, with the reason.
+    pub(super) unreadable: Vec<(String, String)>,
+}
+
+impl Catalog {
+    /// Reads every manifest. Fails only if the target cannot be listed.
+    pub(crate) async fn load(target: &Target) -> Result<Self, BackupError> {
+        let mut catalog = Self { manifests: Vec::new(), unreadable: Vec::new() };
+        for entry in target.list(Folder::Manifests).await? {
+            let Some(id) = entry.name.strip_suffix(EXTENSION) else { continue };
+            match read(target, id, &entry).await {
+                Ok(manifest) => catalog.manifests.push(manifest),
+                Err(why) => catalog.unreadable.push((id.to_owned(), why)),
+            }
+        }
+        catalog.manifests.sort_by_key(|manifest| manifest.began_ms);
+        Ok(catalog)
+    }
+
+    /// Reads the backup `id`, or the latest backup if `id` is `None`.
+    pub(crate) async fn select(target: &Target, id: Option<&str>) -> Result<Manifest, BackupError> {
+        let Some(id) = id else { return Self::load(target).await?.latest(target).cloned() };
+        let entry = if is_plain_name(id) { target.find(Folder::Manifests, &file_name(id)).await? } else { None };
+        let entry = entry.ok_or_else(|| no_such_backup(target, id))?;
+        read(target, id, &entry).await.map_err(|why| unreadable(id, &why))
+    }
+
+    /// Reads manifests from the newest on, and returns the first that `is_wanted` accepts. Skips unreadable ones.
+    pub(super) async fn find_newest(
+        target: &Target,
+        is_wanted: impl Fn(&Manifest) -> bool,
+    ) -> Result<Option<Manifest>, BackupError> {
+        for entry in target.list(Folder::Manifests).await?.into_iter().rev() {
+            let Some(id) = entry.name.strip_suffix(EXTENSION) else { continue };
+            if let Some(manifest) = read(target, id, &entry).await.ok().filter(&is_wanted) {
+                return Ok(Some(manifest));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the newest backup. Fails instead of guessing if a manifest that may be newer is unreadable, or if two
+    /// clusters have written to the target at the same time.
+    pub(super) fn latest(&self, target: &Target) -> Result<&Manifest, BackupError> {
+        let newest = self.manifests.last();
+        // The start of an ID is its time in seconds.
+        let may_be_newer = |id: &str| newest.is_none_or(|newest| id.split('-').next() >= newest.id.split('-').next());
+        if let Some((id, why)) = self.unreadable.iter().rfind(|(id, _)| may_be_newer(id)) {
+            let error = unreadable(id, why);
+            return Err(BackupError(format!("{error}; name an earlier backup from `tidewater backup list`")));
+        }
+        let newest = newest.ok_or_else(|| BackupError(format!("there is no backup in {target}")))?;
+        let mut since_first = self.manifests.iter().skip_while(|manifest| manifest.series != newest.series);
+        if let Some(Manifest { series, .. }) = since_first.find(|manifest| manifest.series != newest.series) {
+            return Err(BackupError(format!(
+                "two clusters write backups to {target} (series {series} and {}), so the latest one is ambiguous; \
+                 name a backup from `tidewater backup list`",
+                newest.series
+            )));
+        }
+        Ok(newest)
+    }
+
+    pub(crate) fn listing(&self) -> Listing {
+        Listing { backups: self.manifests.iter().map(Manifest::summary).collect(), unreadable: self.unreadable.clone() }
+    }
+}
+
+async fn read(target: &Target, id: &str, entry: &Entry) -> Result<Manifest, String> {
+    if entry.bytes > MANIFEST_BYTES_MAX {
+        return Err(format!("it has {} bytes, and the limit is {MANIFEST_BYTES_MAX}", entry.bytes));
+    }
+    let bytes = target.read(Folder::Manifests, &entry.name, 0..entry.bytes).await.map_err(|error| error.0)?;
+    Manifest::decode(id, &bytes)
+}
+
+pub(super) fn unreadable(id: &str, why: &str) -> BackupError {
+    BackupError(format!("the manifest of backup {id} cannot be used: {why}"))
+}
+
+pub(super) fn no_such_backup(target: &Target, id: &str) -> BackupError {
+    BackupError(format!("there is no backup {id:?} in {target}; see `tidewater backup list`"))
+}

@@ -1,0 +1,281 @@
+//! Coordinates one backup: locks the target, leads the members through their steps, and writes the manifest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::catalog::file_name;
+use super::lock::TargetLock;
+use super::prune::prune_locked;
+use super::service::{Service, locked};
+use super::target::Folder;
+use super::verify::load_inventory;
+use super::{BackupError, Catalog, Manifest, Target, check_files};
+use crate::data::id::{Incarnation, NodeId};
+use crate::host::clock;
+use crate::net::admin::AdminClient;
+use crate::node::backup::{Coverage, Inventory, check_record};
+use crate::ring::layout::Member;
+use crate::ring::record::Record;
+use crate::ring::view::View;
+use crate::storage::folder::FORMAT_WITH_RECORD;
+use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::backup::{
+    BackupReply, BackupRequest, BackupSummary, JobStatus, MemberFiles, MemberStatus, PruneOptions, Step,
+};
+
+/// The time limits for reaching a member and for its reply.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The backup fails when a member that has begun has not answered for this long.
+const UNRESPONSIVE_US_MAX: u64 = 10_000_000;
+/// The number of finished backups whose status a node remembers.
+const JOBS_MAX: usize = 16;
+/// The most incarnations that a manifest lists.
+const WRITERS_MAX: usize = 64;
+
+impl Service {
+    /// Registers a new backup, which the caller must pass to [`Service::run_job`]. Fails if one is running on this node.
+    pub(super) fn new_job(&self) -> Result<JobStatus, BackupError> {
+        check_record(&self.record()).map_err(BackupError::new)?;
+        let mut jobs = locked(&self.jobs);
+        if let Some(running) = jobs.iter().find(|job| job.outcome.is_none()) {
+            let id = &running.id;
+            return Err(BackupError(format!("another backup is running ({id}); try again when it has finished")));
+        }
+        if jobs.len() == JOBS_MAX {
+            jobs.pop_front();
+        }
+        let id = Manifest::new_id(clock::wall_ms(), clock::random_u64() as u32);
+        let activity = "waiting for the target's lock".to_owned();
+        let job = JobStatus { id, activity, done_bytes: 0, total_bytes: 0, outcome: None };
+        jobs.push_back(job.clone());
+        Ok(job)
+    }
+
+    /// Runs the backup `id`, and returns true if it has succeeded. With `prunes`, retention is applied afterwards.
+    pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
+        tracing::info!(backup = id, "starting a backup");
+        let outcome = self.lock_and_back_up(&id, prunes).await;
+        match &outcome {
+            Ok(BackupSummary { bytes, uploaded_bytes, missing, .. }) if missing.is_empty() => {
+                tracing::info!(backup = id, bytes, uploaded_bytes, "the backup is complete");
+            }
+            Ok(summary) => tracing::warn!(backup = id, missing = ?summary.missing, "the backup is partial"),
+            Err(error) => tracing::error!(backup = id, "the backup failed: {error}"),
+        }
+        let has_succeeded = outcome.is_ok();
+        self.update_job(&id, |job| job.outcome = Some(outcome.map_err(|error| error.0)));
+        has_succeeded
+    }
+
+    fn update_job(&self, id: &str, change: impl FnOnce(&mut JobStatus)) {
+        if let Some(job) = locked(&self.jobs).iter_mut().find(|job| job.id == id) {
+            change(job);
+        }
+    }
+
+    async fn lock_and_back_up(self: &Arc<Self>, id: &str, prunes: bool) -> Result<BackupSummary, BackupError> {
+        let target = Target::open_or_create(&self.settings).await?;
+        let client = AdminClient::new(self.identity.clone(), DIAL_TIMEOUT);
+        let client = client.map_err(|error| BackupError(error.to_string()))?;
+        let lock = TargetLock::acquire(&target, id).await?;
+        let job = Job { service: self, id, record: self.record(), target, client, lock };
+        let mut taking_part = Vec::new();
+        let result = job.run(&mut taking_part).await;
+        let began_ms = result.as_ref().ok().filter(|manifest| manifest.is_complete()).map(|manifest| manifest.began_ms);
+        job.ask_all(&taking_part, |_| Step::End { began_ms }).await;
+        if prunes && result.is_ok() {
+            let (origin, options) = (Some(job.record.origin), PruneOptions::default());
+            match prune_locked(&job.target, &job.lock, &self.settings, origin, &options).await {
+                Ok(report) => tracing::info!(deleted = ?report.deleted, report.bytes_freed, "pruned the backups"),
+                Err(error) => tracing::error!("cannot prune the backups: {error}"),
+            }
+        }
+        job.client.close().await;
+        job.lock.release().await;
+        result.map(|manifest| manifest.summary())
+    }
+}
+
+/// A member's answer to one step.
+enum Answer {
+    Status(MemberStatus),
+    Failed(String),
+    NoReply(String),
+}
+
+/// A running backup.
+struct Job<'a> {
+    service: &'a Arc<Service>,
+    id: &'a str,
+    record: Arc<Record>,
+    target: Target,
+    client: AdminClient,
+    lock: TargetLock,
+}
+
+impl Job<'_> {
+    /// Creates the backup. `taking_part` receives the members that may have taken the lease.
+    async fn run(&self, taking_part: &mut Vec<Member>) -> Result<Manifest, BackupError> {
+        check_record(&self.record).map_err(BackupError::new)?;
+        let (began_ms, began_us) = (clock::wall_ms(), clock::mono_us());
+        let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
+        self.show("pausing hinted handoff", 0, 0);
+        let begin = |member: &Member| Step::Begin { member: member.name.clone(), origin, epoch };
+        let (mut missing, mut failure) = (BTreeMap::new(), None);
+        for (member, answer) in layout.members.iter().zip(self.ask_all(&layout.members, begin).await) {
+            match answer {
+                Answer::Status(MemberStatus::Unavailable(why)) | Answer::NoReply(why) => {
+                    missing.insert(member.name.clone(), why);
+                }
+                Answer::Status(_) => taking_part.push(member.clone()),
+                Answer::Failed(why) => failure = Some(BackupError(format!("{}: {why}", member.name))),
+            }
+        }
+        failure.map_or(Ok(()), Err)?;
+        let mut members = self.collect(taking_part).await?;
+
+        self.show("writing the manifest", 0, 0);
+        let mut inventories = BTreeMap::new();
+        for (name, files) in &members {
+            inventories.insert(NodeId::from_name(name), load_inventory(&self.target, files, layout.partitions).await?);
+        }
+        let coverage = Coverage::of(&View::new(Arc::new(layout.clone())), &inventories).map_err(|partitions| {
+            let missing: String = missing.iter().map(|(name, why)| format!("; {name} is missing: {why}")).collect();
+            BackupError(format!("{partitions} partitions lack a majority of owners that are up and in sync{missing}"))
+        })?;
+        for member in taking_part.iter().filter(|member| !coverage.included.contains(&member.id)) {
+            members.remove(&member.name);
+            missing.insert(member.name.clone(), "the other members have fenced it".to_owned());
+        }
+        let (series, writers) = self.series(&inventories).await?;
+        let manifest = Manifest {
+            id: self.id.to_owned(),
+            cluster: self.service.cluster.clone(),
+            series,
+            store_format: FORMAT_WITH_RECORD,
+            cluster_version: self.record.version,
+            origin,
+            epoch,
+            began_ms,
+            duration_ms: (clock::mono_us() - began_us) / 1_000,
+            layout: layout.clone(),
+            writers,
+            members,
+            missing,
+        };
+        self.publish(&manifest).await?;
+        Ok(manifest)
+    }
+
+    /// Has the members create and upload their checkpoints, and returns their files.
+    async fn collect(&self, members: &[Member]) -> Result<BTreeMap<String, MemberFiles>, BackupError> {
+        let (mut pending, mut uploaded) = (members.to_vec(), BTreeMap::new());
+        // For each member that has answered: the monotonic time of its last answer, and its finished and total bytes.
+        let mut progress: BTreeMap<NodeId, (u64, u64, u64)> = BTreeMap::new();
+        let began_us = clock::mono_us();
+        while !pending.is_empty() {
+            self.lock.check()?;
+            let step = |member: &Member| if progress.contains_key(&member.id) { Step::Poll } else { Step::Checkpoint };
+            let answers = self.ask_all(&pending, step).await;
+            let now_us = clock::mono_us();
+            for (Member { id, name, .. }, answer) in pending.iter().zip(answers) {
+                let (done_bytes, total_bytes) = match answer {
+                    Answer::Status(MemberStatus::Waiting) => (0, 0),
+                    Answer::Status(MemberStatus::Working { done_bytes, total_bytes }) => (done_bytes, total_bytes),
+                    Answer::Status(MemberStatus::Uploaded(files)) => {
+                        let bytes = files.files.iter().map(|file| file.bytes).sum();
+                        uploaded.insert(name.clone(), files);
+                        (bytes, bytes)
+                    }
+                    Answer::Status(MemberStatus::Unavailable(why)) | Answer::Failed(why) => {
+                        return Err(BackupError(format!("{name}: {why}")));
+                    }
+                    Answer::NoReply(why) => {
+                        if now_us - progress.get(id).map_or(began_us, |(at_us, ..)| *at_us) > UNRESPONSIVE_US_MAX {
+                            return Err(BackupError(format!("{name} stopped answering during the backup: {why}")));
+                        }
+                        continue;
+                    }
+                };
+                progress.insert(*id, (now_us, done_bytes, total_bytes));
+            }
+            pending.retain(|member| !uploaded.contains_key(&member.name));
+            let (done_bytes, total_bytes) = progress.values().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2));
+            self.show(if done_bytes == 0 { "reading the checkpoints" } else { "uploading" }, done_bytes, total_bytes);
+            if !pending.is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(uploaded)
+    }
+
+    /// Returns the series of this backup, and the writers that its manifest lists.
+    ///
+    /// A cluster that is recreated empty with the same settings has the same origin as its predecessor, but none of its
+    /// writers. It starts a new series, so that its retention does not delete the backups that still hold the data.
+    async fn series(
+        &self,
+        inventories: &BTreeMap<NodeId, Inventory>,
+    ) -> Result<(String, BTreeSet<Incarnation>), BackupError> {
+        let contexts =
+            inventories.values().flat_map(|inventory| &inventory.partitions).map(|partition| &partition.seen);
+        let writers: BTreeSet<Incarnation> =
+            contexts.flat_map(|seen| seen.vector()).map(|(writer, _)| writer).collect();
+        let is_predecessor = |earlier: &Manifest| {
+            (earlier.origin, &earlier.cluster) == (self.record.origin, &self.service.cluster)
+                && (earlier.writers.is_empty() || !earlier.writers.is_disjoint(&writers))
+        };
+        let predecessor = Catalog::find_newest(&self.target, is_predecessor).await?;
+        let series =
+            predecessor.map_or_else(|| format!("{:08x}", clock::random_u64() as u32), |earlier| earlier.series);
+        Ok((series, writers.into_iter().take(WRITERS_MAX).collect()))
+    }
+
+    async fn publish(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        let (name, bytes) = (file_name(self.id), manifest.encode());
+        Manifest::decode(self.id, &bytes).map_err(|why| BackupError(format!("the new manifest is invalid: {why}")))?;
+        check_files(&self.target, manifest).await?;
+        self.lock.check()?;
+        self.target.write(Folder::Manifests, &name, bytes).await?;
+        // If the lock was lost during the write, a pruning may not have seen the manifest.
+        if let Err(error) = self.lock.check() {
+            self.target.delete(Folder::Manifests, &name).await?;
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    fn show(&self, activity: &str, done_bytes: u64, total_bytes: u64) {
+        self.service.update_job(self.id, |job| {
+            (job.activity, job.done_bytes, job.total_bytes) = (activity.to_owned(), done_bytes, total_bytes);
+        });
+    }
+
+    /// Sends a step to all `members` at once, and returns their answers in the same order.
+    async fn ask_all(&self, members: &[Member], step: impl Fn(&Member) -> Step) -> Vec<Answer> {
+        let mut calls = Vec::new();
+        for member in members {
+            calls.push(self.ask(member, step(member)));
+        }
+        join_all(calls).await
+    }
+
+    async fn ask(&self, member: &Member, step: Step) -> Answer {
+        let id = self.id.to_owned();
+        if member.id == self.service.handle.me() {
+            return self.service.step(id, step).await.map_or_else(|error| Answer::Failed(error.0), Answer::Status);
+        }
+        let request = AdminRequest::Backup(BackupRequest::Step { id, step });
+        match self.client.call(&member.quic, request, REPLY_TIMEOUT).await {
+            Ok(AdminReply::Backup(BackupReply::Member(status))) => Answer::Status(status),
+            Ok(AdminReply::Backup(BackupReply::Failed(why))) => Answer::Failed(why),
+            Ok(_) => Answer::NoReply("the node refused the request".to_owned()),
+            Err(error) => Answer::NoReply(error.to_string()),
+        }
+    }
+}

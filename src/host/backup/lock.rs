@@ -1,0 +1,134 @@
+//! The lock that lets one backup or one pruning at a time use a target.
+//!
+//! It needs no conditional writes. A contender writes a file of its own and then lists the folder. Of two contenders, at
+//! least one sees the other's file and withdraws. The holder rewrites its file every second, and stops trusting the
+//! lock well before others may treat the file as stale, so a killed holder delays the next one by at most
+//! [`STALE_MS`]. File ages are measured by the target's clock. The files are empty, so that pruning works on a full disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::JoinHandle;
+
+use super::target::{Entry, Folder};
+use super::{BackupError, Target};
+use crate::host::clock;
+
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// The holder gives up the lock if it could not renew it for this long.
+const TRUSTED_US: u64 = 20_000_000;
+/// A lock file that has not been written for this long belongs to a dead process.
+const STALE_MS: i64 = 30_000;
+/// A contender gives up after this long. It normally sees much sooner that the other lock is renewed or stale.
+const WAIT_US_MAX: u64 = 45_000_000;
+/// A contender concludes that the target is busy when it has seen another file rewritten this often.
+const RENEWALS_SEEN: u32 = 2;
+
+/// A held lock. If it is dropped without [`TargetLock::release`], its file becomes stale.
+pub(super) struct TargetLock {
+    target: Target,
+    name: String,
+    /// The value of [`clock::boot_us`] until which no other process can have taken the lock.
+    trusted_until_us: Arc<AtomicU64>,
+    renewal: JoinHandle<()>,
+}
+
+impl TargetLock {
+    /// Takes the lock under the unique `name`, which also describes the operation to other contenders. This fails if a live
+    /// process holds the lock, and waits if its holder has died.
+    pub(super) async fn acquire(target: &Target, name: &str) -> Result<Self, BackupError> {
+        let give_up_us = clock::boot_us() + WAIT_US_MAX;
+        // For each other lock file, its last modification time and the number of times that this has changed.
+        let mut watched: BTreeMap<String, (i64, u32)> = BTreeMap::new();
+        loop {
+            let written_us = clock::boot_us();
+            target.write(Folder::Locks, name, Bytes::new()).await?;
+            let rivals = live_rivals(target, name).await;
+            if rivals.as_ref().is_ok_and(Vec::is_empty) {
+                let trusted_until_us = Arc::new(AtomicU64::new(written_us + TRUSTED_US));
+                let renewal = tokio::spawn(renew(target.clone(), name.to_owned(), trusted_until_us.clone()));
+                return Ok(Self { target: target.clone(), name: name.to_owned(), trusted_until_us, renewal });
+            }
+            target.delete(Folder::Locks, name).await?;
+            for rival in rivals? {
+                let (modified_ms, renewals) = watched.entry(rival.name.clone()).or_insert((rival.modified_ms, 0));
+                *renewals += u32::from(std::mem::replace(modified_ms, rival.modified_ms) != rival.modified_ms);
+                if *renewals >= RENEWALS_SEEN || clock::boot_us() > give_up_us {
+                    return Err(busy(target, &rival));
+                }
+            }
+            // The random pause lets one of two simultaneous contenders win.
+            tokio::time::sleep(Duration::from_millis(100 + clock::random_u64() % 500)).await;
+        }
+    }
+
+    /// Fails if another process may have taken the lock. Call it before each step that relies on the lock.
+    pub(super) fn check(&self) -> Result<(), BackupError> {
+        if clock::boot_us() < self.trusted_until_us.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        let (target, seconds) = (&self.target, TRUSTED_US / 1_000_000);
+        Err(BackupError(format!("the lock on the backup target {target} could not be renewed for {seconds} s")))
+    }
+
+    pub(super) async fn release(mut self) {
+        // Wait for a write in flight, which would otherwise create the file again.
+        self.trusted_until_us.store(0, Ordering::SeqCst);
+        let _ = (&mut self.renewal).await;
+        if let Err(error) = self.target.delete(Folder::Locks, &self.name).await {
+            tracing::warn!("the backup lock stays until it is stale: {error}");
+        }
+    }
+}
+
+impl Drop for TargetLock {
+    fn drop(&mut self) {
+        self.renewal.abort();
+    }
+}
+
+/// Rewrites the lock file until the lock is released or lost.
+async fn renew(target: Target, name: String, trusted_until_us: Arc<AtomicU64>) {
+    const POLL: Duration = Duration::from_millis(20);
+    let mut renewed_us = clock::boot_us();
+    while clock::boot_us() < trusted_until_us.load(Ordering::SeqCst) {
+        if clock::boot_us() - renewed_us < RENEW_EVERY.as_micros() as u64 {
+            tokio::time::sleep(POLL).await;
+            continue;
+        }
+        renewed_us = clock::boot_us();
+        if target.write(Folder::Locks, &name, Bytes::new()).await.is_ok() {
+            // A renewal that arrives too late does not bring a lost lock back.
+            let extend = |until_us: u64| (clock::boot_us() < until_us).then_some(renewed_us + TRUSTED_US);
+            let _ = trusted_until_us.fetch_update(Ordering::SeqCst, Ordering::SeqCst, extend);
+        }
+    }
+}
+
+/// Returns the lock files other than `name` that are not stale, and deletes the stale ones.
+async fn live_rivals(target: &Target, name: &str) -> Result<Vec<Entry>, BackupError> {
+    let entries = target.list(Folder::Locks).await?;
+    let own = entries.iter().find(|entry| entry.name == name);
+    let unlisted = || BackupError(format!("the backup target {target} does not list a file that was just written"));
+    let now_ms = own.ok_or_else(unlisted)?.modified_ms;
+    let mut rivals = Vec::new();
+    for entry in entries.into_iter().filter(|entry| entry.name != name) {
+        if now_ms.saturating_sub(entry.modified_ms) < STALE_MS {
+            rivals.push(entry);
+        } else {
+            tracing::warn!(lock = entry.name, "removing a stale lock from the backup target");
+            target.delete(Folder::Locks, &entry.name).await?;
+        }
+    }
+    Ok(rivals)
+}
+
+fn busy(target: &Target, rival: &Entry) -> BackupError {
+    let name = rival.name.escape_debug();
+    BackupError(format!(
+        "another backup or pruning is running on {target} (locks/{name}); try again when it has finished"
+    ))
+}

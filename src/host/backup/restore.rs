@@ -1,0 +1,87 @@
+//! Restores one member of a backup into an empty data directory.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use tokio::task::JoinSet;
+
+use super::{BackupError, Manifest, Target, blocking, objects, open_read_only};
+use crate::net::admin::AdminClient;
+use crate::net::tls::Identity;
+use crate::node::backup::restore_batch;
+use crate::ring::record::Record;
+use crate::storage::folder::RestoreFolder;
+use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::backup::MemberFiles;
+
+/// The number of files that are downloaded at once.
+const DOWNLOADS_MAX: usize = 4;
+/// The memory budget of the store while its record is rewritten.
+const STORE_BYTES: u64 = 64 << 20;
+/// The time that a node at a member's address gets to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn download_member(
+    target: &Target,
+    member: &MemberFiles,
+    folder: &Path,
+    advance: &impl Fn(u64),
+) -> Result<(), BackupError> {
+    let downloads = stream::iter(&member.files).map(|file| objects::download(target, file, folder, advance));
+    downloads.buffer_unordered(DOWNLOADS_MAX).try_collect().await
+}
+
+/// Fills the data directory `data` for the member `name` of the cluster `cluster`, whose record is `record`. A member
+/// that the backup lacks gets an empty store. `advance` receives the number of bytes of each download step.
+///
+/// After an error or an interruption, no node starts in the directory, and the restore can be repeated.
+pub(crate) async fn restore_member(
+    target: &Target,
+    manifest: &Manifest,
+    record: &Record,
+    (cluster, name): (&str, &str),
+    data: &Path,
+    advance: &impl Fn(u64),
+) -> Result<(), BackupError> {
+    let folder = RestoreFolder::begin(data)?;
+    let (store_path, record) = (folder.store_path(), record.clone());
+    if let Some(member) = manifest.members.get(name) {
+        download_member(target, member, &store_path, advance).await?;
+        // Opening for writing would create whatever is missing, so first make sure that the files are a whole store.
+        drop(open_read_only(&store_path)?);
+    }
+    blocking(move || {
+        let store = crate::host::open_store(&store_path, STORE_BYTES)?;
+        store.commit(&restore_batch(&*store, record), true)?;
+        Ok(store.flush()?)
+    })
+    .await?;
+    Ok(folder.finish(name, cluster)?)
+}
+
+/// Fails if a node of another cluster answers at an address in `record`. The restored nodes would dial it, and a node
+/// stops serving when most of its peers appear to have another layout.
+pub(crate) async fn refuse_other_clusters(identity: Identity, record: &Record) -> Result<(), BackupError> {
+    let client = AdminClient::new(identity, PROBE_TIMEOUT).map_err(|error| BackupError(error.to_string()))?;
+    let mut probes = JoinSet::new();
+    for address in record.layout.members.iter().map(|member| member.quic.clone()) {
+        let client = client.clone();
+        probes.spawn(async move { (client.call(&address, AdminRequest::Status, PROBE_TIMEOUT).await, address) });
+    }
+    let replies = probes.join_all().await;
+    client.close().await;
+    for (reply, address) in replies {
+        if let Ok(AdminReply::Status(status)) = reply
+            && status.record.origin != record.origin
+        {
+            return Err(BackupError(format!(
+                "{} is running at {address} and belongs to another cluster or another restore. Stop all nodes of the \
+                 old cluster, or give the new addresses in [layout]; and restore every node with the same backup, \
+                 --restore-id and addresses",
+                status.member.name
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,234 @@
+//! The store that holds the backups: a directory or an S3 bucket, behind `object_store`.
+
+use std::error::Error as _;
+use std::fmt;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as ObjectPath;
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _};
+
+use super::{BackupError, BackupSettings, TargetUrl, blocking, s3};
+
+/// The most characters of a server's error that are passed on.
+const ERROR_CHARS_MAX: usize = 600;
+
+/// One of the three folders of a target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Folder {
+    Objects,
+    Manifests,
+    Locks,
+}
+
+impl Folder {
+    fn name(self) -> &'static str {
+        match self {
+            Folder::Objects => "objects",
+            Folder::Manifests => "manifests",
+            Folder::Locks => "locks",
+        }
+    }
+}
+
+/// A file in a target.
+pub(super) struct Entry {
+    pub name: String,
+    pub bytes: u64,
+    /// The time of the last write, in Unix milliseconds by the target's clock.
+    pub modified_ms: i64,
+}
+
+impl From<ObjectMeta> for Entry {
+    fn from(meta: ObjectMeta) -> Self {
+        let name = meta.location.filename().unwrap_or_default().to_owned();
+        Self { name, bytes: meta.size, modified_ms: meta.last_modified.timestamp_millis() }
+    }
+}
+
+/// An open target. Every write is atomic, and durable when it returns. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Target {
+    store: Arc<dyn ObjectStore>,
+    url: TargetUrl,
+    prefix: String,
+    secrets: Arc<[String]>,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        write!(out, "{}", self.url)
+    }
+}
+
+impl Target {
+    /// Opens the configured target. A directory must exist.
+    pub(crate) async fn open(settings: &BackupSettings) -> Result<Self, BackupError> {
+        let url = settings.target.clone().ok_or_else(|| BackupError::new(BackupSettings::NO_TARGET))?;
+        let s3 = settings.s3.clone();
+        blocking(move || match &url {
+            TargetUrl::Directory(path) => {
+                let path = fs::canonicalize(path).map_err(BackupError::io("open the backup target", path))?;
+                fs::read_dir(&path).map_err(BackupError::io("open the backup target", &path))?;
+                let store = LocalFileSystem::new_with_prefix(&path)
+                    .map_err(|error| BackupError(format!("cannot open the backup target: {error}")))?;
+                let (store, url) = (Arc::new(store.with_fsync(true)), TargetUrl::Directory(path));
+                Ok(Self { store, url, prefix: String::new(), secrets: Arc::new([]) })
+            }
+            TargetUrl::S3 { bucket, prefix } => {
+                let (store, secrets) = s3::client(bucket, &s3)?;
+                Ok(Self { store: Arc::new(store), url: url.clone(), prefix: prefix.clone(), secrets: secrets.into() })
+            }
+        })
+        .await
+    }
+
+    /// Like [`Target::open`], but creates a missing directory. Its parent must exist, so that a backup does not land on
+    /// the local disk when a file system is not mounted.
+    pub(super) async fn open_or_create(settings: &BackupSettings) -> Result<Self, BackupError> {
+        if let Some(TargetUrl::Directory(path)) = settings.target.clone() {
+            blocking(move || {
+                let created = match DirBuilder::new().mode(0o700).create(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+                    created => created.and_then(|()| File::open(path.join(".."))?.sync_all()),
+                };
+                created.map_err(BackupError::io("create the backup target", &path))
+            })
+            .await?;
+        }
+        Self::open(settings).await
+    }
+
+    /// Lists a folder, sorted by name.
+    pub(super) async fn list(&self, folder: Folder) -> Result<Vec<Entry>, BackupError> {
+        let listed = self.store.list_with_delimiter(Some(&self.path(folder, ""))).await;
+        let listed = listed.map_err(|error| self.failed("list", folder, "", &error))?;
+        let mut entries: Vec<Entry> = listed.objects.into_iter().map(Entry::from).collect();
+        entries.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(entries)
+    }
+
+    /// Returns `None` if there is no such file.
+    pub(super) async fn find(&self, folder: Folder, name: &str) -> Result<Option<Entry>, BackupError> {
+        match self.store.head(&self.path(folder, name)).await {
+            Ok(meta) => Ok(Some(meta.into())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed("read", folder, name, &error)),
+        }
+    }
+
+    /// Reads a range of bytes, which must lie within the file.
+    pub(super) async fn read(&self, folder: Folder, name: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let read = self.store.get_range(&self.path(folder, name), range).await;
+        read.map_err(|error| self.failed("read", folder, name, &error))
+    }
+
+    pub(super) async fn write(&self, folder: Folder, name: &str, bytes: Bytes) -> Result<(), BackupError> {
+        let written = self.store.put(&self.path(folder, name), bytes.into()).await;
+        written.map(drop).map_err(|error| self.failed("write", folder, name, &error))
+    }
+
+    /// Starts writing an object in parts. The object appears when the upload is finished.
+    pub(super) async fn begin_upload<'a>(&'a self, name: &'a str) -> Result<Upload<'a>, BackupError> {
+        match self.store.put_multipart(&self.path(Folder::Objects, name)).await {
+            Ok(parts) => Ok(Upload { target: self, name, parts }),
+            Err(error) => Err(self.failed("write", Folder::Objects, name, &error)),
+        }
+    }
+
+    /// Deletes a file. A missing file is not an error.
+    pub(super) async fn delete(&self, folder: Folder, name: &str) -> Result<(), BackupError> {
+        match self.store.delete(&self.path(folder, name)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("delete", folder, name, &error)),
+        }
+    }
+
+    /// Makes the deletions in a folder durable. The library fsyncs only writes.
+    pub(super) async fn sync_deletions(&self, folder: Folder) -> Result<(), BackupError> {
+        let Some(path) = self.directory(folder) else { return Ok(()) };
+        blocking(move || match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            opened => opened.and_then(|folder| folder.sync_all()).map_err(BackupError::io("sync", &path)),
+        })
+        .await
+    }
+
+    /// Deletes the temporary files that killed nodes have left among the objects of a directory. The library names them
+    /// `NAME#N` and does not list them. The caller must hold the lock.
+    pub(super) async fn delete_unfinished_uploads(&self) -> Result<(), BackupError> {
+        let Some(path) = self.directory(Folder::Objects) else { return Ok(()) };
+        blocking(move || {
+            for file in fs::read_dir(&path).into_iter().flatten().flatten() {
+                if file.file_name().as_encoded_bytes().get(64) == Some(&b'#') {
+                    fs::remove_file(file.path()).map_err(BackupError::io("delete", &file.path()))?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    fn directory(&self, folder: Folder) -> Option<PathBuf> {
+        match &self.url {
+            TargetUrl::Directory(path) => Some(Path::join(path, folder.name())),
+            TargetUrl::S3 { .. } => None,
+        }
+    }
+
+    fn path(&self, folder: Folder, name: &str) -> ObjectPath {
+        self.prefix.split('/').chain([folder.name(), name]).filter(|part| !part.is_empty()).collect()
+    }
+
+    fn failed(&self, doing: &str, folder: Folder, name: &str, error: &object_store::Error) -> BackupError {
+        let mut cause = error.to_string();
+        // The reason for a failed connection is only in the innermost error.
+        let innermost = std::iter::successors(error.source(), |&error| error.source()).last();
+        if let Some(innermost) = innermost.map(ToString::to_string).filter(|text| !cause.contains(text)) {
+            cause = format!("{innermost}: {cause}");
+        }
+        let cause = redacted(cause, &self.secrets);
+        BackupError(format!("cannot {doing} {}/{name} in the backup target {self}: {cause}", folder.name()))
+    }
+}
+
+/// Returns `text` as one line of limited length without `secrets`. A server may quote credentials in its errors.
+pub(super) fn redacted(text: String, secrets: &[String]) -> String {
+    let text = secrets.iter().fold(text, |text, secret| text.replace(secret, "(redacted)"));
+    // The details of a signature error repeat the request, also in hexadecimal.
+    let text = text.split_inclusive("</Message>").next().unwrap_or_default();
+    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(ERROR_CHARS_MAX).collect()
+}
+
+/// An object that is being written in parts.
+pub(super) struct Upload<'a> {
+    target: &'a Target,
+    name: &'a str,
+    parts: Box<dyn MultipartUpload>,
+}
+
+impl Upload<'_> {
+    pub(super) async fn write(&mut self, part: Bytes) -> Result<(), BackupError> {
+        let written = self.parts.put_part(part.into()).await;
+        written.map_err(|error| self.target.failed("write", Folder::Objects, self.name, &error))
+    }
+
+    pub(super) async fn finish(&mut self) -> Result<(), BackupError> {
+        let finished = self.parts.complete().await;
+        finished.map(drop).map_err(|error| self.target.failed("write", Folder::Objects, self.name, &error))
+    }
+
+    /// Discards the parts after an error. That may fail for the same reason, which the caller already reports.
+    pub(super) async fn abort(mut self) {
+        let _ = self.parts.abort().await;
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides whether a set of checkpoints is a backup, and derives what a cluster that is restored from them must contain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::Inventory;
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
+use crate::ring::record::{FIRST_VERSION, Phase, Record};
+use crate::ring::view::View;
+
+/// Fails unless the members of the layout that serves reads hold every acknowledged write.
+pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
+    if record.version == FIRST_VERSION {
+        Err("backups need cluster version 6; run `tidewater upgrade finalize` first")
+    } else if !record.evicted.is_empty() || record.phase().is_some_and(|phase| phase != Phase::Copy) {
+        Err("a layout change is moving writes to new owners; wait for it with `tidewater layout show --wait`")
+    } else {
+        Ok(())
+    }
+}
+
+/// The members whose checkpoints form a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Coverage {
+    pub included: BTreeSet<NodeId>,
+    /// True if every member is included. The backup then has every write that was acknowledged before it began.
+    /// Otherwise it has those that a majority of the owners acknowledged.
+    pub is_complete: bool,
+}
+
+impl Coverage {
+    /// Selects the checkpoints of a backup. Fails with the number of partitions that lack a majority of caught-up owners,
+    /// if a member is missing and there are any.
+    ///
+    /// The checkpoint of a store that any member has fenced is left out. The others may have garbage-collected
+    /// tombstones without it, and a restore clears the fences, so it could bring deleted values back.
+    pub(crate) fn of(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Result<Self, u32> {
+        let is_fenced =
+            |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));
+        let included: BTreeSet<NodeId> = checkpoints.keys().copied().filter(|node| !is_fenced(*node)).collect();
+        let is_complete = view.layout.members.iter().all(|member| included.contains(&member.id));
+        let has_caught_up = |node: NodeId, partition: u16| {
+            included.contains(&node)
+                && checkpoints[&node].partitions.get(usize::from(partition)).is_some_and(|held| !held.is_bootstrapping)
+        };
+        let is_uncovered = |partition: &u16| {
+            let owners = view.owners(Partition(*partition));
+            owners.filter(|node| has_caught_up(*node, *partition)).count() * 2 <= view.owner_count()
+        };
+        match (0..view.layout.partitions).filter(is_uncovered).count() {
+            uncovered if uncovered == 0 || is_complete => Ok(Self { included, is_complete }),
+            uncovered => Err(uncovered as u32),
+        }
+    }
+}
+
+/// The contents of a restored cluster once its replicas have converged.
+pub(crate) struct Expected {
+    /// For each partition, the dots that every owner must have applied.
+    pub contexts: Vec<Context>,
+    /// The possible numbers of live keys. The range is wider than one number if keys expire, if some keys are large, or
+    /// if the checkpoints differ because the cluster was under load.
+    pub keys: RangeInclusive<u64>,
+}
+
+impl Expected {
+    pub(crate) fn of(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Self {
+        let (mut contexts, mut least, mut most) = (Vec::new(), 0_u64, 0_u64);
+        for number in 0..view.layout.partitions {
+            let held_by = |node: NodeId| checkpoints.get(&node)?.partitions.get(usize::from(number));
+            let mut all = Context::default();
+            for held in checkpoints.keys().filter_map(|node| held_by(*node)) {
+                all.join(&held.seen);
+                all.join(&held.hinted);
+            }
+            // A mutation changes one key, so each dot that an owner lacks changes its number of keys by at most one.
+            let owners = view.owners(Partition(number)).filter_map(held_by).filter(|held| !held.has_sync_rows);
+            let closest = owners.map(|held| (held.seen.lacks(&all), held.lasting_keys, held.keys)).min();
+            let (lacking, lasting_keys, keys) = closest.unwrap_or((u64::MAX, 0, 0));
+            least += lasting_keys.saturating_sub(lacking);
+            most = most.saturating_add(keys).saturating_add(lacking);
+            contexts.push(all);
+        }
+        Self { contexts, keys: least..=most }
+    }
+}

@@ -1,0 +1,50 @@
+//! Turns a checkpoint into the store of a member of a new cluster.
+//!
+//! Rows, causal contexts, logs, hints and users stay as they are. Only the identity of the store and of its cluster
+//! changes. The caller must start the node as after an unclean shutdown, so that it takes a new incarnation and reuses
+//! no dot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::data::id::hash64;
+use crate::node::control::ControlState;
+use crate::node::fence;
+use crate::ring::layout::Layout;
+use crate::ring::record::{LATEST_VERSION, Record};
+use crate::storage::{Batch, Space, Storage};
+use crate::wire::codec;
+
+/// The key of the store's ID in the `Meta` space.
+pub(crate) const STORE_ID_KEY: &[u8] = b"i";
+/// The key in the `Meta` space of the time from which the age of the last backup is counted.
+pub(crate) const LAST_BACKUP_KEY: &[u8] = b"B";
+
+/// Returns the cluster record of a restored cluster. `layout` is the backup's layout with the new addresses, and
+/// `epoch` is the backup's epoch.
+///
+/// The origin depends on all arguments. A node therefore refuses the survivors of the old cluster, the nodes of other
+/// restores, and nodes that were restored from another backup or with other addresses.
+pub(crate) fn restored_record(backup_id: &str, restore_id: &str, epoch: u64, layout: &Layout) -> Record {
+    let epoch = epoch.saturating_add(1);
+    Record {
+        origin: hash64(&codec::encode(&(backup_id, restore_id, layout))),
+        epoch,
+        settled: epoch,
+        version: LATEST_VERSION,
+        // A layout version above 1 makes the record override the `[layout]` setting.
+        layout: layout.successor(),
+        change: None,
+        evicted: BTreeSet::new(),
+        joined: BTreeMap::new(),
+    }
+}
+
+/// Returns the batch that gives `store` the record of the restored cluster. It also deletes the store's ID, votes, fences
+/// and backup time, which describe the old cluster.
+pub(crate) fn restore_batch(store: &dyn Storage, record: Record) -> Batch {
+    let mut batch = ControlState::new(record).batch(store);
+    batch.delete(Space::Meta, STORE_ID_KEY);
+    batch.delete(Space::Meta, LAST_BACKUP_KEY);
+    fence::delete_all(&mut batch);
+    batch
+}

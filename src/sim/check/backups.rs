@@ -1,0 +1,72 @@
+//! Checks a restore. All other checkers apply to the restored cluster too; they find reused dots and revived values.
+//!
+//! 1. A complete backup contains every write and removal that was acknowledged before it began.
+//! 2. A partial backup contains those that a majority of the owners acknowledged.
+//! 3. No write of the old cluster that the backup lacks ever reaches the restored cluster.
+//!
+//! Not checked: writes that were lost with a disk before the backup ended.
+
+use std::collections::BTreeSet;
+
+use super::super::history::End;
+use super::super::oracle::{GlobalDot, Knowledge};
+use super::super::world::World;
+use super::floors;
+
+/// Returns the dots that a backup must contain, each with the index of its call. `held` is the knowledge of each disk
+/// when the backup began.
+pub(crate) fn due(
+    world: &World,
+    held: &[Knowledge],
+    (began_us, ended_us): (u64, u64),
+    is_complete: bool,
+) -> Vec<(GlobalDot, usize)> {
+    let mut due = Vec::new();
+    for (number, call) in world.history.calls.iter().enumerate() {
+        let is_covered = match is_complete {
+            true => !world.ghost.forgot_between(began_us, ended_us),
+            false => {
+                call.owner_acks() * 2 > world.placement().owner_count()
+                    && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
+                    && !world.ghost.had_no_effect(call.op_id())
+                    && !world.ghost.forgot_between(call.begun_us, ended_us)
+            }
+        };
+        if call.end == End::Acked && call.ended_us < began_us && is_covered && world.ghost.is_single(call.op_id()) {
+            let dots = world.ghost.minted(call.op_id()).map(|(dot, _)| dot);
+            due.extend(dots.filter(|dot| held.iter().any(|disk| disk.has(*dot))).map(|dot| (dot, number)));
+        }
+    }
+    due
+}
+
+/// Checks rules 1 and 2 on the `restored` disks.
+pub(crate) fn contains(world: &World, restored: &[Knowledge], due: &[(GlobalDot, usize)]) -> Result<(), String> {
+    match due.iter().find(|(dot, _)| !restored.iter().any(|disk| disk.has(*dot))) {
+        Some((dot, call)) => Err(format!("no restored disk has {dot:?} of {:?}", world.history.calls[*call])),
+        None => Ok(()),
+    }
+}
+
+/// Checks rule 3.
+pub(crate) struct RestoreChecker {
+    /// The dots that the old cluster held and the backup lacks.
+    abandoned: BTreeSet<GlobalDot>,
+}
+
+impl RestoreChecker {
+    pub(crate) fn new(destroyed: &[Knowledge], restored: &[Knowledge]) -> Self {
+        let dots = destroyed.iter().flat_map(Knowledge::dots);
+        Self { abandoned: dots.filter(|dot| !restored.iter().any(|disk| disk.has(*dot))).collect() }
+    }
+
+    pub(crate) fn check(&self, world: &World) -> Result<(), String> {
+        for node in 0..world.nodes.len() {
+            let held = floors::read(world, node, |disk| Knowledge::read(disk, world.plan.partitions));
+            if let Some(dot) = self.abandoned.iter().find(|dot| held.has(**dot)) {
+                return Err(format!("node {node} of the restored cluster has {dot:?}, which is not in the backup"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! The `backups` scenario: an operator backs up the cluster under faults, every disk is destroyed, and the clients
+//! continue on a cluster that is restored from the backup. In some runs the operator then changes its layout.
+//!
+//! The members take their leases and checkpoints at staggered times. The steps of the backup reach every running node,
+//! even across a cut, which allows more orders than a real network does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::World;
+use super::control::Decided;
+use super::events::Event;
+use crate::data::id::StoreId;
+use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::Record;
+use crate::ring::view::View;
+use crate::sim::check::backups::{self, RestoreChecker};
+use crate::sim::disk::SimDisk;
+use crate::sim::oracle::Knowledge;
+use crate::sim::plan::{Kind, Plan};
+use crate::sim::random::Random;
+use crate::storage::{Space, Storage};
+
+/// The number of backups that the operator attempts before the run continues without a restore.
+const ATTEMPTS_MAX: u32 = 4;
+/// The time for which clients use the restored cluster at least.
+const AFTERMATH_US: u64 = 2_000_000;
+
+/// A finished backup.
+struct Backup {
+    checkpoints: BTreeMap<usize, SimDisk>,
+    is_complete: bool,
+    began_us: u64,
+    ended_us: u64,
+    /// The dots that each disk held when the backup began.
+    held: Vec<Knowledge>,
+}
+
+/// Returns true if the operator changes the layout of the restored cluster in this run.
+pub(crate) fn resizes(seed: u64, plan: &Plan) -> bool {
+    plan.replicas == 3 && Random::new(seed).fork("resizes").chance(500_000)
+}
+
+impl World {
+    /// Runs the fault phase with a backup and a restore. Returns the checker for the restored cluster, or `None` if no
+    /// backup has succeeded.
+    pub(crate) fn run_with_restore(&mut self, seed: u64) -> Option<RestoreChecker> {
+        let mut random = Random::new(seed).fork("backup");
+        // The layout stays as it is until the restore.
+        self.heap.retain(|item| !matches!(item.event, Event::Operate));
+        self.run_until(random.between(self.plan.hurt_us / 10, self.plan.hurt_us / 2));
+        let backup = (0..ATTEMPTS_MAX).find_map(|_| self.back_up(&mut random));
+        self.run_until(self.now_us + random.below(1_500_000));
+        let checker = backup.filter(|_| self.violation.is_none()).map(|backup| self.restore_all(backup, &mut random));
+        self.plan.hurt_us = self.plan.hurt_us.max(self.now_us + AFTERMATH_US);
+        self.run_until(self.plan.hurt_us);
+        checker
+    }
+
+    fn back_up(&mut self, random: &mut Random) -> Option<Backup> {
+        self.run_until(self.now_us + random.below(300_000));
+        let (began_us, held) = (self.now_us, (0..self.nodes.len()).map(|at| self.knowledge(at)).collect());
+        // A short lease sometimes expires before the checkpoint.
+        let lease_us = *random.pick(&[1_500_000, LEASE_US, LEASE_US, LEASE_US]);
+        let mut leases = Vec::new();
+        for at in self.members() {
+            self.run_until(self.now_us + random.below(50_000));
+            if self.nodes[at].is_running() && !self.nodes[at].failed {
+                let lease = HintLease::default();
+                lease.grant(self.now_of(at).mono_us + lease_us);
+                for lane in self.nodes[at].lanes.iter_mut().filter(|_| self.planted != InjectedBug::HintLeaseIgnored) {
+                    lane.shard.obey_hint_lease(lease.clone());
+                }
+                leases.push((at, self.nodes[at].process, lease));
+            }
+        }
+        let (mut checkpoints, mut inventories) = (BTreeMap::new(), BTreeMap::new());
+        let gap_us = *random.pick(&[10_000, 500_000, 1_500_000]);
+        while !leases.is_empty() {
+            let (at, process, lease) = leases.swap_remove(random.below(leases.len() as u64) as usize);
+            self.run_until(self.now_us + random.below(gap_us));
+            let node = &self.nodes[at];
+            if !lease.release(self.now_of(at).mono_us) || node.process != process || !node.is_running() || node.failed {
+                leases.iter().for_each(|(.., lease)| lease.grant(0));
+                self.count("sim_backups_interrupted", 1);
+                return None;
+            }
+            let checkpoint = node.disk.checkpoint_copy();
+            let inventory = Inventory::read(&checkpoint, self.plan.partitions, self.wall_ms(at));
+            inventories.insert(node.id, Inventory { store: node.store, ..inventory.expect("the copy has no faults") });
+            checkpoints.insert(at, checkpoint);
+            self.trace.line(|| format!("{:>10} {at} creates a checkpoint", self.now_us));
+        }
+        if let Some(problem) = inventories.values().find_map(|inventory| inventory.difference(inventory)) {
+            self.violate("backups", format!("verification would reject a checkpoint: {problem}"));
+        }
+        let coverage = Coverage::of(self.placement(), &inventories);
+        self.count(if coverage.is_ok() { "sim_backups_made" } else { "sim_backups_without_majority" }, 1);
+        let Coverage { included, is_complete } = coverage.ok()?;
+        checkpoints.retain(|at, _| included.contains(&self.nodes[*at].id));
+        Some(Backup { checkpoints, is_complete, began_us, ended_us: self.now_us, held })
+    }
+
+    /// Destroys the cluster and restores it.
+    fn restore_all(&mut self, mut backup: Backup, random: &mut Random) -> RestoreChecker {
+        self.trace.line(|| format!("{:>10} -- restoring; complete: {} --", self.now_us, backup.is_complete));
+        self.count(if backup.is_complete { "sim_restores_complete" } else { "sim_restores_partial" }, 1);
+        // For the other checkers, every disk is replaced by an old copy.
+        self.count(&format!("fault_{}", Kind::OldDisk.name()), 1);
+        let (all, members) = (0..self.nodes.len(), self.members());
+        let due = backups::due(self, &backup.held, (backup.began_us, backup.ended_us), backup.is_complete);
+        let before: Vec<Knowledge> = all.clone().map(|at| self.knowledge(at)).collect();
+        let old = Record::first((*self.base.layout).clone());
+        let mut record = restored_record("backup", "restore", old.epoch, &old.layout);
+        if self.planted == InjectedBug::RestoreKeepsOrigin {
+            record.origin = old.origin;
+        }
+        // One old machine survives and is started by mistake. Nodes accept a link only if their origins are equal, so the
+        // operator normally notices that it is refused, and restores it too.
+        let is_accepted = record.origin == old.origin;
+        let survivor = Some(*random.pick(&members)).filter(|_| is_accepted);
+        if !is_accepted {
+            self.heap.retain(|item| !matches!(item.event, Event::Deliver { .. } | Event::DeliverNew { .. }));
+        }
+        let mut restored = Vec::new();
+        for at in all.clone() {
+            self.kill(at, false, random.between(1_000, 500_000));
+            let disk = backup.checkpoints.remove(&at).unwrap_or_default();
+            let mut batch = restore_batch(&disk, record.clone());
+            if self.planted == InjectedBug::RestoreOmitsContexts {
+                batch.delete_range(Space::Meta, &b"s"[..], &b"t"[..]);
+            }
+            disk.commit(&batch, true).expect("the copy has no faults");
+            restored.push(Knowledge::read(&disk, self.plan.partitions).expect("the copy has no faults"));
+            if survivor != Some(at) {
+                self.replace_disk(at, disk);
+            }
+        }
+        for (at, before) in all.zip(&before) {
+            self.note_lost(at, before);
+        }
+        self.install_restored_record(record);
+        // The procedure restarts the clients, because their causal contexts name writes that no longer exist.
+        self.clients.iter_mut().for_each(|client| client.read = Default::default());
+        if let Err(message) = backups::contains(self, &restored, &due) {
+            self.violate("backups", message);
+        }
+        RestoreChecker::new(&before, &restored)
+    }
+
+    fn replace_disk(&mut self, at: usize, disk: SimDisk) {
+        let node = &mut self.nodes[at];
+        (node.disk, node.store) = (disk, StoreId(self.identity.draw()));
+        node.clean = self.planted == InjectedBug::RestoreResumesIncarnation;
+        // A restored write is durable, whether or not the old disk had fsynced it.
+        self.ghost.synced(at);
+        self.ghost.forgot(at, None, self.now_us);
+    }
+
+    /// In a run with layout changes, makes `record` the latest one and lets the operator begin.
+    fn install_restored_record(&mut self, record: Record) {
+        let Some(moves) = &mut self.moves else { return };
+        (moves.configured, moves.old_release) = (BTreeSet::new(), BTreeSet::new());
+        moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect();
+        moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
+        let view = &moves.latest().view;
+        self.nodes.iter_mut().for_each(|node| node.placement = view.clone());
+        self.after(100_000, Event::Operate);
+    }
+}

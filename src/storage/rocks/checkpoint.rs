@@ -1,0 +1,78 @@
+//! Creates RocksDB checkpoints, and reads them without changing their files.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use rocksdb::checkpoint::Checkpoint;
+use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
+
+use super::failed;
+use crate::storage::contract::{Batch, Space, Storage, StoreError};
+
+/// The most table files that a reader keeps open. A node shares its file descriptors with its own store.
+const OPEN_FILES_MAX: i32 = 64;
+
+/// Flushes the write buffers, links the table files into the new directory `to`, and copies the rest of the log.
+pub(super) fn create(db: &DB, to: &Path) -> Result<(), StoreError> {
+    Checkpoint::new(db)
+        .and_then(|checkpoint| checkpoint.create_checkpoint(to))
+        .map_err(|error| failed("creating a checkpoint", error))
+}
+
+/// A checkpoint or a closed store, opened for reading.
+pub(crate) struct ReadOnlyStore(DB);
+
+impl ReadOnlyStore {
+    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_FILES_MAX);
+        let db = DB::open_cf_for_read_only(&options, path, Space::ALL.map(Space::name), false);
+        db.map(Self).map_err(|error| failed("opening a checkpoint", error))
+    }
+
+    fn family(&self, space: Space) -> &ColumnFamily {
+        self.0.cf_handle(space.name()).expect("opening fails unless every space has a column family")
+    }
+}
+
+impl Storage for ReadOnlyStore {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let value = self.0.get_cf(self.family(space), key).map_err(|error| failed("reading a checkpoint", error))?;
+        Ok(value.map(Bytes::from))
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        if from >= to {
+            return Ok(());
+        }
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(to);
+        options.set_total_order_seek(true);
+        options.fill_cache(false);
+        let mut entries = self.0.raw_iterator_cf_opt(self.family(space), options);
+        entries.seek(from);
+        while entries.item().is_some_and(|(key, value)| visit(key, value)) {
+            entries.next();
+        }
+        entries.status().map_err(|error| failed("scanning a checkpoint", error))
+    }
+
+    fn commit(&self, _: &Batch, _: bool) -> Result<(), StoreError> {
+        Err(StoreError::Invalid { what: "a checkpoint is read-only".into() })
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> u64 {
+        let files = self.0.live_files().unwrap_or_default();
+        files.iter().map(|file| file.size as u64).sum()
+    }
+}

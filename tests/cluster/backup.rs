@@ -1,0 +1,502 @@
+//! Backups and restores with real nodes: the loss of every node under checked load, and the failures of a backup.
+//!
+//! The ignored tests need an S3 server, and `make test-backup` runs them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+use tidewater::Client;
+use tidewater::data::consistency::{Consistency, Level};
+use tidewater::devcluster::process::Signal;
+use tidewater::devcluster::{ClusterSpec, LocalCluster};
+use tokio::task::JoinSet;
+
+use crate::bad_input::SmallDisk;
+use crate::harness::{Cluster, PROGRAM, WAIT_MAX, command, free_ports, http_get, output_of, until, within};
+
+const LONGEST: Duration = Duration::from_secs(400);
+/// The `[backup]` section of a local cluster.
+const DIRECTORY: &str = "target = \"../backups\"\n";
+/// A rate at which a backup of [`fill`]'s data takes several seconds.
+const SLOW: &str = "target = \"../backups\"\nrate = \"64KiB\"\n";
+const AGE: &str = "backup_last_success_age_seconds";
+const CLIENTS: usize = 3;
+const EXPIRES_MS: u64 = 4_000_000_000_000;
+
+/// Starts a cluster of version 5 with 16 partitions and these `[backup]` settings.
+async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
+    let mut cluster = Cluster::make(nodes).await;
+    for number in 1..=nodes {
+        cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 16\n");
+        cluster.edit_settings(number, DIRECTORY, backup);
+    }
+    cluster.start_all().await;
+    cluster.until_all_see_each_other().await;
+    cluster
+}
+
+async fn finalize(cluster: &Cluster) {
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    for node in cluster.local.nodes() {
+        until("version 6", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == 6).await;
+    }
+    cluster.until_in_sync(&cluster.client().await).await;
+}
+
+async fn start(nodes: u16, backup: &str) -> Cluster {
+    let cluster = start_unfinalized(nodes, backup).await;
+    finalize(&cluster).await;
+    cluster
+}
+
+async fn patient_client(cluster: &Cluster) -> Client {
+    cluster.client().await.within(WAIT_MAX)
+}
+
+/// Writes eight keys with 512 KiB in all, which do not compress.
+async fn fill(cluster: &Cluster) {
+    let (client, mut state) = (patient_client(cluster).await, 1_u64);
+    for number in 0..8 {
+        let next = |_| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 56) as u8
+        };
+        client.set(format!("noise:{number}"), (0..64 << 10).map(next).collect::<Vec<u8>>()).await.expect("written");
+    }
+    cluster.until_in_sync(&client).await;
+}
+
+async fn create(cluster: &Cluster) -> Value {
+    cluster.operate("backup create --output json").await.expect(0).json()
+}
+
+async fn listed(cluster: &Cluster) -> Vec<Value> {
+    let listing = cluster.operate("backup list --output json").await.expect(0).json();
+    listing["backups"].as_array().expect("a list").clone()
+}
+
+fn id(backup: &Value) -> &str {
+    backup["id"].as_str().expect("an ID")
+}
+
+fn target(cluster: &Cluster) -> PathBuf {
+    cluster.local.data.join("backups")
+}
+
+fn files_in(folder: &Path) -> Vec<PathBuf> {
+    fs::read_dir(folder).into_iter().flatten().map(|file| file.expect("readable").path()).collect()
+}
+
+fn checkpoints(cluster: &Cluster, number: u16) -> Vec<PathBuf> {
+    files_in(&cluster.node(number).store.join("store/checkpoints"))
+}
+
+async fn until_uploading(cluster: &Cluster, number: u16) {
+    until("the node has a checkpoint", WAIT_MAX * 3, async || !checkpoints(cluster, number).is_empty()).await;
+}
+
+/// Kills the nodes that are running, and deletes every data directory.
+async fn destroy(cluster: &mut Cluster) {
+    for number in 1..=cluster.local.nodes().len() as u16 {
+        cluster.kill(number).await;
+        fs::remove_dir_all(&cluster.node(number).store).expect("removed");
+    }
+}
+
+fn restore_line(number: u16, restore_id: &str) -> String {
+    format!("restore --config data/n{number}/node.toml --restore-id {restore_id}")
+}
+
+async fn restore(cluster: &mut Cluster) -> Client {
+    for number in 1..=cluster.local.nodes().len() as u16 {
+        cluster.operate(&restore_line(number, "test")).await.expect(0);
+    }
+    cluster.start_all().await;
+    let client = patient_client(cluster).await;
+    cluster.until_in_sync(&client).await;
+    client.with(Consistency { read: Level::All, ..Consistency::default() })
+}
+
+/// Clients that work in numbered rounds, so that the rounds before a point in time determine what a backup must hold.
+#[derive(Default)]
+struct Load {
+    stop: AtomicBool,
+    /// The number of rounds that each client has finished.
+    rounds: [AtomicU64; CLIENTS],
+}
+
+impl Load {
+    /// In each round, a client writes a key, increments its counter and adds to its set. In odd rounds it also deletes
+    /// the key and the member of the previous round.
+    async fn run(self: Arc<Self>, client: Client, number: usize) {
+        let set = format!("set:{number}");
+        for round in (0_u64..).take_while(|_| !self.stop.load(Ordering::SeqCst)) {
+            client.set(format!("key:{number}:{round}"), round.to_string()).await.expect("set");
+            client.increment(format!("counter:{number}"), 1).await.expect("incremented");
+            client.add_to_set(&set, [round.to_string()]).await.expect("added");
+            if round % 2 == 1 {
+                client.delete(format!("key:{number}:{}", round - 1)).await.expect("deleted");
+                client.remove_from_set(&set, [(round - 1).to_string()]).await.expect("removed");
+            }
+            self.rounds[number].store(round + 1, Ordering::SeqCst);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    fn rounds(&self) -> [u64; CLIENTS] {
+        self.rounds.each_ref().map(|rounds| rounds.load(Ordering::SeqCst))
+    }
+
+    async fn goes_on(&self) {
+        let before = self.rounds();
+        let has_advanced = async || self.rounds().iter().zip(before).all(|(now, before)| *now > before + 10);
+        until("the clients finish more rounds", WAIT_MAX * 3, has_advanced).await;
+    }
+}
+
+/// Checks one client's keys after a restore. It had finished `began` rounds when the backup began, `ended` when the
+/// backup ended, and `all` when the cluster was destroyed.
+async fn audit(client: &Client, number: usize, [began, ended, all]: [u64; 3]) {
+    let members = client.set_members(format!("set:{number}")).await.expect("read").value;
+    let members: BTreeSet<&[u8]> = members.iter().map(|member| &member[..]).collect();
+    for round in 0..all {
+        let expected = match round {
+            _ if round > ended => false,
+            _ if round % 2 == 1 && round < began => true,
+            _ if round + 1 < began => false,
+            _ => continue,
+        };
+        let (text, key) = (round.to_string(), format!("key:{number}:{round}"));
+        let value = client.get(&key).await.expect("read").value;
+        assert_eq!(value.as_deref(), expected.then_some(text.as_bytes()), "{key}, backed up in {began}..{ended}");
+        assert_eq!(members.contains(text.as_bytes()), expected, "member {round}, backed up in {began}..{ended}");
+    }
+    // A reused dot would make the owners drop this increment, or disagree.
+    let counter = format!("counter:{number}");
+    let count = client.increment(&counter, 1_000_000).await.expect("incremented").value - 1_000_000;
+    assert!((began..=ended + 1).contains(&(count as u64)), "the count is {count}, backed up in {began}..{ended}");
+    assert_eq!(client.increment(&counter, -1_000_000).await.expect("decremented").value, count);
+}
+
+async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
+    let mut cluster = start(4, settings).await;
+    let client = patient_client(&cluster).await;
+    // This value makes a table file that needs more than one request.
+    let large: Vec<u8> = (0_u32..5 << 20).map(|at| at as u8).collect();
+    for key in ["{large}1", "{large}2"] {
+        client.set(key, large.clone()).await.expect("written");
+    }
+    client.set("lease", "held").await.expect("written");
+    client.expire_at("lease", Some(EXPIRES_MS)).await.expect("written");
+    for value in ["red", "blue"] {
+        client.put_sibling("colours", value, None).await.expect("written");
+    }
+    assert_eq!(cluster.resp(1).await.line("ACL SETUSER ada on >lovelace ~* +@read").await, "+OK");
+
+    let (load, mut clients) = (Arc::new(Load::default()), JoinSet::new());
+    for number in 0..CLIENTS {
+        clients.spawn(load.clone().run(patient_client(&cluster).await, number));
+    }
+    load.goes_on().await;
+    let began = load.rounds();
+    let backup = create(&cluster).await;
+    let ended = load.rounds();
+    assert_eq!((&backup["state"], &backup["nodes"]), (&"complete".into(), &4.into()), "{backup}");
+    load.goes_on().await;
+    load.stop.store(true, Ordering::SeqCst);
+    clients.join_all().await;
+
+    destroy(&mut cluster).await;
+    let drill =
+        cluster.operate("backup verify --restore --config data/n1/node.toml --output json").await.expect(0).json();
+    assert!(drill["restore"]["keys"].as_u64() > Some(began.iter().sum::<u64>() / 2), "{drill}");
+    let client = restore(&mut cluster).await;
+    for number in 0..CLIENTS {
+        audit(&client, number, [began[number], ended[number], load.rounds()[number]]).await;
+    }
+    assert!(client.get("{large}2").await.expect("read").value.is_some_and(|value| value == large));
+    assert_eq!(client.deadline("lease").await.expect("read").value, Some(Some(EXPIRES_MS)));
+    assert_eq!(client.siblings("colours").await.expect("read").value.values.len(), 2);
+    assert_eq!(cluster.resp(4).await.line("AUTH ada lovelace").await, "+OK");
+    cluster.until_in_sync(&client).await;
+    cluster.operate("scrub").await.expect(0);
+
+    // The restored cluster prunes only its own backups.
+    let (first, second) = (create(&cluster).await, create(&cluster).await);
+    assert!(first["series"] == second["series"] && first["series"] != backup["series"]);
+    let pruned = cluster.operate("backup prune --keep 1 --output json").await.expect(0).json();
+    assert_eq!((&pruned["deleted"][0], &pruned["kept"]), (&first["id"], &2.into()), "{pruned}");
+    for kept in [&backup, &second] {
+        cluster.operate(&format!("backup verify {} --deep --config data/n1/node.toml", id(kept))).await.expect(0);
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_backup_survives_the_loss_of_every_node() {
+    within(LONGEST, async { drop(survives_the_loss_of_every_node(DIRECTORY).await) }).await;
+}
+
+/// Returns the settings for the loopback server that `tests/backup/with-s3.sh` has started.
+fn s3_settings(prefix: &str, key_id: &str, secret: &str) -> String {
+    let endpoint = std::env::var("S3_TEST_ENDPOINT").expect("`make test-backup` starts the S3 server");
+    assert!(endpoint.starts_with("http://127.0.0.1:"), "{endpoint} is not on loopback");
+    format!(
+        "target = \"s3://tidewater/{prefix}\"\n\
+         s3 = {{ endpoint = \"{endpoint}\", access_key_id = \"{key_id}\", secret_access_key = \"{secret}\" }}\n"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an S3 server; run `make test-backup`"]
+async fn an_s3_backup_survives_the_loss_of_every_node() {
+    let settings = s3_settings("of/every-node", "test-key-id", "test-secret");
+    within(LONGEST, async { drop(survives_the_loss_of_every_node(&settings).await) }).await;
+}
+
+async fn fails_without_showing_credentials(settings: &str, expected: &str) {
+    let cluster = start(1, settings).await;
+    let failed = cluster.operate("backup create").await.expect(1);
+    assert!(failed.err.contains("in the backup target s3://tidewater/") && failed.err.contains(expected), "{failed:?}");
+    let checked = cluster.operate("node --config data/n1/node.toml --check").await.expect(0);
+    let (_, status) = http_get(&cluster.node(1).http, "/status").await.expect("it answers");
+    for text in [failed.err, checked.out, status, cluster.log(1)] {
+        assert!(!text.contains("hush"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an S3 server; run `make test-backup`"]
+async fn wrong_s3_credentials_are_reported_and_not_shown() {
+    within(LONGEST, fails_without_showing_credentials(&s3_settings("refused", "hush-id", "hush-secret"), "403")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreachable_s3_server_is_reported() {
+    // The socket is bound but does not listen, so it refuses connections and no other process can take its port.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("bound");
+    let settings = format!(
+        "target = \"s3://tidewater/x\"\n\
+         s3 = {{ endpoint = \"https://{}\", access_key_id = \"hush-id\", secret_access_key = \"hush-secret\" }}\n",
+        socket.local_addr().expect("an address")
+    );
+    within(LONGEST, fails_without_showing_credentials(&settings, "Connection refused")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
+    within(LONGEST, async {
+        let mut cluster = start_unfinalized(3, DIRECTORY).await;
+        assert!(cluster.operate("backup create").await.expect(1).err.contains("tidewater upgrade finalize"));
+        finalize(&cluster).await;
+
+        cluster.stop(3).await;
+        cluster.edit_settings(3, DIRECTORY, "target = \".\"\n");
+        cluster.restart(3).await;
+        let failed = cluster.operate("backup create").await.expect(1);
+        assert!(failed.err.contains("n3: ") && failed.err.contains("the same backup.target"), "{failed:?}");
+        assert!(listed(&cluster).await.is_empty());
+
+        fs::remove_file(cluster.local.tls_dir().join("admin.crt")).expect("removed");
+        for verb in ["create", "list", "verify", "prune"] {
+            assert!(cluster.operate(&format!("backup {verb}")).await.expect(1).err.contains("admin certificate"));
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_backup() {
+    within(LONGEST, async {
+        let mut cluster = start(1, DIRECTORY).await;
+        fill(&cluster).await;
+        let first = create(&cluster).await;
+        let manifest = fs::read(target(&cluster).join(format!("manifests/{}.json", id(&first)))).expect("a manifest");
+        let manifest: Value = serde_json::from_slice(&manifest).expect("JSON");
+        // The first table file has the rows, which stay as they are.
+        let hash = manifest["backup"]["members"]["n1"]["files"][0]["sha256"].as_str().expect("a hash");
+        let object = target(&cluster).join("objects").join(hash);
+        let mut bytes = fs::read(&object).expect("an object");
+
+        fs::remove_file(&object).expect("removed");
+        assert!(cluster.operate("backup verify").await.expect(1).err.contains("is missing"));
+        bytes[100] ^= 1;
+        fs::write(&object, &bytes).expect("written");
+        for depth in ["--deep", "--restore"] {
+            let failed = cluster.operate(&format!("backup verify {depth}")).await.expect(1);
+            assert!(failed.err.contains(hash) && failed.err.contains("is damaged"), "{failed:?}");
+        }
+        let elsewhere = format!("{} --set data=restored --backup {}", restore_line(1, "test"), id(&first));
+        assert!(cluster.operate(&elsewhere).await.expect(1).err.contains("belongs to another cluster"));
+        cluster.stop(1).await;
+        assert!(cluster.operate(&restore_line(1, "test")).await.expect(1).err.contains("empty data directory"));
+        assert!(cluster.operate(&elsewhere).await.expect(1).err.contains("is damaged"));
+        let refused = cluster.operate("node --config data/n1/node.toml --set data=restored").await.expect(1);
+        assert!(refused.err.contains("restore into this directory has not finished"), "{refused:?}");
+
+        cluster.restart(1).await;
+        create(&cluster).await;
+        let third = create(&cluster).await;
+        assert!(third["uploaded_bytes"].as_u64() < third["bytes"].as_u64().map(|bytes| bytes / 2), "{third}");
+        cluster.stop(1).await;
+        cluster.operate(&elsewhere).await.expect(0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_backup() {
+    within(LONGEST, async {
+        let mut cluster = start(3, SLOW).await;
+        let good = create(&cluster).await;
+        fill(&cluster).await;
+        let (running, ()) = tokio::join!(cluster.operate("backup create"), async {
+            until_uploading(&cluster, 3).await;
+            // The paused member keeps the backup running while the other commands are tried.
+            cluster.pause(3);
+            let on_n2 = ["create", "prune"].map(|verb| format!("backup {verb} --connect {}", cluster.node(2).quic));
+            let refused =
+                tokio::join!(cluster.operate("backup create"), cluster.operate(&on_n2[0]), cluster.operate(&on_n2[1]));
+            for refused in <[_; 3]>::from(refused) {
+                assert!(refused.code == 1 && refused.err.contains("another backup"), "{refused:?}");
+            }
+            cluster.local.signal(3, Signal::Kill).expect("ours");
+        });
+        assert!(running.code == 1 && running.err.contains("n3 stopped answering"), "{running:?}");
+        assert_eq!(listed(&cluster).await.len(), 1);
+        cluster.operate(&format!("backup verify {} --deep", id(&good))).await.expect(0);
+
+        // Without n3 the backup is partial, and it does not count as a success.
+        let partial = cluster.operate("backup create").await.expect(0);
+        assert!(partial.out.contains("is partial") && partial.err.contains("lacks n3"), "{partial:?}");
+        assert!(cluster.metric(1, AGE).await * 1_000 > listed(&cluster).await[1]["age_ms"].as_u64().expect("a time"));
+        cluster.kill(2).await;
+        assert!(cluster.operate("backup create").await.expect(1).err.contains("lack a majority"));
+
+        destroy(&mut cluster).await;
+        assert!(restore(&mut cluster).await.exists("noise:7").await.expect("read").value);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lock_and_the_checkpoint_of_a_killed_coordinator_do_not_stay() {
+    within(LONGEST, async {
+        let mut cluster = start(1, SLOW).await;
+        fill(&cluster).await;
+        let (killed, ()) = tokio::join!(cluster.operate("backup create"), async {
+            until_uploading(&cluster, 1).await;
+            cluster.local.signal(1, Signal::Kill).expect("ours");
+        });
+        assert!(killed.code == 3 && killed.err.contains("stopped answering"), "{killed:?}");
+        assert_eq!(files_in(&target(&cluster).join("locks")).len(), 1);
+        cluster.until_gone(1).await;
+        cluster.edit_settings(1, SLOW, DIRECTORY);
+        cluster.restart(1).await;
+        assert!(checkpoints(&cluster, 1).is_empty() && listed(&cluster).await.is_empty());
+        assert_eq!(create(&cluster).await["state"], "complete");
+        assert!(checkpoints(&cluster, 1).is_empty() && files_in(&target(&cluster).join("locks")).is_empty());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_target_fails_the_backup_and_keeps_the_previous_one() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    within(LONGEST, async {
+        let cluster = start(1, &format!("target = {:?}\n", disk.folder.path())).await;
+        let good = create(&cluster).await;
+        fill(&cluster).await;
+        disk.fill(128 << 10);
+        assert!(cluster.operate("backup create").await.expect(1).err.contains("No space left"));
+        assert!(cluster.operate("backup verify --deep").await.expect(0).out.contains(id(&good)));
+        // Pruning needs a lock file, and must be able to free space on a target that has none left.
+        disk.fill(0);
+        cluster.operate(&format!("backup prune --delete {}", id(&good))).await.expect(0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_backs_up_and_prunes_and_the_age_survives_a_restart() {
+    within(LONGEST, async {
+        let mut cluster = start(3, "target = \"../backups\"\ninterval = \"2s\"\nkeep = 2\n").await;
+        assert_eq!(cluster.metric(2, "backup_interval_seconds").await, 2);
+        let mut seen = BTreeSet::new();
+        until("old backups are pruned", WAIT_MAX * 5, async || {
+            let manifests = files_in(&target(&cluster).join("manifests"));
+            let manifests: Vec<_> =
+                manifests.into_iter().filter(|path| path.extension() == Some("json".as_ref())).collect();
+            seen.extend(manifests.clone());
+            seen.len() >= 4 && manifests.len() == 2
+        })
+        .await;
+
+        for number in 1..=3 {
+            cluster.kill(number).await;
+        }
+        let listing = cluster.operate("backup list --from data/backups --output json").await.expect(0).json();
+        assert_eq!(listing["backups"][0]["state"], "complete");
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        // The node must know the age even if it cannot read the target.
+        cluster.edit_settings(2, "../backups", "../unmounted/backups");
+        cluster.restart(2).await;
+        assert!(cluster.metric(2, AGE).await >= 3);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dev_restore_starts_a_cluster_that_can_grow() {
+    within(LONGEST, async {
+        let cluster = start(2, DIRECTORY).await;
+        patient_client(&cluster).await.increment("visits", 41).await.expect("written");
+        create(&cluster).await;
+        let (copy, first) = (cluster.path().join("copy"), free_ports(3));
+        let dev = || {
+            let ports = format!("--resp-port {first} --quic-port {first} --http-port {}", first + 3);
+            let mut dev = command(format!("dev --data copy --restore data/backups {ports}").split(' '));
+            dev.current_dir(cluster.path());
+            dev
+        };
+        let supervisor = Supervisor { process: dev().spawn().expect("it runs"), data: copy.clone() };
+        let is_ready = async || copy.join("n1/store/node.pid").exists() && copy.join("n2/store/node.pid").exists();
+        until("the restored nodes are ready", WAIT_MAX * 3, is_ready).await;
+        assert!(output_of(&mut dev()).await.expect(2).err.contains("already holds a cluster"));
+
+        let on_copy = format!("--connect 127.0.0.1:{first} --tls-dir copy/tls --timeout 60s");
+        cluster.operate(&format!("status --wait in-sync {on_copy}")).await.expect(0);
+        cluster.operate("dev --data copy --add-node").await.expect(0);
+        assert_eq!(cluster.operate(&format!("get visits --read all {on_copy}")).await.expect(0).out.trim(), "41");
+        drop(supervisor);
+    })
+    .await;
+}
+
+/// A `tidewater dev` process. Dropping it kills the process and the nodes in its directory.
+struct Supervisor {
+    process: tokio::process::Child,
+    data: PathBuf,
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        let _ = self.process.start_kill();
+        // The directory stays locked until the process has exited.
+        for _ in 0..200 {
+            if let Ok(local) = LocalCluster::open(&self.data, &ClusterSpec::default(), PROGRAM.into()) {
+                for node in local.nodes() {
+                    let _ = local.signal(node.number, Signal::Kill);
+                }
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
