@@ -173,6 +173,31 @@ async fn pages_list_every_key_and_member_once() {
 }
 
 #[tokio::test]
+async fn sorted_sets_are_read_by_score_and_listed_with_their_type() {
+    let (cluster, http) = one_node().await;
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    let scored = |member: &str, score: Value| json!({ "member": member, "score": score });
+    let members = [scored("a", json!(1)), scored("b", json!(2.5)), scored("c", json!("inf")), scored("d", json!(3))];
+    let change = async |body: Value| http.send("POST /v1/sorted-sets/z", body.to_string()).await.ok();
+    assert_eq!(change(json!({ "add": members })).await["changed"], 4);
+    assert_eq!(change(json!({ "remove": ["d", "e"] })).await["changed"], 1);
+    assert_eq!(change(json!({ "increment": { "member": "a", "by": 0.5 } })).await["score"], 1.5);
+    assert_eq!(cluster.resp(1).await.line("ZSCORE z a").await, "1.5");
+    let read = async |query| http.get(&format!("/v1/sorted-sets/z?{query}")).await.ok()["ranking"].clone();
+    assert_eq!(read("min=2").await, json!(members[1..3]));
+    assert_eq!(read("reverse=yes&offset=1&limit=1").await, json!(members[1..2]));
+    assert_eq!(http.get("/v1/hashes/z").await.problem(), "409 WRONGTYPE");
+    let first = http.get("/v1/replica/z").await.ok()["entries"][0].clone();
+    assert_eq!(first, json!({ "kind": "score", "name": "a", "value": "1.5", "shortened": false }));
+
+    http.send("POST /v1/hashes/h", r#"{"increment": {"field": "f", "by": 1}}"#).await.ok();
+    for (key, kind) in [("z", "zset"), ("h", "hash")] {
+        let listed = all_pages(&http, &format!("/v1/keys?type={kind}"), "keys").await;
+        assert_eq!(listed, [json!({ "key": key, "type": kind })]);
+    }
+}
+
+#[tokio::test]
 async fn a_write_that_its_client_abandoned_during_a_stall_is_not_applied() {
     let (cluster, http) = one_node().await;
     http.send("PUT /v1/kv/k", "acknowledged").await.ok();

@@ -37,6 +37,8 @@ const OPERATIONS = {
   "Remove from set": { inputs: 1, build: ({ value }) => ({ op: "set_remove", members: [value] }) },
   "Read hash": { inputs: 0, build: () => ({ op: "hash_get" }) },
   "Write hash field": { inputs: 2, build: ({ field, value }) => ({ op: "hash_set", fields: [{ field, value }] }) },
+  "Read sorted set": { inputs: 0, build: () => ({ op: "sorted_set_get" }) },
+  "Add to score": { inputs: 2, build: ({ field, value }) => ({ op: "sorted_set_increment", member: field, by: value || "1" }) },
   "Read siblings": { inputs: 0, build: () => ({ op: "siblings_get" }) },
   "Write sibling": {
     inputs: 1,

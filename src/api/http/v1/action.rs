@@ -12,6 +12,7 @@ use super::call::Call;
 use super::output::{self, Field, Output, Shape};
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, TTL};
+use super::sorted::{self, Score, Scored};
 use crate::data::decimal::Decimal;
 use crate::data::extended::is_reserved_context;
 use crate::data::op::{Condition, Op, RequestError, SetExpiry};
@@ -74,6 +75,28 @@ pub(super) enum Action {
         key: Blob,
         field: Blob,
         by: Amount,
+    },
+    SortedSetGet {
+        key: Blob,
+        min: Option<Score>,
+        max: Option<Score>,
+        reverse: Option<bool>,
+        offset: Option<u32>,
+        #[schema(minimum = 1, maximum = 10000)]
+        limit: Option<u32>,
+    },
+    SortedSetAdd {
+        key: Blob,
+        members: Vec<Scored>,
+    },
+    SortedSetRemove {
+        key: Blob,
+        members: Vec<Blob>,
+    },
+    SortedSetIncrement {
+        key: Blob,
+        member: Blob,
+        by: Score,
     },
     SiblingsGet {
         key: Blob,
@@ -155,6 +178,12 @@ impl Action {
             Self::HashIncrement { key, field, by } => {
                 (key, Op::HashIncrement { field: field.0, by: by.decimal()?, integer: false }, output::counter)
             }
+            Self::SortedSetGet { key, min, max, reverse, offset, limit } => {
+                (key, sorted::range([min, max], reverse == Some(true), offset.unwrap_or(0), limit)?, sorted::ranking)
+            }
+            Self::SortedSetAdd { key, members } => (key, sorted::add(non_empty(members)?)?, output::changed),
+            Self::SortedSetRemove { key, members } => (key, sorted::remove(non_empty(members)?), output::changed),
+            Self::SortedSetIncrement { key, member, by } => (key, sorted::increment(member, by)?, sorted::new_score),
             Self::SiblingsGet { key } => (key, Op::SiblingsGet, output::siblings),
             Self::SiblingsPut { key, value, context } => {
                 let context = hex::decode(context.unwrap_or_default()).ok();

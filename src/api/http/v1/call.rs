@@ -70,7 +70,9 @@ impl Call {
             caller.authorize(least_right(route, &key, caller), &route.name())?;
         }
         let namespace = query.number(&query::DB).and_then(|db| Namespace::numbered(db.into())).unwrap_or_default();
-        let consistency = query.consistency(api.config.consistency)?;
+        // Like SCAN, a listing needs only one owner of each partition unless it asks for more.
+        let default = if matches!(route.handler, Handler::Keys) { Consistency::ONE } else { api.config.consistency };
+        let consistency = query.consistency(default)?;
         let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
         let idempotency_key = idempotency_key(&head, route)?;
         let charge = Charge::new(api.memory.clone());

@@ -3,6 +3,8 @@
 use std::fmt;
 
 use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -16,12 +18,15 @@ use crate::api::resp::commands::keys::kind_name;
 use crate::api::resp::glob::Matcher;
 use crate::data::acl::Action;
 use crate::data::id::Partition;
-use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Kind, Op, RequestError, ScanPage, ScanRequest};
+use crate::data::types::Type;
 
 /// The most partitions that one request scans at once.
 const SCANS_IN_FLIGHT_MAX: usize = 16;
 /// A page ends once its keys take this much memory.
 const PAGE_MEMORY_MAX: usize = 12 << 20;
+/// A scan reports all of these types as hashes, so the listing reads the type of each such key.
+const STORED_AS_HASHES: [Type; 3] = [Type::Hash, Type::SortedSet, Type::HyperLogLog];
 
 /// One page of keys. A page may be empty without being the last.
 #[derive(Serialize, ToSchema)]
@@ -89,7 +94,11 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
             None => break,
         };
         let next = page.next;
-        let found = listed(call, page, &mut matcher)?;
+        let found = match listed(call, page, &mut matcher).await {
+            Ok(found) => found,
+            Err(problem) if problem.retryable && cursor != first => break,
+            Err(problem) => return Err(problem),
+        };
         if !keys.is_empty() && keys.len() + found.len() > limit as usize {
             break;
         }
@@ -115,12 +124,36 @@ async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestEr
 }
 
 /// Returns the keys of `page` that the request asks for and its user may read.
-fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
-    let wanted = call.query.text(&TYPE);
-    let caller = call.caller()?;
-    let keys = page.keys.into_iter().filter(|(key, _)| caller.allows(Action::Read(&key.bytes)));
-    let keys = keys.map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind_name(kind) });
-    let keys = keys.filter(|listed| wanted.as_ref().is_none_or(|wanted| wanted == listed.kind));
-    let matching = matcher.filter(call.query.bytes(&MATCH), keys, |listed| &listed.key.0);
-    matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))
+async fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
+    let (caller, wanted) = (call.caller()?, call.query.text(&TYPE));
+    let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
+    let mut readable = page.keys;
+    readable.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+    let matching = matcher.filter(call.query.bytes(&MATCH), readable, |(key, _)| &key.bytes);
+    let mut matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
+    if !STORED_AS_HASHES.iter().any(|stored| is_wanted(stored.name())) {
+        matching.retain(|(_, kind)| *kind != Kind::Hash);
+    }
+    let mut found = Vec::new();
+    for chunk in matching.chunks(SCANS_IN_FLIGHT_MAX) {
+        let mut reads = Vec::new();
+        for (key, kind) in chunk {
+            reads.push(with_type(call, key.bytes.clone(), *kind));
+        }
+        found.extend(try_join_all(reads).await?.into_iter().flatten());
+    }
+    found.retain(|listed| is_wanted(listed.kind));
+    Ok(found)
+}
+
+/// Returns a key with the name of its type, or `None` if it has been deleted since the scan.
+async fn with_type(call: &Call, key: Bytes, kind: Kind) -> Result<Option<ListedKey>, Problem> {
+    let kind = match kind {
+        Kind::Hash => {
+            let (reply, _) = call.execute(key.clone(), Op::Kind, 0).await?;
+            Type::of_reply(&reply).unwrap_or_default().first().map(|found| found.name())
+        }
+        other => Some(kind_name(other)),
+    };
+    Ok(kind.map(|kind| ListedKey { key: Blob(key), kind }))
 }

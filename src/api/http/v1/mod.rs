@@ -32,6 +32,7 @@ mod receipt;
 mod relay;
 mod replica;
 mod routes;
+mod sorted;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::blob::Blob;
 use super::receipt::Receipt;
+use super::sorted::{NewScore, Ranking};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Reply, RequestError};
 
@@ -23,6 +24,8 @@ pub(super) enum Output {
     Changed(Changed),
     Members(Members),
     Fields(Fields),
+    Ranking(Ranking),
+    NewScore(NewScore),
     Siblings(Siblings),
     SiblingWritten(SiblingWritten),
     Flag(Flag),
@@ -160,6 +163,8 @@ impl Output {
             | Self::Changed(Changed { receipt, .. })
             | Self::Members(Members { receipt, .. })
             | Self::Fields(Fields { receipt, .. })
+            | Self::Ranking(Ranking { receipt, .. })
+            | Self::NewScore(NewScore { receipt, .. })
             | Self::Siblings(Siblings { receipt, .. })
             | Self::SiblingWritten(SiblingWritten { receipt, .. })
             | Self::Flag(Flag { receipt, .. })
@@ -177,6 +182,7 @@ impl Output {
             Self::Fields(Fields { fields, .. }) => {
                 fields.iter().map(|pair| memory_bytes(&pair.field) + memory_bytes(&pair.value)).sum()
             }
+            Self::Ranking(Ranking { ranking, .. }) => ranking.iter().map(|scored| memory_bytes(&scored.member)).sum(),
             _ => 0,
         }
     }
@@ -187,11 +193,11 @@ pub(super) fn memory_bytes(blob: &Blob) -> usize {
     3 * blob.0.len() + ENTRY_BYTES
 }
 
-type Shaped = Result<Output, RequestError>;
+pub(super) type Shaped = Result<Output, RequestError>;
 /// Builds the result of an operation from the node's reply.
 pub(super) type Shape = fn(Reply, Receipt) -> Shaped;
 
-fn unexpected() -> Shaped {
+pub(super) fn unexpected() -> Shaped {
     Err(RequestError::Protocol("the reply does not belong to the operation".into()))
 }
 

@@ -68,10 +68,14 @@ pub(super) const LIMIT: Parameter =
     parameter("limit", Values::Range(1, LIMIT_MAX), "The size of the page. Default: 100.");
 pub(super) const CURSOR: Parameter =
     parameter("cursor", Values::Text, "The `next` field of the previous page. Omit it for the first page.");
+pub(super) const MIN: Parameter = parameter("min", Values::Text, "The lowest score to include.");
+pub(super) const MAX: Parameter = parameter("max", Values::Text, "The highest score to include.");
+pub(super) const REVERSE: Parameter = parameter("reverse", YES_OR_NO, "With `yes`, the highest score comes first.");
+pub(super) const OFFSET: Parameter = parameter("offset", Values::Range(0, u32::MAX), "The number of members to skip.");
 pub(super) const MATCH: Parameter = parameter("match", Values::Text, "A glob pattern, as in the Redis command SCAN.");
 pub(super) const TYPE: Parameter = parameter(
     "type",
-    Values::OneOf(&["string", "set", "hash", "siblings", "flag"]),
+    Values::OneOf(&["string", "set", "hash", "zset", "hyperloglog", "siblings", "flag"]),
     "Lists only keys of this type. A counter is a string.",
 );
 pub(super) const SCAN_READ: Parameter = parameter(

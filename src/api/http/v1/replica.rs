@@ -14,6 +14,8 @@ use crate::data::id::{hash64, mix64};
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::row::Row;
+use crate::data::sorted::{self, Position};
+use crate::data::types::Type;
 use crate::wire::status::KeyStatus;
 
 /// Longer values, members and fields are cut to about this many bytes.
@@ -40,10 +42,10 @@ pub(super) struct Replica {
     syncing: bool,
 }
 
-/// A string, a set member, a hash field, a sibling or an enabled flag.
+/// One live part of a value.
 #[derive(Serialize, ToSchema)]
 struct Entry {
-    /// `string`, `member`, `field`, `sibling` or `flag`.
+    /// `string`, `member`, `field`, `score`, `sketch` (a block of a HyperLogLog), `sibling` or `flag`.
     kind: &'static str,
     /// The member or the field's name.
     name: Option<Blob>,
@@ -76,7 +78,16 @@ impl Replica {
             add("string", None, Some(text));
         }
         object.members(now_ms).for_each(|member| add("member", Some(member.clone()), None));
-        object.fields(now_ms).into_iter().for_each(|(field, value)| add("field", Some(field), Some(value)));
+        for (field, value) in object.fields(now_ms) {
+            match Type::of_field(&field) {
+                Type::Hash => add("field", Some(field), Some(value)),
+                Type::HyperLogLog => add("sketch", Type::HyperLogLog.entry(&field), Some(value)),
+                _ => {}
+            }
+        }
+        for (member, score) in sorted::positions(&object, now_ms).into_iter().map(Position::scored) {
+            add("score", Some(member), Some(sorted::format_score(score).into()));
+        }
         object.siblings(now_ms).into_iter().for_each(|(_, value)| add("sibling", None, Some(value)));
         if object.flag(now_ms) {
             add("flag", None, None);

@@ -15,9 +15,11 @@ use super::output::{
 };
 use super::problem::Problem;
 use super::query::{
-    CURSOR, DB, DURABLE, LIMIT, MATCH, OWNERS, Parameter, READ, RING, SCAN_READ, TIMEOUT, TTL, TYPE, VIA, WRITE, ZONES,
+    CURSOR, DB, DURABLE, LIMIT, MATCH, MAX, MIN, OFFSET, OWNERS, Parameter, READ, REVERSE, RING, SCAN_READ, TIMEOUT,
+    TTL, TYPE, VIA, WRITE, ZONES,
 };
 use super::replica::Replica;
+use super::sorted::{self, Ranking, SortedSetChange, SortedSetWritten};
 
 pub(super) struct Route {
     pub verb: Verb,
@@ -154,6 +156,12 @@ pub(super) const ROUTES: &[Route] = {
         Route::new(Post, "/v1/hashes/{key}", "changeHash", "Change fields of a hash", Act(parse::change_hash))
             .takes(Json(schema::<HashChange>))
             .returns(schema::<HashWritten>),
+        Route::new(Get, "/v1/sorted-sets/{key}", "getSortedSet", "Read members by score", Act(sorted::parse_get))
+            .with(&[MIN, MAX, REVERSE, OFFSET, LIMIT])
+            .returns(schema::<Ranking>),
+        Route::new(Post, "/v1/sorted-sets/{key}", "changeSortedSet", "Change scores", Act(sorted::parse_change))
+            .takes(Json(schema::<SortedSetChange>))
+            .returns(schema::<SortedSetWritten>),
         Route::new(Get, "/v1/siblings/{key}", "getSiblings", "Read all concurrent values", Act(parse::get_siblings))
             .returns(schema::<Siblings>),
         Route::new(Put, "/v1/siblings/{key}", "putSibling", "Replace concurrent values", Act(parse::put_sibling))

@@ -1,0 +1,143 @@
+//! The JSON forms of sorted sets, and their translation to operations.
+
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::{OneOfBuilder, Ref, RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+use super::action::Action;
+use super::blob::Blob;
+use super::call::Call;
+use super::output::{Output, Shaped, unexpected};
+use super::problem::Problem;
+use super::query::{self, LIMIT, MAX, MIN, OFFSET, REVERSE};
+use super::receipt::Receipt;
+use crate::data::op::{Op, Reply};
+use crate::data::sorted::{self, Range, ScoreRule, Selection, SortedOp};
+
+/// A score. JSON has no infinite numbers, so those are the strings `inf` and `-inf`. A request may give any number as a
+/// string.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "a number, \"inf\" or \"-inf\"")]
+pub(super) enum Score {
+    Number(f64),
+    Text(String),
+}
+
+impl Score {
+    fn new(score: f64) -> Self {
+        if score.is_finite() { Self::Number(score) } else { Self::Text(sorted::format_score(score)) }
+    }
+
+    fn value(self) -> Result<f64, Problem> {
+        match self {
+            Self::Number(score) => Ok(score),
+            Self::Text(text) => sorted::parse_score(text.as_bytes())
+                .ok_or_else(|| Problem::unprocessable(format!("a score is a number, inf or -inf; not '{text}'"))),
+        }
+    }
+}
+
+/// A member of a sorted set.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Scored {
+    pub member: Blob,
+    score: Score,
+}
+
+/// Writes the scores of members, removes members, or adds to one member's score.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum SortedSetChange {
+    Add(Vec<Scored>),
+    Remove(Vec<Blob>),
+    Increment { member: Blob, by: Score },
+}
+
+/// Members of a sorted set, in the order of their scores.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Ranking {
+    pub ranking: Vec<Scored>,
+    pub receipt: Receipt,
+}
+
+/// A member's score after an increment.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewScore {
+    /// Null after a retry if the member has since been removed.
+    #[schema(required = true)]
+    score: Option<Score>,
+    pub receipt: Receipt,
+}
+
+/// The result of a change to a sorted set: `NewScore` after an increment, otherwise `Changed`.
+pub(super) struct SortedSetWritten;
+
+impl PartialSchema for SortedSetWritten {
+    fn schema() -> RefOr<Schema> {
+        OneOfBuilder::new().item(Ref::from_schema_name("Changed")).item(Ref::from_schema_name("NewScore")).into()
+    }
+}
+
+impl ToSchema for SortedSetWritten {}
+
+pub(super) fn parse_get(call: &Call) -> Result<Action, Problem> {
+    let query = &call.query;
+    Ok(Action::SortedSetGet {
+        key: Blob(call.key.clone()),
+        min: query.text(&MIN).map(Score::Text),
+        max: query.text(&MAX).map(Score::Text),
+        reverse: query.text(&REVERSE).map(|text| text == "yes"),
+        offset: query.number(&OFFSET),
+        limit: query.number(&LIMIT),
+    })
+}
+
+pub(super) fn parse_change(call: &Call) -> Result<Action, Problem> {
+    let key = Blob(call.key.clone());
+    Ok(match call.json()? {
+        SortedSetChange::Add(members) => Action::SortedSetAdd { key, members },
+        SortedSetChange::Remove(members) => Action::SortedSetRemove { key, members },
+        SortedSetChange::Increment { member, by } => Action::SortedSetIncrement { key, member, by },
+    })
+}
+
+/// Returns the read of the members whose scores are within the inclusive `bounds`.
+pub(super) fn range(bounds: [Option<Score>; 2], reverse: bool, offset: u32, limit: Option<u32>) -> Result<Op, Problem> {
+    let bound = |score: Option<Score>| score.map_or(Ok(Bound::Unbounded), |score| score.value().map(Bound::Included));
+    let range = match bounds {
+        [None, None] => Range::ALL,
+        [min, max] => Range::Score(bound(min)?, bound(max)?),
+    };
+    let limit = Some(query::page_limit(limit)?.into());
+    Ok(SortedOp::Range { selection: Selection { range, reverse, offset: offset.into(), limit } }.into_op())
+}
+
+pub(super) fn add(members: Vec<Scored>) -> Result<Op, Problem> {
+    let members = members.into_iter().map(|scored| Ok((scored.member.0, scored.score.value()?)));
+    let members = members.collect::<Result<_, Problem>>()?;
+    Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op())
+}
+
+pub(super) fn remove(members: Vec<Blob>) -> Op {
+    SortedOp::Remove { members: Blob::into_bytes(members) }.into_op()
+}
+
+pub(super) fn increment(member: Blob, by: Score) -> Result<Op, Problem> {
+    Ok(SortedOp::Increment { member: member.0, by: by.value()?, rule: ScoreRule::ALWAYS }.into_op())
+}
+
+pub(super) fn ranking(reply: Reply, receipt: Receipt) -> Shaped {
+    let Some(members) = sorted::members_of(&reply) else { return unexpected() };
+    let ranking = members.into_iter().map(|(member, score)| Scored { member: Blob(member), score: Score::new(score) });
+    Ok(Output::Ranking(Ranking { ranking: ranking.collect(), receipt }))
+}
+
+pub(super) fn new_score(reply: Reply, receipt: Receipt) -> Shaped {
+    let Some(scores) = sorted::scores_of(&reply) else { return unexpected() };
+    Ok(Output::NewScore(NewScore { score: scores.into_iter().flatten().next().map(Score::new), receipt }))
+}
