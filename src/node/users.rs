@@ -307,3 +307,53 @@ impl UserSync {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(others: u64, is_finalized: bool) -> Members {
+        Members { others: (1..=others).map(NodeId).collect(), is_finalized, ..Members::default() }
+    }
+
+    /// Returns true if an empty node completes its table after these nodes have reported to be empty too.
+    fn completes(members: &Members, empty_peers: &[u64]) -> bool {
+        let (mut sync, mut out) = (UserSync::new(UsersState::default(), 7), UsersOutbox::default());
+        sync.tick(0, members, &mut out);
+        for peer in empty_peers {
+            sync.handle(0, NodeId(*peer), sync.summary(false), members, &mut out);
+        }
+        sync.state.is_complete
+    }
+
+    #[test]
+    fn an_empty_node_needs_evidence_that_the_cluster_has_no_users() {
+        assert!(completes(&members(0, false), &[]), "it is the only member");
+        assert!(!completes(&members(2, false), &[]) && completes(&members(2, false), &[1]));
+        assert!(!completes(&members(2, false), &[9]), "that node is not a member");
+        assert!(!completes(&members(4, false), &[1, 1]) && completes(&members(4, false), &[1, 2]));
+        assert!(!completes(&members(2, true), &[1]) && completes(&members(2, true), &[1, 2]));
+        assert!(completes(&Members { has_old_release: true, ..members(2, false) }, &[]));
+    }
+
+    #[test]
+    fn a_full_table_is_sent_in_pages_and_still_accepts_deletions() {
+        let (members, mut out) = (members(1, true), UsersOutbox::default());
+        let mut state = UsersState { is_complete: true, ..UsersState::default() };
+        for number in 0..TABLE_BYTES_MAX / 100 {
+            state.table.write(u64::MAX, &format!("{number:064}"), User::initial_default());
+        }
+        let mut sync = UserSync::new(state, 7);
+        let mut write = |name: String, user| sync.write(0, vec![(name, user)], &members, &mut out).map(drop);
+        assert_eq!(write("new".into(), User::initial_default()), Err(WriteError::TableFull));
+        assert_eq!(write(format!("{:064}", 0), User::initial_default().deleted()), Ok(()));
+
+        let (mut empty, mut out) = (UserSync::new(UsersState::default(), 8), UsersOutbox::default());
+        sync.handle(0, NodeId(1), empty.summary(false), &members, &mut out);
+        for (_, message) in out.sends {
+            assert!(!empty.state.is_complete && codec::encode(&message).len() < 2 * PAGE_BYTES);
+            empty.handle(0, NodeId(1), message, &members, &mut UsersOutbox::default());
+        }
+        assert!(empty.state == sync.state);
+    }
+}

@@ -293,3 +293,6 @@ fn run_scrub(world: &mut World) -> bool {
     }
     world.violation.is_none()
 }
+
+#[cfg(test)]
+mod users;

@@ -8,12 +8,14 @@
 //!  backup     backups and restores under checked load, and their failures
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
 //!  commands   the subcommands of the command line
+//!  access     users and their rights over RESP and QUIC, their replication, the audit log
 //!  transfer   import and export
 //!  faults     `tidewater faults`, with fault injection enabled and disabled
 //! ```
 
 #![cfg(feature = "rocks")]
 
+mod access;
 mod backup;
 mod bad_input;
 mod commands;

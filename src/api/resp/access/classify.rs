@@ -76,3 +76,20 @@ pub(in crate::api::resp) fn commands_of(category: Category) -> Vec<&'static str>
     };
     commands::all().iter().filter(|command| has(command)).map(|command| command.name).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unclassified_command_or_subcommand_needs_admin() {
+        let (_, ping) = commands::find(b"ping").unwrap();
+        for flags in [0, WRITE] {
+            assert_eq!(need(&Command { name: "new", flags, ..*ping }, &[]), Need::Admin { is_audited: true });
+        }
+        for name in ["client", "cluster", "config", "acl"] {
+            let (_, command) = commands::find(name.as_bytes()).unwrap();
+            assert!(matches!(need(command, &[name.into(), "new".into()]), Need::Admin { .. }), "{name}");
+        }
+    }
+}

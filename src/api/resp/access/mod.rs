@@ -4,8 +4,6 @@
 //! plan before any of them is sent, and by each later request of a plan with several steps.
 
 mod classify;
-#[cfg(test)]
-mod tests;
 
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
