@@ -8,7 +8,8 @@ use super::roster::Roster;
 use super::{ClusterSpec, LocalNode, Plan, settings};
 use crate::admin::CliError;
 use crate::admin::lock::FolderLock;
-use crate::host::backup::{Manifest, Target, restore_member};
+use crate::host::backup::{Manifest, SizeLimits, Target, restore_member};
+use crate::host::options::Limits;
 use crate::net::entropy;
 use crate::node::backup::restored_record;
 
@@ -60,7 +61,7 @@ pub(crate) async fn create_restored(
         }
         let restored = restore_member(target, manifest, &record, (CLUSTER, &node.name), &node.store, advance).await;
         restored.map_err(|error| CliError::failed(format!("cannot restore {}: {error}", node.name)))?;
-        let mut text = settings::of_member(node, &zone, &nodes);
+        let mut text = with_limits(settings::of_member(node, &zone, &nodes), manifest.limits);
         if let Some(password) = &password {
             text = text.replace("[resp]\n", &format!("[resp]\npasswords = [\"{password}\"]\n"));
         }
@@ -69,6 +70,22 @@ pub(crate) async fn create_restored(
     roster.store(data)?;
     write_toml(&data.join("dev.toml"), &plan)?;
     fs::remove_file(data.join(INCOMPLETE)).map_err(CliError::io(format!("cannot write to {}", data.display())))
+}
+
+/// Adds the size limits of the old cluster to a node's settings, if the default limits could be too low for its data.
+fn with_limits(settings: String, limits: SizeLimits) -> String {
+    let (SizeLimits { key_bytes_max, value_bytes_max, frame_bytes_max }, default) = (limits, Limits::default());
+    if key_bytes_max <= default.key_bytes_max && value_bytes_max <= default.value_bytes_max {
+        return settings;
+    }
+    // A command must hold a key and a value, and each of up to 256 lanes must be able to store a hint.
+    let command_bytes_max = default.command_bytes_max.max(key_bytes_max.saturating_add(value_bytes_max));
+    let hint_bytes_max = default.hint_bytes_max.max(value_bytes_max.saturating_mul(256));
+    format!(
+        "{}\n[limits]\nkey_size_max = {key_bytes_max}\nvalue_size_max = {value_bytes_max}\n\
+         command_size_max = {command_bytes_max}\nhints_size_max = {hint_bytes_max}\n",
+        settings.replace("[quic]\n", &format!("[quic]\nframe_size_max = {frame_bytes_max}\n"))
+    )
 }
 
 /// Locks `data`, which must be missing, be empty or hold an interrupted restore.

@@ -92,6 +92,10 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::LostHoldsUsed, Aim::Units, 0),
     (InjectedBug::ExpiryInsideUnits, Aim::Units, 0),
     (InjectedBug::DiscardReusesDots, Aim::Moves, 41),
+    (InjectedBug::HintLeaseIgnored, Aim::Backups, 0),
+    (InjectedBug::RestoreResumesIncarnation, Aim::Backups, 0),
+    (InjectedBug::RestoreOmitsContexts, Aim::Backups, 0),
+    (InjectedBug::RestoreKeepsOrigin, Aim::Backups, 0),
 ];
 
 /// Returns the violation that a seed finds with the bug injected, provided that the same seed passes without it.

@@ -164,6 +164,7 @@ impl Job<'_> {
             began_ms,
             duration_ms: (clock::mono_us() - began_us) / 1_000,
             layout: layout.clone(),
+            limits: self.service.limits,
             writers,
             members,
             missing,

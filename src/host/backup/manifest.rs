@@ -40,12 +40,21 @@ pub(crate) struct Manifest {
     pub duration_ms: u64,
     /// The layout that served reads.
     pub layout: Layout,
+    pub limits: SizeLimits,
     /// Some of the incarnations that have written to the cluster. They tell clusters with the same origin apart.
     pub writers: BTreeSet<Incarnation>,
     /// The files of each member in the backup, by its name.
     pub members: BTreeMap<String, MemberFiles>,
     /// The reason why each other member is not in the backup.
     pub missing: BTreeMap<String, String>,
+}
+
+/// The coordinator's settings that a node needs in order to serve the largest keys and values in the backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct SizeLimits {
+    pub key_bytes_max: u64,
+    pub value_bytes_max: u64,
+    pub frame_bytes_max: u64,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -32,7 +32,7 @@ mod verify;
 use std::path::Path;
 
 pub(crate) use catalog::Catalog;
-pub(crate) use manifest::Manifest;
+pub(crate) use manifest::{Manifest, SizeLimits};
 pub(crate) use prune::prune;
 pub(crate) use restore::{refuse_other_clusters, restore_member};
 pub(super) use service::{BackupPort, Backups};

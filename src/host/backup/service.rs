@@ -11,7 +11,7 @@ use tokio::runtime::{self, Runtime};
 
 use super::member::Session;
 use super::schedule::load_last_backup_ms;
-use super::{BackupError, BackupSettings, Catalog, Target, prune};
+use super::{BackupError, BackupSettings, Catalog, SizeLimits, Target, prune};
 use crate::data::id::NodeId;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
@@ -32,6 +32,7 @@ const CHECKPOINTS: &str = "checkpoints";
 pub(super) struct Service {
     pub settings: BackupSettings,
     pub cluster: String,
+    pub limits: SizeLimits,
     pub checkpoints: PathBuf,
     /// The node's certificate without a layout, with which it dials other members as an admin client.
     pub identity: Identity,
@@ -75,6 +76,11 @@ impl Backups {
         let service = Arc::new(Service {
             settings: settings.clone(),
             cluster: config.cluster.clone(),
+            limits: SizeLimits {
+                key_bytes_max: config.limits.key_bytes_max,
+                value_bytes_max: config.limits.value_bytes_max,
+                frame_bytes_max: config.quic.frame_bytes_max,
+            },
             checkpoints,
             identity,
             handle: handle.clone(),

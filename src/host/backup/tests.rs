@@ -75,6 +75,7 @@ fn manifest(second: u64, file: BackupFile, inventory: BackupFile) -> Manifest {
         began_ms: second * 1_000,
         duration_ms: 1,
         layout: layout(1, &["a"]),
+        limits: SizeLimits { key_bytes_max: 1, value_bytes_max: 1, frame_bytes_max: 1 },
         writers: Default::default(),
         members: BTreeMap::from([("a".into(), MemberFiles { files: vec![file], inventory, uploaded_bytes: 0 })]),
         missing: BTreeMap::new(),
