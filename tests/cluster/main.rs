@@ -20,6 +20,7 @@ mod backup;
 mod bad_input;
 mod commands;
 mod damage;
+mod databases;
 mod faults;
 mod harness;
 mod http_api;

@@ -117,7 +117,7 @@ equal(two.get(p + "pipe"), "1001")
 # the connection and the server
 equal(one.client_setname("me"), True)
 assert "redis-py" in str(one.client_list())
-equal(one.config_get("databases"), {"databases": "1"})
+equal(one.config_get("databases"), {"databases": "16"})
 assert one.command_count() > 90
 assert "get" in one.command()
 assert one.time()[0] > 1_700_000_000

@@ -270,7 +270,7 @@ fn resp3_reply_types() {
             ("TW.FLAG %f ON", "(false)"),
             ("TW.FLAG %f", "(true)"),
             ("INCRBYFLOAT %d 1.5", "\"1.5\""),
-            ("CONFIG GET databases", "1# \"databases\" => \"1\""),
+            ("CONFIG GET databases", "1# \"databases\" => \"16\""),
         ],
     );
 }

@@ -7,6 +7,9 @@
 //!  keys         deletion, expiry and key scans      /
 //!  server       connection and introspection commands, unsupported commands
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
+//!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
+//!  databases    SELECT, flushes and key counts
+//!  pubsub       publish/subscribe
 //!  units        transactions and scripts
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
@@ -25,11 +28,14 @@ mod abuse;
 mod access;
 mod clients;
 mod collections;
+mod copy;
+mod databases;
 mod failover;
 mod harness;
 mod keys;
 mod manual;
 mod pipelines;
+mod pubsub;
 mod resize;
 mod server;
 mod strings;

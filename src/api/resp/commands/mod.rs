@@ -13,6 +13,8 @@ mod databases;
 pub mod hashes;
 pub mod info;
 pub mod keys;
+#[cfg(test)]
+mod manual;
 mod pubsub;
 pub mod refused;
 pub mod scan;

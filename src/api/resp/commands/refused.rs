@@ -8,7 +8,7 @@ pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys t
      that accept writes while cut off from each other do not have: use a script (EVAL) for read-change-write on one key";
 
 /// Groups of unsupported commands, each with its explanation.
-const REFUSED: &[(&[&str], &str)] = &[
+pub(super) const REFUSED: &[(&[&str], &str)] = &[
     (&["WATCH", "UNWATCH"], TRANSACTIONS),
     (
         &[
@@ -136,7 +136,7 @@ const REFUSED: &[(&[&str], &str)] = &[
         "there is no master and nothing to promote: every owner of a key accepts writes",
     ),
     (
-        &["SHUTDOWN", "DEBUG", "SLOWLOG", "LATENCY", "MODULE", "ACL", "RESTORE-ASKING"],
+        &["SHUTDOWN", "DEBUG", "SLOWLOG", "LATENCY", "MODULE", "RESTORE-ASKING"],
         "the node is run from its command line and its configuration: see `tidewater --help`",
     ),
 ];

@@ -91,10 +91,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while self.out.len() < out_bytes_max
             && let Some(push) = subscriber.next_push()
         {
-            // The user may have lost the right since it subscribed.
-            if push.channel.as_ref().is_none_or(may_receive) {
-                push.encode(self.session.version, &mut self.out);
+            if !push.channel.as_ref().is_none_or(may_receive) {
+                // The user has lost the right since it subscribed. An open connection would hide that from the client.
+                (self.subscriber, self.session.closing) = (None, true);
+                return;
             }
+            push.encode(self.session.version, &mut self.out);
         }
     }
 
@@ -105,9 +107,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Returns `Ready(true)` if messages can be encoded, and `Ready(false)` if the connection must be closed because it
-    /// has fallen too far behind.
+    /// has fallen too far behind or its user has been revoked.
     pub(super) fn poll_pushes(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        let Some(subscriber) = &self.subscriber else { return Poll::Pending };
+        let Some(subscriber) = &mut self.subscriber else { return Poll::Pending };
+        if subscriber.is_revoked(context) {
+            return Poll::Ready(false);
+        }
         subscriber.register(context.waker());
         let account = &self.backpressure.account;
         let fits = |bytes: &usize| *bytes < OUT_BYTES_HIGH || account.allows(*bytes, Threshold::Critical);

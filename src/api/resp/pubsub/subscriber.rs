@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
+use std::task::{Context, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::{Interval, MissedTickBehavior};
 
 use super::inbox::{Inbox, Push};
 use super::{Broker, Table, Topic};
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::session::Client;
+use crate::data::acl::Action;
 
 /// The most channels and patterns to which one connection can subscribe.
 const SUBSCRIPTIONS_MAX: usize = 100_000;
@@ -21,6 +24,8 @@ const NAME_BYTES_MAX: usize = 8 << 20;
 const PATTERNS_MAX: usize = 10_000;
 /// The approximate memory that a subscription needs besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
+/// How often a subscriber checks that its user may still connect. A subscriber may never send another command.
+const USER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection's subscriptions and waiting messages. Dropping it ends the subscriptions.
 pub(in crate::api::resp) struct Subscriber {
@@ -30,11 +35,14 @@ pub(in crate::api::resp) struct Subscriber {
     /// Indexed by [`Topic`].
     names: [BTreeSet<Bytes>; 3],
     name_bytes: usize,
+    user_check: Interval,
 }
 
 impl Subscriber {
     pub fn new(broker: Arc<Broker>, client: Arc<Client>) -> Self {
-        Self { broker, client, inbox: Arc::default(), names: Default::default(), name_bytes: 0 }
+        let mut user_check = tokio::time::interval(USER_CHECK_INTERVAL);
+        user_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { broker, client, inbox: Arc::default(), names: Default::default(), name_bytes: 0, user_check }
     }
 
     /// Returns the number of subscriptions of all kinds.
@@ -55,6 +63,16 @@ impl Subscriber {
     /// Registers the task that the next message wakes.
     pub fn register(&self, waker: &Waker) {
         self.inbox.register(waker);
+    }
+
+    /// Returns true if a periodic check has found that the connection's user was deleted or disabled. Registers the task
+    /// for the next check.
+    pub fn is_revoked(&mut self, context: &mut Context<'_>) -> bool {
+        let mut is_due = false;
+        while self.user_check.poll_tick(context).is_ready() {
+            is_due = true;
+        }
+        is_due && self.client.caller().is_some_and(|caller| !caller.allows(Action::Connect))
     }
 
     /// Removes and returns the oldest waiting message.

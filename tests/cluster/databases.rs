@@ -1,0 +1,99 @@
+//! Databases in the command line, the Rust client, export and import; and `WAIT` and flushes while nodes are down.
+
+use std::time::Duration;
+
+use tidewater::data::id::Namespace;
+
+use crate::commands::{asked, run, told};
+use crate::harness::{Cluster, WAIT_MAX, until, within};
+
+const LONGEST: Duration = Duration::from_secs(180);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_and_import_keep_each_key_in_its_database() {
+    within(LONGEST, async {
+        let cluster = Cluster::start_resizable(1, false).await;
+        told(&run(&cluster, "put k three --db 3").await.expect(1).err, &["tidewater upgrade finalize"]);
+        run(&cluster, "get k --db 16").await.expect(2);
+        cluster.operate("upgrade finalize").await.expect(0);
+        for line in ["put k zero", "put k three --db 3", "sadd k member --db 15", "siblings put c x --db 3"] {
+            run(&cluster, line).await.expect(0);
+        }
+        let client = cluster.client().await;
+        let mut keys = Vec::new();
+        let mut scan = client.scan(10);
+        while let Some(page) = scan.next_page().await.expect("a page") {
+            keys.extend(page.into_iter().map(|(key, _)| key.namespace));
+        }
+        assert_eq!(keys, [Namespace(0)]);
+        assert!(client.in_namespace(Namespace(16)).set("k", "v").await.is_err());
+        assert_eq!(asked(&cluster, "export --db 15").await.1, r#"{"db":15,"key":"k","set":["member"]}"#);
+        assert_eq!(asked(&cluster, "export --db 0").await.1, r#"{"key":"k","string":"zero"}"#);
+
+        run(&cluster, "export --out all.ndjson").await.expect(0);
+        assert_eq!(cluster.resp(1).await.line("FLUSHALL").await, "+OK");
+        assert_eq!(asked(&cluster, "export").await.1, "");
+        told(&run(&cluster, "import all.ndjson").await.expect(0).out, &["4 items acknowledged"]);
+        for (line, value) in [("get k", "zero"), ("get k --db 3", "three"), ("smembers k --db 15", "member")] {
+            assert_eq!(asked(&cluster, line).await.1, value);
+        }
+
+        std::fs::write(cluster.path().join("n.ndjson"), r#"{"key":"n","counter":1}"#).expect("written");
+        for db in [1, 2, 1] {
+            run(&cluster, &format!("import n.ndjson --db {db}")).await.expect(0);
+            assert_eq!(asked(&cluster, &format!("get n --db {db}")).await.1, "1", "each database gets the record once");
+        }
+        std::fs::write(cluster.path().join("bad.ndjson"), r#"{"db":16,"key":"n","counter":1}"#).expect("written");
+        told(&run(&cluster, "import bad.ndjson").await.expect(1).err, &["db: use a number from 0 to 15"]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_counts_an_owner_only_once_it_has_the_write() {
+    within(LONGEST, async {
+        let mut cluster = Cluster::start_resizable(3, false).await;
+        cluster.until_all_see_each_other().await;
+        let mut resp = cluster.resp(1).await;
+        for at in 0..20 {
+            assert_eq!(resp.line(&format!("TW.WITH WRITE one -- SET k{at} v")).await, "+OK");
+            assert_eq!(resp.line("WAIT 2 0").await, ":2");
+        }
+        assert_eq!(resp.line("WAIT 9 0").await, ":2", "there are no further owners to wait for");
+
+        cluster.stop(3).await;
+        assert_eq!(resp.line("SET late v").await, "+OK");
+        assert_eq!(resp.line("WAIT 2 200").await, ":1");
+        resp.send(b"WAIT 2 0\r\n").await;
+        cluster.restart(3).await;
+        assert_eq!(resp.reply().await, ":2");
+        let client = cluster.client().await;
+        let status = client.explain(client.member("n3").expect("a member").id, "late").await.expect("n3 answers");
+        assert!(!status.rows.is_empty());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flush_needs_its_setting_and_a_quorum_and_its_keys_do_not_return() {
+    within(LONGEST, async {
+        let mut cluster = Cluster::start_resizable(3, false).await;
+        cluster.until_all_see_each_other().await;
+        let mut resp = cluster.resp(1).await;
+        for at in 0..50 {
+            assert_eq!(resp.line(&format!("TW.WITH WRITE all -- SADD k{at} v")).await, ":1");
+        }
+        cluster.stop(2).await;
+        cluster.stop(3).await;
+        told(&resp.line("FLUSHALL").await, &["the flush stopped after about 0 keys; repeat it"]);
+        cluster.edit_settings(2, "allow_flush = true\n", "");
+        cluster.restart(2).await;
+        told(&cluster.resp(2).await.line("FLUSHDB").await, &["-ERR FLUSHDB is turned off", "resp.allow_flush"]);
+        until("the flush completes", WAIT_MAX, async || resp.line("FLUSHALL").await == "+OK").await;
+        cluster.restart(3).await;
+        cluster.until_all_see_each_other().await;
+        cluster.until_in_sync(&cluster.client().await).await;
+        assert_eq!(cluster.resp(3).await.line("DBSIZE").await, ":0");
+    })
+    .await;
+}

@@ -1,0 +1,87 @@
+//! `RENAME`, `COPY`, `MOVE`, `SMOVE` and `SETRANGE`.
+
+use crate::harness::Cluster;
+
+const WRONG_TYPE: &str = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
+
+#[test]
+fn rename_and_copy_keep_the_type_and_the_expiry() {
+    Cluster::shared().check_table(&[
+        ("RENAME %a %b", "(error) ERR no such key"),
+        ("COPY %a %b", "(integer) 0"),
+        ("SET %a 1 EX 1000", "OK"),
+        ("SADD %b old", "(integer) 1"),
+        ("RENAMENX %a %b", "(integer) 0"),
+        ("COPY %a %b", "(integer) 0"),
+        ("COPY %a %a", "(error) ERR source and destination objects are the same"),
+        ("RENAME %a %a", "OK"),
+        ("RENAME %a %b", "OK"),
+        ("MGET %a %b", "list: (nil) 1"),
+        ("TTL %b", "about 1000"),
+        ("HSET %a f 1 g 2", "(integer) 2"),
+        ("RENAME %a %b", "OK"),
+        ("HINCRBY %b f 4", "(integer) 5"),
+        ("TTL %b", "(integer) -1"),
+        ("SADD %a x y", "(integer) 2"),
+        ("EXPIRE %a 1000", "(integer) 1"),
+        ("COPY %a %b REPLACE", "(integer) 1"),
+        ("RENAMENX %a %c", "(integer) 1"),
+        ("SINTER %b %c", "any: x y"),
+        ("TTL %c", "about 1000"),
+        ("SADD %a z", "(integer) 1"),
+        ("TTL %a", "(integer) -1"),
+        ("ZADD %z 1.5 x -inf y", "(integer) 2"),
+        ("RENAME %z %a", "OK"),
+        ("ZRANGE %a 0 -1 WITHSCORES", "list: y -inf x 1.5"),
+        ("PFADD %p x y z", "(integer) 1"),
+        ("RENAME %p %a", "OK"),
+        ("PFCOUNT %a", "(integer) 3"),
+        ("EXISTS %z %p", "(integer) 0"),
+        ("TW.FLAG %f ON", "(integer) 0"),
+        ("RENAME %f %a", "OK"),
+        ("TW.FLAG %a", "(integer) 1"),
+        ("MOVE %a 2", "(integer) 1"),
+        ("SELECT 2", "OK"),
+        ("COPY %a %d DB 0", "(integer) 1"),
+        ("SELECT 0", "OK"),
+        ("EXISTS %a %d", "(integer) 1"),
+    ]);
+}
+
+#[test]
+fn smove_and_setrange() {
+    Cluster::shared().check_table(&[
+        ("SETRANGE %s 5 \"\"", "(integer) 0"),
+        ("EXISTS %s", "(integer) 0"),
+        ("SETRANGE %s 2 ab", "(integer) 4"),
+        ("EXPIRE %s 1000", "(integer) 1"),
+        ("SETRANGE %s 1 x", "(integer) 4"),
+        ("GET %s", "\"\\x00xab\""),
+        ("TTL %s", "about 1000"),
+        ("SETRANGE %s -1 x", "(error) ERR offset is out of range"),
+        ("SETRANGE %s 9223372036854775807 x", "starts: (error) ERR the value has"),
+        ("SMOVE %a %s x", "(integer) 0"),
+        ("SADD %a x y", "(integer) 2"),
+        ("SETRANGE %a 0 x", WRONG_TYPE),
+        ("SMOVE %a %s x", WRONG_TYPE),
+        ("SMOVE %a %a x", "(integer) 1"),
+        ("SMOVE %a %b z", "(integer) 0"),
+        ("SMOVE %a %b x", "(integer) 1"),
+        ("SMEMBERS %a", "list: y"),
+        ("SMEMBERS %b", "list: x"),
+    ]);
+}
+
+#[test]
+fn a_collection_of_several_pages_is_renamed_whole() {
+    let cluster = Cluster::shared();
+    let mut resp = cluster.resp(1);
+    for (add, count) in [("HSET", "HLEN"), ("ZADD", "ZCARD"), ("SADD", "SCARD")] {
+        for from in (0..2_500).step_by(500) {
+            let entries: String = (from..from + 500).map(|at| format!(" {at} {at}")).collect();
+            assert_eq!(resp.line(&format!("{add} pages:from{entries}")), ":500");
+        }
+        assert_eq!(resp.line("RENAME pages:from pages:to"), "+OK");
+        assert_eq!([resp.line(&format!("{count} pages:to")), resp.line("EXISTS pages:from")], [":2500", ":0"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! `SELECT`, flushes, key scans and the commands that count keys.
+
+use crate::harness::{Cluster, Resp};
+
+fn in_database(cluster: &Cluster, node: u16, database: u16) -> Resp {
+    let mut resp = cluster.resp(node);
+    assert_eq!(resp.line(&format!("SELECT {database}")), "+OK");
+    resp
+}
+
+fn fill(resp: &mut Resp, prefix: &str, count: usize) {
+    resp.send((0..count).map(|at| format!("SET {prefix}{at} x\r\n")).collect::<String>().as_bytes());
+    (0..count).for_each(|_| assert_eq!(resp.reply(), "+OK"));
+}
+
+/// Returns the keys of a complete `SCAN`, sorted.
+fn scan(resp: &mut Resp, count: usize) -> Vec<String> {
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    loop {
+        let page = resp.line(&format!("SCAN {cursor} COUNT {count}"));
+        let mut words = page.split(['[', ']', ',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
+        cursor = words.next().expect("a cursor");
+        keys.extend(words);
+        if cursor == "0" {
+            keys.sort();
+            return keys;
+        }
+    }
+}
+
+#[test]
+fn databases_need_a_finalized_upgrade() {
+    let cluster = Cluster::start("");
+    let mut resp = cluster.resp(1);
+    for line in ["SELECT 1", "COPY a b DB 1", "MOVE a 1"] {
+        let reply = resp.line(line);
+        assert!(reply.starts_with("-ERR DB index is out of range") && reply.contains("upgrade finalize"), "{reply}");
+    }
+    assert_eq!(resp.line("CONFIG GET databases"), "[databases, 1]");
+    cluster.until_all_answer();
+    assert_eq!(resp.line("SELECT 1"), "+OK");
+    assert_eq!(resp.line("CONFIG GET databases"), "[databases, 16]");
+}
+
+#[test]
+fn databases_are_separate_in_commands_scans_and_flushes() {
+    let cluster = Cluster::start("");
+    cluster.until_all_answer();
+    let [mut zero, mut one, mut last] = [(1, 0), (2, 1), (3, 15)].map(|(node, db)| in_database(&cluster, node, db));
+    assert_eq!(zero.line("FLUSHDB"), "+OK");
+    assert_eq!(
+        [zero.line("SET k zero"), one.line("SADD k one"), last.line("SET k last EX 1000")],
+        ["+OK", ":1", "+OK"]
+    );
+    assert_eq!([zero.line("GET k"), one.line("SUNIONSTORE both k k"), last.line("EXISTS both")], ["zero", ":1", ":0"]);
+    // These keys share one partition, so the pages of a scan end inside it.
+    fill(&mut last, "{tag}", 40);
+    assert_eq!([zero.line("DBSIZE"), one.line("DBSIZE"), last.line("DBSIZE")], [":1", ":2", ":41"]);
+    assert_eq!([zero.line("KEYS *"), zero.line("RANDOMKEY")], ["[k]", "k"]);
+    assert_eq!(scan(&mut one, 1), ["both", "k"]);
+    for count in [1, 7, 1_000] {
+        let mut keys = scan(&mut last, count);
+        assert_eq!(keys.len(), 41, "{keys:?}");
+        keys.dedup();
+        assert_eq!(keys.len(), 41, "{keys:?}");
+    }
+    let info = one.line("INFO keyspace");
+    for line in ["db0:keys=1,expires=0,avg_ttl=0\r\n", "db1:keys=2,expires=0,", "db15:keys=41,expires=1,avg_ttl=9"] {
+        assert!(info.contains(line), "{info}");
+    }
+    assert!(last.line("CLIENT INFO").contains(" db=15 "));
+
+    assert_eq!(last.line("FLUSHDB ASYNC"), "+OK");
+    assert_eq!([zero.line("DBSIZE"), one.line("DBSIZE"), last.line("DBSIZE")], [":1", ":2", ":0"]);
+    assert_eq!([one.line("RESET"), one.line("GET k")], ["+RESET", "zero"]);
+    assert_eq!(last.line("FLUSHALL"), "+OK");
+    assert_eq!(zero.line("INFO keyspace"), "# Keyspace\r\n");
+    assert_eq!(last.line("FLUSHALL now"), "-ERR syntax error");
+}
+
+#[test]
+fn a_client_that_asks_each_master_for_its_nodes_counts_each_key_once() {
+    let cluster = Cluster::start("");
+    cluster.until_all_answer();
+    fill(&mut cluster.resp(1), "k", 99);
+    let report = cluster.run("redis-cli", ["--cluster", "info", cluster.address(1)], "");
+    assert!(report.contains("100 keys in 3 masters"), "{report}");
+    assert_eq!(cluster.resp(2).line("DBSIZE"), ":100");
+}
