@@ -58,15 +58,20 @@ async fn patient_client(cluster: &Cluster) -> Client {
     cluster.client().await.within(WAIT_MAX)
 }
 
-/// Writes eight keys with 512 KiB in all, which do not compress.
+/// Returns bytes that do not compress.
+fn noise(mut state: u64, bytes: usize) -> Vec<u8> {
+    let next = |_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 56) as u8
+    };
+    (0..bytes).map(next).collect()
+}
+
+/// Writes eight keys with 512 KiB in all.
 async fn fill(cluster: &Cluster) {
-    let (client, mut state) = (patient_client(cluster).await, 1_u64);
+    let client = patient_client(cluster).await;
     for number in 0..8 {
-        let next = |_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 56) as u8
-        };
-        client.set(format!("noise:{number}"), (0..64 << 10).map(next).collect::<Vec<u8>>()).await.expect("written");
+        client.set(format!("noise:{number}"), noise(number, 64 << 10)).await.expect("written");
     }
     cluster.until_in_sync(&client).await;
 }
@@ -187,7 +192,7 @@ async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
     let mut cluster = start(4, settings).await;
     let client = patient_client(&cluster).await;
     // This value makes a table file that needs more than one request.
-    let large: Vec<u8> = (0_u32..5 << 20).map(|at| at as u8).collect();
+    let large = noise(0, 5 << 20);
     for key in ["{large}1", "{large}2"] {
         client.set(key, large.clone()).await.expect("written");
     }
@@ -319,8 +324,10 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         let first = create(&cluster).await;
         let manifest = fs::read(target(&cluster).join(format!("manifests/{}.json", id(&first)))).expect("a manifest");
         let manifest: Value = serde_json::from_slice(&manifest).expect("JSON");
-        // The first table file has the rows, which stay as they are.
-        let hash = manifest["backup"]["members"]["n1"]["files"][0]["sha256"].as_str().expect("a hash");
+        // The largest file has the rows, which stay as they are.
+        let files = manifest["backup"]["members"]["n1"]["files"].as_array().expect("a list");
+        let largest = files.iter().max_by_key(|file| file["bytes"].as_u64()).expect("a file");
+        let hash = largest["sha256"].as_str().expect("a hash");
         let object = target(&cluster).join("objects").join(hash);
         let mut bytes = fs::read(&object).expect("an object");
 

@@ -46,7 +46,11 @@ impl TargetLock {
         loop {
             let written_us = clock::boot_us();
             target.write(Folder::Locks, name, Bytes::new()).await?;
-            let rivals = live_rivals(target, name).await;
+            let rivals = match live_rivals(target, name).await {
+                // Some file systems omit a file from a listing during which it is replaced, so list twice.
+                Ok(rivals) if rivals.is_empty() => live_rivals(target, name).await,
+                rivals => rivals,
+            };
             if rivals.as_ref().is_ok_and(Vec::is_empty) {
                 let trusted_until_us = Arc::new(AtomicU64::new(written_us + TRUSTED_US));
                 let renewal = tokio::spawn(renew(target.clone(), name.to_owned(), trusted_until_us.clone()));
