@@ -47,6 +47,7 @@ mod pool;
 mod quic;
 #[doc(hidden)]
 pub mod routing;
+mod sorted_sets;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -68,6 +69,7 @@ use crate::data::op::{
     Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest,
     SetExpiry,
 };
+use crate::data::types::Type;
 use crate::net::entropy;
 use crate::net::tls::PeerIdentity;
 use crate::ring::layout::{Layout, Member};
@@ -278,16 +280,20 @@ impl Client {
         Ok(Answer { value: result.reply, receipt: result.receipt, op_id: request.op_id, attempts: result.attempts })
     }
 
-    /// Returns the key's data type, or `None` if the key does not exist.
+    /// Returns the key's data type, or `None` if the key does not exist. A sorted set or a HyperLogLog is reported as a
+    /// hash; see [`Client::types`].
     pub async fn kind(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Kind>>, ClientError> {
         let answer = self.request(key, Op::Kind).await?;
-        expect(answer, "a kind", |reply| if let Reply::Kind(kind) = reply { Ok(kind) } else { Err(reply) })
+        sorted_sets::decode(answer, "a kind", |reply| Some(Type::of_reply(reply)?.first().map(|first| first.kind())))
     }
 
     /// Returns every data type that the key holds, in the order of [`Kind`]. Concurrent writes can leave several.
     pub async fn kinds(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Kind>>, ClientError> {
-        let answer = self.request(key, Op::Kinds).await?;
-        expect(answer, "kinds", |reply| if let Reply::Kinds(kinds) = reply { Ok(kinds) } else { Err(reply) })
+        Ok(self.types(key).await?.map(|types| {
+            let mut kinds: Vec<Kind> = types.into_iter().map(Type::kind).collect();
+            kinds.dedup();
+            kinds
+        }))
     }
 
     /// Returns true if the key exists.

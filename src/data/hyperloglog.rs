@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extended::Access;
 use super::object::Object;
+use super::op::Reply;
 use super::path::{Component, Path};
 use super::row::Row;
 use super::types::Type;
@@ -85,6 +86,12 @@ impl Sketch {
         let blocks = (0..BLOCKS).filter_map(|number| Some((number, stored_block(object, number, wall_ms)?)));
         let blocks: Vec<(u8, Block)> = blocks.collect();
         (!blocks.is_empty()).then(|| Self::from_blocks(blocks))
+    }
+
+    /// Returns the sketch in a reply to [`SketchOp::Registers`], or `None` if the reply holds none.
+    pub(crate) fn of_reply(reply: &Reply) -> Option<Self> {
+        let Reply::Value(Some(registers)) = reply else { return None };
+        Self::from_registers(registers)
     }
 
     /// Returns the numbers of the blocks that have a register in use.

@@ -24,7 +24,9 @@ use crate::admin::{CliError, format};
 use crate::client::{Client, ClientError};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Kind, RequestError};
-use crate::wire::message::PAGE_PLACES;
+use crate::data::sorted::Selection;
+use crate::data::types::Type;
+use crate::wire::message::{GLANCE, PAGE_PLACES};
 
 /// The number of keys requested per scan page.
 const PAGE_KEYS: u32 = 512;
@@ -167,15 +169,16 @@ struct Sent {
     kinds: usize,
 }
 
-/// Reads the current value of `key` and sends it to `lines` as records. `kind` is the type that the scan reported.
-async fn read(client: &Client, key: &Bytes, mut kind: Kind, lines: &mpsc::Sender<String>) -> Result<Sent, ClientError> {
-    let mut changes = 0;
-    let (first, kinds) = loop {
-        let (first, held) = tokio::join!(page(client, key, kind, 0), client.kinds(key));
+/// Reads the current value of `key` and sends it to `lines` as records. `listed` is the type that the scan reported.
+async fn read(client: &Client, key: &Bytes, listed: Kind, lines: &mpsc::Sender<String>) -> Result<Sent, ClientError> {
+    // A scan lists a sorted set or a HyperLogLog as a hash. The loop then finds the exact type.
+    let (mut kind, mut changes) = (Type::from(listed), 0);
+    let (first, held) = loop {
+        let (first, held) = tokio::join!(page(client, key, kind, 0), client.types(key));
         let held = held?.value;
         match first {
             Err(error) if is_wrong_type(&error) && changes < CHANGES_MAX => {}
-            first => break (first?, kinds_to_export(kind, held)),
+            first => break (first?, held),
         }
         changes += 1;
         match held.first() {
@@ -183,11 +186,17 @@ async fn read(client: &Client, key: &Bytes, mut kind: Kind, lines: &mpsc::Sender
             None => return Ok(Sent::default()),
         }
     };
+    let has_other_fields = held.iter().any(|one| *one != kind && one.kind() == Kind::Hash);
+    let mut kinds = kinds_to_export(kind, held);
+    let has_fields = kinds.iter().any(|one| one.kind() == Kind::Hash);
+    if has_fields && (has_other_fields || may_hide_types(&first)) {
+        add_hidden_types(client, key, &mut kinds).await?;
+    }
     let (mut first, mut sent, mixes) = (Some(first), Sent::default(), kinds.len() > 1);
     for one in kinds {
         let begin = match first.take_if(|_| one == kind) {
             Some(first) => first,
-            None => match page(client, key, one, 0).await {
+            None => match page(client, key, one, if one.kind() == Kind::Hash { UNCHECKED_START } else { 0 }).await {
                 // The value of this type was removed after the key's types were read.
                 Err(error) if is_wrong_type(&error) => continue,
                 begin => begin?,
@@ -200,10 +209,61 @@ async fn read(client: &Client, key: &Bytes, mut kind: Kind, lines: &mpsc::Sender
     Ok(sent)
 }
 
+/// A cursor that skips the type check of a first page, which fails if the page holds only rows of other types. It skips
+/// no entry in practice: one name in 2^53 comes before it.
+const UNCHECKED_START: u64 = 1;
+
+/// Returns true if a value with this first page may have so many rows that a probe for the key's types misses some.
+fn may_hide_types((part, next): &(Option<Part>, Option<u64>)) -> bool {
+    next.is_some()
+        || match part {
+            Some(Part::Hash(pairs)) => pairs.len() >= GLANCE / 4,
+            Some(Part::SortedSet(members)) => members.len() >= GLANCE / 4,
+            _ => true,
+        }
+}
+
+/// Adds the types that a probe for the key's types has missed. Hashes, sorted sets and HyperLogLogs are stored in the
+/// same rows, of which the probe reads only the first.
+async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -> Result<(), ClientError> {
+    for kind in [Type::Hash, Type::SortedSet, Type::HyperLogLog] {
+        if kinds.contains(&kind) {
+            continue;
+        }
+        let is_held = match kind {
+            Type::Hash => has_hash_fields(client, key).await,
+            Type::SortedSet => client.sorted_range(key, Selection::lowest(1)).await.map(|one| !one.value.is_empty()),
+            _ => client.hyperloglog(key).await.map(|sketch| sketch.value.is_some()),
+        };
+        match is_held {
+            Ok(is_held) => kinds.extend(is_held.then_some(kind)),
+            Err(error) if is_wrong_type(&error) => {}
+            // The cluster is not at version 6, so it has neither of the two newer types.
+            Err(error)
+                if matches!(error.refusal(), Some(RequestError::BadConsistency(_) | RequestError::BadContext)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    kinds.sort_unstable();
+    Ok(())
+}
+
+async fn has_hash_fields(client: &Client, key: &Bytes) -> Result<bool, ClientError> {
+    let mut next = Some(UNCHECKED_START);
+    while let Some(from) = next {
+        let page = client.hash_page(key, from, PAGE_PLACES).await?.value;
+        if !page.items.is_empty() {
+            return Ok(true);
+        }
+        next = page.next;
+    }
+    Ok(false)
+}
+
 /// Returns the types to export for a key, given two separate replies: its value, which had type `read`, and the list
 /// `held` of all its types. If `held` lacks `read`, the key changed between the replies. Those types never coexisted,
 /// so only `read` is exported.
-fn kinds_to_export(read: Kind, held: Vec<Kind>) -> Vec<Kind> {
+fn kinds_to_export(read: Type, held: Vec<Type>) -> Vec<Type> {
     if held.contains(&read) { held } else { vec![read] }
 }
 
@@ -212,7 +272,7 @@ fn kinds_to_export(read: Kind, held: Vec<Kind>) -> Vec<Kind> {
 async fn send(
     client: &Client,
     key: &Bytes,
-    kind: Kind,
+    kind: Type,
     mixes: bool,
     first: (Option<Part>, Option<u64>),
     lines: &mpsc::Sender<String>,
@@ -238,21 +298,27 @@ async fn send(
 /// Reads the key's value of type `kind`; `None` for an absent string or a flag that is off. For a set or hash, reads
 /// the page at cursor `from` and also returns the next page's cursor, if any. Only a first page can fail with a type
 /// mismatch.
-async fn page(client: &Client, key: &Bytes, kind: Kind, from: u64) -> Result<(Option<Part>, Option<u64>), ClientError> {
+async fn page(client: &Client, key: &Bytes, kind: Type, from: u64) -> Result<(Option<Part>, Option<u64>), ClientError> {
     Ok(match kind {
-        Kind::String => (client.get(key).await?.value.map(Part::String), None),
-        Kind::Set => {
+        Type::String => (client.get(key).await?.value.map(Part::String), None),
+        Type::Set => {
             let mut page = client.set_page(key, from, PAGE_PLACES).await?.value;
             page.items.sort_unstable();
             (Some(Part::Set(page.items)), page.next)
         }
-        Kind::Hash => {
+        Type::Hash => {
             let mut page = client.hash_page(key, from, PAGE_PLACES).await?.value;
             page.items.sort_unstable();
             (Some(Part::Hash(page.items)), page.next)
         }
-        Kind::Siblings => (Some(Part::Siblings(client.siblings(key).await?.value.values)), None),
-        Kind::Flag => (client.flag(key).await?.value.then_some(Part::Flag(true)), None),
+        Type::SortedSet => {
+            let mut page = client.sorted_page(key, from, PAGE_PLACES).await?.value;
+            page.items.sort_unstable_by(|(one, _), (two, _)| one.cmp(two));
+            (Some(Part::SortedSet(page.items)), page.next)
+        }
+        Type::HyperLogLog => (client.hyperloglog(key).await?.value.map(Part::HyperLogLog), None),
+        Type::Siblings => (Some(Part::Siblings(client.siblings(key).await?.value.values)), None),
+        Type::Flag => (client.flag(key).await?.value.then_some(Part::Flag(true)), None),
     })
 }
 
@@ -343,10 +409,10 @@ mod tests {
     #[test]
     fn only_coexisting_types_are_exported_together() {
         for (read, held, written) in [
-            (Kind::String, vec![Kind::String], vec![Kind::String]),
-            (Kind::Set, vec![Kind::String, Kind::Set], vec![Kind::String, Kind::Set]),
-            (Kind::String, vec![Kind::Set, Kind::Flag], vec![Kind::String]),
-            (Kind::Hash, vec![], vec![Kind::Hash]),
+            (Type::String, vec![Type::String], vec![Type::String]),
+            (Type::Set, vec![Type::String, Type::Set], vec![Type::String, Type::Set]),
+            (Type::String, vec![Type::Set, Type::Flag], vec![Type::String]),
+            (Type::Hash, vec![], vec![Type::Hash]),
         ] {
             assert_eq!(kinds_to_export(read, held.clone()), written, "{read:?} of {held:?}");
         }

@@ -6,3 +6,4 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod journal;
 pub(crate) mod ndjson;
+mod ndjson_types;

@@ -4,6 +4,7 @@
 //!  {"key":"a","string":"x"}                     {"key":"n","counter":5}
 //!  {"key":"s","set":["x","y"]}                  {"key":"h","hash":{"f":"v"}}
 //!  {"key":"c","siblings":["x","y"]}             {"key":"f","flag":true}
+//!  {"key":"z","zset":{"x":1.5,"y":"inf"}}       {"key":"u","hyperloglog":{"17":3,"9020":1}}
 //!  {"key":"a","string":"x","expire_at_ms":1790000000000}
 //!  {"db":3,"key":"a","string":"x"}
 //! ```
@@ -26,10 +27,14 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+use super::ndjson_types::{scored, scored_json, sketch, sketch_json};
 use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
+use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
-use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Op, SetExpiry};
+use crate::data::sorted::{ScoreRule, Scored, SortedOp};
+use crate::data::types::Type;
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
 const CHUNK_ITEMS: usize = 512;
@@ -63,6 +68,8 @@ pub enum Part {
     Counter(Decimal),
     Set(Vec<Bytes>),
     Hash(Vec<(Bytes, Bytes)>),
+    SortedSet(Vec<Scored>),
+    HyperLogLog(Sketch),
     Siblings(Vec<Bytes>),
     Flag(bool),
 }
@@ -116,19 +123,24 @@ impl Item {
                 "counter" => Part::Counter(named(name, number(value))?),
                 "set" => Part::Set(named(name, list(value))?),
                 "hash" => Part::Hash(named(name, pairs(value))?),
+                "zset" => Part::SortedSet(named(name, scored(value))?),
+                "hyperloglog" => Part::HyperLogLog(named(name, sketch(value))?),
                 "siblings" => Part::Siblings(named(name, list(value))?),
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
                 other => {
                     return Err(format!(
-                        "\"{other}\" is not a known field: use key, string, counter, set, hash, siblings, flag, \
-                         mixes, expire_at_ms, db"
+                        "\"{other}\" is not a known field: use key, string, counter, set, hash, zset, \
+                         hyperloglog, siblings, flag, mixes, expire_at_ms, db"
                     ));
                 }
             };
             item.parts.push(part);
         }
         if item.parts.is_empty() {
-            return Err("the object holds no value: give string, counter, set, hash, siblings or flag".into());
+            return Err(
+                "the object holds no value: give string, counter, set, hash, zset, hyperloglog, siblings or flag"
+                    .into(),
+            );
         }
         // Write the string first, because setting a string resets the key's counter.
         item.parts.sort_by_key(|part| !matches!(part, Part::String(_)));
@@ -159,6 +171,8 @@ impl Item {
                 },
                 Part::Set(members) => ("set", members.iter().map(|member| json_bytes(member)).collect()),
                 Part::Hash(pairs) => ("hash", hash(pairs)),
+                Part::SortedSet(members) => ("zset", scored_json(members)),
+                Part::HyperLogLog(sketch) => ("hyperloglog", sketch_json(sketch)),
                 Part::Siblings(values) => ("siblings", values.iter().map(|value| json_bytes(value)).collect()),
                 Part::Flag(on) => ("flag", (*on).into()),
             };
@@ -185,10 +199,12 @@ impl Item {
         self.expire_at_ms.is_some_and(|at_ms| at_ms <= wall_ms)
     }
 
-    /// Returns true if the record overwrites data (a string, hash fields or a flag), so that its order among the key's
+    /// Returns true if the record overwrites data (a string, fields, scores or a flag), so that its order among the key's
     /// other records affects the result.
     pub fn order_matters(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::Flag(_)))
+        self.parts
+            .iter()
+            .any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::SortedSet(_) | Part::Flag(_)))
     }
 
     /// Returns true if the record increments a counter.
@@ -197,7 +213,7 @@ impl Item {
     }
 
     /// Returns true if the record can be added to a key that holds a value of type `kind`.
-    pub fn fits(&self, kind: Kind) -> bool {
+    pub fn fits(&self, kind: Type) -> bool {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
 
@@ -206,7 +222,7 @@ impl Item {
     /// its own expiry.
     pub fn shared_deadline(&self) -> Option<u64> {
         let has_string = self.parts.iter().any(|part| matches!(part, Part::String(_)));
-        let has_others = self.parts.iter().any(|part| part.kind() != Kind::String);
+        let has_others = self.parts.iter().any(|part| part.kind() != Type::String);
         self.expire_at_ms.filter(|_| has_others || !has_string)
     }
 
@@ -233,6 +249,15 @@ impl Item {
                         step(Op::HashSet { fields, absent_only: false }, false);
                     }
                 }
+                Part::SortedSet(members) => {
+                    for members in chunks(members, CHUNK_ITEMS, CHUNK_BYTES, |(member, _): &Scored| member.len()) {
+                        step(
+                            SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
+                            false,
+                        );
+                    }
+                }
+                Part::HyperLogLog(sketch) => step(SketchOp::Merge(sketch.clone()).into_op(), false),
                 Part::Siblings(values) => {
                     for value in values {
                         step(Op::SiblingsPut { value: value.clone(), context: None }, true);
@@ -250,23 +275,26 @@ impl Item {
 }
 
 impl Part {
-    /// Returns true for a set, hash or sibling list with no elements.
+    /// Returns true for a set, hash, sorted set or sibling list with no elements.
     pub fn is_empty(&self) -> bool {
         match self {
             Part::Set(items) | Part::Siblings(items) => items.is_empty(),
             Part::Hash(pairs) => pairs.is_empty(),
-            Part::String(_) | Part::Counter(_) | Part::Flag(_) => false,
+            Part::SortedSet(members) => members.is_empty(),
+            Part::String(_) | Part::Counter(_) | Part::HyperLogLog(_) | Part::Flag(_) => false,
         }
     }
 
     /// The type of a key that holds this value.
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> Type {
         match self {
-            Part::String(_) | Part::Counter(_) => Kind::String,
-            Part::Set(_) => Kind::Set,
-            Part::Hash(_) => Kind::Hash,
-            Part::Siblings(_) => Kind::Siblings,
-            Part::Flag(_) => Kind::Flag,
+            Part::String(_) | Part::Counter(_) => Type::String,
+            Part::Set(_) => Type::Set,
+            Part::Hash(_) => Type::Hash,
+            Part::SortedSet(_) => Type::SortedSet,
+            Part::HyperLogLog(_) => Type::HyperLogLog,
+            Part::Siblings(_) => Type::Siblings,
+            Part::Flag(_) => Type::Flag,
         }
     }
 
@@ -281,7 +309,11 @@ impl Part {
                 let size = |(field, value): &(Bytes, Bytes)| size(field) + size(value);
                 chunks(&pairs, usize::MAX, LINE_BYTES, size).into_iter().map(Part::Hash).collect()
             }
-            Part::String(_) | Part::Counter(_) | Part::Flag(_) => vec![self],
+            Part::SortedSet(members) => {
+                let size = |(member, _): &Scored| size(member);
+                chunks(&members, usize::MAX, LINE_BYTES, size).into_iter().map(Part::SortedSet).collect()
+            }
+            Part::String(_) | Part::Counter(_) | Part::HyperLogLog(_) | Part::Flag(_) => vec![self],
         }
     }
 }
@@ -434,10 +466,10 @@ mod tests {
     #[test]
     fn record_fits_only_its_own_type() {
         let fits = |line: &str, kind| Item::parse(line).expect(line).fits(kind);
-        assert!(fits(r#"{"key":"a","counter":5}"#, Kind::String));
-        assert!(fits(r#"{"key":"a","set":["x"]}"#, Kind::Set));
-        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Kind::String));
-        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Kind::String));
+        assert!(fits(r#"{"key":"a","counter":5}"#, Type::String));
+        assert!(fits(r#"{"key":"a","set":["x"]}"#, Type::Set));
+        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Type::String));
+        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Type::String));
     }
 
     #[test]
@@ -445,7 +477,7 @@ mod tests {
         let mixes = |line: &str| {
             let item = Item::parse(line).expect(line);
             let steps = item.steps(None);
-            assert!(steps.iter().all(|step| step.mixes == item.mixes) && item.fits(Kind::Hash) == item.mixes, "{line}");
+            assert!(steps.iter().all(|step| step.mixes == item.mixes) && item.fits(Type::Hash) == item.mixes, "{line}");
             item.mixes
         };
         assert!(mixes(r#"{"key":"a","set":["x"],"mixes":true}"#));

@@ -13,6 +13,7 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
+use crate::api::resp::scan_types::{SORTED_SETS, TypeFilter};
 use crate::data::acl::{Action, Denial};
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
@@ -118,7 +119,10 @@ pub(super) async fn run<B: Backend>(
 ) -> Result<Frame, Refusal> {
     let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, budget.key_scope, terms) };
     match key_scan.goal {
-        Goal::Page { cursor, count } => page(&scanner, key_scan, cursor, count).await,
+        Goal::Page { cursor, count } => {
+            let types = TypeFilter::new(backend, key_scan, terms, budget);
+            page(&scanner, key_scan, &types, cursor, count & !SORTED_SETS).await
+        }
         Goal::Any { seed } => any(&scanner, seed).await,
         Goal::All | Goal::Count => scan_everything(&scanner, key_scan, budget).await,
     }
@@ -141,6 +145,7 @@ fn resume(cursor: u64) -> (u64, Option<u64>) {
 async fn page<B: Backend>(
     scanner: &Scanner<'_, B>,
     key_scan: &KeyScan,
+    types: &TypeFilter<'_, B>,
     cursor: u64,
     count: u32,
 ) -> Result<Frame, Refusal> {
@@ -186,13 +191,12 @@ async fn page<B: Backend>(
         }
         width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
     }
-    Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(found))]))
+    Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(types.select(found).await?))]))
 }
 
-/// Returns the names of the keys that match the scan's type and pattern.
-fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<Bytes>, Refusal> {
-    let of_kind = keys.into_iter().filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
-    matcher.filter(key_scan.pattern.as_ref(), of_kind.map(|(key, _)| key.bytes), |name| name)
+/// Returns the keys that match the scan's pattern.
+fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<(Key, Kind)>, Refusal> {
+    matcher.filter(key_scan.pattern.as_ref(), keys, |(key, _)| &key.bytes)
 }
 
 /// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
@@ -214,7 +218,9 @@ async fn scan_everything<B: Backend>(
             loop {
                 total += page.keys.len() as i64;
                 if matches!(key_scan.goal, Goal::All) {
-                    let names = matching(key_scan, page.keys, &mut matcher)?;
+                    let keys = matching(key_scan, page.keys, &mut matcher)?.into_iter();
+                    let of_kind = keys.filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
+                    let names: Vec<Bytes> = of_kind.map(|(key, _)| key.bytes).collect();
                     let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
                     found.extend(names);
                     if let Some(error) = budget.memory_error() {

@@ -40,6 +40,7 @@ mod pubsub;
 pub mod queue;
 pub mod read_ahead;
 mod redirect;
+mod scan_types;
 pub mod session;
 #[cfg(test)]
 mod tests;

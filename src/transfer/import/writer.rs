@@ -8,7 +8,8 @@ use crate::client::routing::backoff;
 use crate::client::{Client, ClientError};
 use crate::data::decimal::Decimal;
 use crate::data::id::{Namespace, OpId};
-use crate::data::op::{DeadlineCondition, Key, Kind, Op, Outcome, Reply, RequestError};
+use crate::data::op::{DeadlineCondition, Key, Op, Outcome, Reply, RequestError};
+use crate::data::types::Type;
 use crate::net::entropy;
 use crate::transfer::journal::{Journal, PendingItem};
 use crate::transfer::ndjson::{Item, Step};
@@ -141,10 +142,10 @@ impl Writer {
     /// Returns true if the key's current value can accept the item. An item that will be rejected must not extend the
     /// key's expiry.
     async fn would_accept(&self, key: &Key, item: &Item) -> Result<bool, Failure> {
-        let held = self.ask(key, Op::Kind).await?;
-        let fits = matches!(held, Reply::Kind(Some(kind)) if item.fits(kind));
+        let held = Type::of_reply(&self.ask(key, Op::Kind).await?).and_then(|types| types.first().copied());
+        let fits = held.is_some_and(|kind| item.fits(kind));
         // A counter added alongside another type starts from zero, so only a string needs to be numeric.
-        if !fits || !item.counts() || held != Reply::Kind(Some(Kind::String)) {
+        if !fits || !item.counts() || held != Some(Type::String) {
             return Ok(fits);
         }
         let number = self.ask(key, Op::Get).await?;

@@ -13,8 +13,11 @@ use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Part, Plan, shape, unexpected};
 use crate::api::resp::session::Call;
+use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
-use crate::data::op::{Condition, DeadlineCondition, Key, Kind, Op, Reply, RequestError, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
+use crate::data::sorted::{self, Range, ScoreRule, Scored, Selection, SortedOp};
+use crate::data::types::Type;
 
 pub const COMMANDS: &[Command] = &[
     two_keys(keyed("rename", 3, WRITE, "generic", "Rename a key, not atomically", rename)),
@@ -103,11 +106,12 @@ impl Transfer {
         later.extend(self.removes_source.then(|| self.from.bytes.clone()));
         read_first(parts, later, move |results| match &results[..] {
             [Err(error), _] | [_, Err(error)] => Plan::Now(error::frame(error)),
-            [Ok(Reply::Kinds(kinds)), Ok(Reply::Bool(exists))] => match kinds[..] {
-                [] => Plan::Now(self.missing),
+            [Ok(types), Ok(Reply::Bool(exists))] => match Type::of_reply(types).as_deref() {
+                None => Plan::Now(unexpected(types)),
+                Some([]) => Plan::Now(self.missing),
                 _ if *exists && !self.replaces => Plan::Now(Frame::Integer(0)),
                 _ if self.from == self.to => Plan::Now(self.done),
-                [kind] => self.read(kind),
+                Some([kind]) => self.read(*kind),
                 _ => Plan::Now(Frame::error(MIXED)),
             },
             _ => Plan::Now(Frame::error("ERR internal error: unexpected results for this command")),
@@ -116,24 +120,30 @@ impl Transfer {
 
     /// Reads the value and then its expiry. In the other order, a value could be copied without the expiry that it was
     /// written with.
-    fn read(self, kind: Kind) -> Plan {
+    fn read(self, kind: Type) -> Plan {
         let op = match kind {
-            Kind::String => Op::Get,
-            Kind::Set => Op::SetMembers,
-            Kind::Hash => Op::HashAll,
-            Kind::Siblings => Op::SiblingsGet,
-            Kind::Flag => Op::FlagGet,
+            Type::String => Op::Get,
+            Type::Set => Op::SetMembers,
+            Type::Hash => Op::HashAll,
+            Type::SortedSet => SortedOp::Range { selection: Selection::new(Range::ALL) }.into_op(),
+            Type::HyperLogLog => SketchOp::Registers.into_op(),
+            Type::Siblings => Op::SiblingsGet,
+            Type::Flag => Op::FlagGet,
         };
         step(self.from.clone(), op, move |value| {
             step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
-                Reply::Deadline(Some(at_ms)) => self.write(value, at_ms),
+                Reply::Deadline(Some(at_ms)) => self.write(kind, value, at_ms),
                 _ => Plan::Now(self.missing),
             })
         })
     }
 
-    fn write(self, value: Reply, at_ms: Option<u64>) -> Plan {
+    fn write(self, kind: Type, value: Reply, at_ms: Option<u64>) -> Plan {
         let additions: Vec<Op> = match &value {
+            _ if kind == Type::SortedSet => self.score_writes(&sorted::members_of(&value).unwrap_or_default()),
+            _ if kind == Type::HyperLogLog => {
+                Sketch::of_reply(&value).map(|sketch| SketchOp::Merge(sketch).into_op()).into_iter().collect()
+            }
             Reply::Value(Some(string)) => return self.write_string(string.clone(), at_ms),
             Reply::Members(members) => self.batches(members, Bytes::len, |members| Op::SetAdd { members }),
             Reply::Pairs(pairs) => self.hash_writes(pairs),
@@ -152,7 +162,7 @@ impl Transfer {
             ops.push_front(Op::Delete);
         }
         ops.extend(at_ms.map(|_| Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }));
-        steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(value)))
+        steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(kind, value)))
     }
 
     fn write_string(self, value: Bytes, at_ms: Option<u64>) -> Plan {
@@ -177,9 +187,12 @@ impl Transfer {
     }
 
     /// Removes `copied` from the source.
-    fn remove_source(self, copied: Reply) -> Plan {
+    fn remove_source(self, kind: Type, copied: Reply) -> Plan {
         let ops = match copied {
             _ if !self.removes_source => Vec::new(),
+            _ if kind == Type::SortedSet => {
+                return self.drain_sorted_set(sorted::members_of(&copied).into_iter().flatten().collect());
+            }
             // Members that were added meanwhile stay in the source.
             Reply::Members(members) => self.batches(&members, Bytes::len, |members| Op::SetRemove { members }),
             Reply::Pairs(pairs) => return self.drain_hash(pairs.into_iter().collect(), 0),
@@ -205,6 +218,25 @@ impl Transfer {
             };
             steps(to, changes.into(), source_remains, Box::new(rest))
         })
+    }
+
+    /// Removes the source sorted set in steps, and writes the scores that have changed since they were `copied` to the
+    /// destination again.
+    fn drain_sorted_set(self, copied: HashMap<Bytes, f64>) -> Plan {
+        let op = SortedOp::RemoveRange { selection: Selection::lowest(STEP_ENTRIES_MAX as u64), returns: true };
+        try_step(self.from.clone(), op.into_op(), source_remains, move |removed| {
+            let Some(mut members) = sorted::members_of(&removed) else { return Plan::Now(unexpected(&removed)) };
+            let is_last = members.len() < STEP_ENTRIES_MAX;
+            members.retain(|(member, score)| copied.get(member) != Some(score));
+            let (to, changes) = (self.to.clone(), self.score_writes(&members));
+            let rest = move || if is_last { Plan::Now(self.done) } else { self.drain_sorted_set(copied) };
+            steps(to, changes.into(), source_remains, Box::new(rest))
+        })
+    }
+
+    fn score_writes(&self, members: &[Scored]) -> Vec<Op> {
+        let add = |members| SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op();
+        self.batches(members, |(member, _): &Scored| member.len(), add)
     }
 
     fn hash_writes(&self, pairs: &[(Bytes, Bytes)]) -> Vec<Op> {

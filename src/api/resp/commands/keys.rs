@@ -4,8 +4,10 @@ use super::{Command, FAST, READ, WRITE, distinct, integer, keyed, multi, plain, 
 use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Plan, shape, unexpected};
+use crate::api::resp::scan_types::in_redis;
 use crate::api::resp::session::Call;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
+use crate::data::types::Type;
 
 pub const COMMANDS: &[Command] = &[
     multi("del", -2, WRITE, 1, "generic", "Delete keys, not atomically", del),
@@ -27,13 +29,7 @@ pub const COMMANDS: &[Command] = &[
 
 /// Returns the type name that `TYPE` reports and `SCAN TYPE` accepts.
 pub fn kind_name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::String => "string",
-        Kind::Set => "set",
-        Kind::Hash => "hash",
-        Kind::Siblings => "siblings",
-        Kind::Flag => "flag",
-    }
+    Type::from(kind).name()
 }
 
 fn total(replies: Vec<Reply>) -> Frame {
@@ -56,9 +52,9 @@ fn exists(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn kind(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    Ok(Plan::one(&call.arguments[1], Op::Kind, |reply| match reply {
-        Reply::Kind(kind) => Frame::Simple(kind.map_or("none", kind_name)),
-        other => unexpected(&other),
+    Ok(Plan::one(&call.arguments[1], Op::Kind, |reply| match Type::of_reply(&reply) {
+        Some(types) => Frame::Simple(types.first().map_or("none", |first| in_redis(*first).name())),
+        None => unexpected(&reply),
     }))
 }
 
@@ -152,12 +148,13 @@ fn object(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match word(&call.arguments[1]).as_str() {
         "ENCODING" => {
             subcommand_arity(call, 3..=3)?;
-            Ok(Plan::one(&call.arguments[2], Op::Kind, |reply| match reply {
-                Reply::Kind(None) => Frame::Null,
-                Reply::Kind(Some(Kind::String)) => Frame::text("raw"),
-                Reply::Kind(Some(Kind::Set | Kind::Hash)) => Frame::text("hashtable"),
-                Reply::Kind(Some(other)) => Frame::text(kind_name(other)),
-                other => unexpected(&other),
+            Ok(Plan::one(&call.arguments[2], Op::Kind, |reply| match Type::of_reply(&reply).as_deref() {
+                Some([]) => Frame::Null,
+                Some([Type::String | Type::HyperLogLog, ..]) => Frame::text("raw"),
+                Some([Type::Set | Type::Hash, ..]) => Frame::text("hashtable"),
+                Some([Type::SortedSet, ..]) => Frame::text("skiplist"),
+                Some([other, ..]) => Frame::text(other.name()),
+                None => unexpected(&reply),
             }))
         }
         "REFCOUNT" => {

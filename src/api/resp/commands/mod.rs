@@ -11,6 +11,7 @@ mod copy;
 pub mod counters;
 mod databases;
 pub mod hashes;
+mod hyperloglog;
 pub mod info;
 pub mod keys;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub(crate) mod scripting;
 pub mod server;
 mod setrange;
 pub mod sets;
+mod sorted_sets;
 pub mod strings;
 pub mod tidewater;
 pub mod transactions;
@@ -111,6 +113,8 @@ impl Command {
             "string" => Some("@string"),
             "set" => Some("@set"),
             "hash" => Some("@hash"),
+            "sorted-set" => Some("@sortedset"),
+            "hyperloglog" => Some("@hyperloglog"),
             "generic" => Some("@keyspace"),
             "connection" => Some("@connection"),
             "pubsub" => Some("@pubsub"),
@@ -173,6 +177,8 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         counters::COMMANDS,
         sets::COMMANDS,
         hashes::COMMANDS,
+        sorted_sets::COMMANDS,
+        hyperloglog::COMMANDS,
         keys::COMMANDS,
         copy::COMMANDS,
         setrange::COMMANDS,

@@ -11,6 +11,7 @@ use crate::api::resp::error::{Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::{Goal, KeyScan, Plan};
+use crate::api::resp::scan_types::SORTED_SETS;
 use crate::api::resp::session::Call;
 use crate::data::op::Kind;
 
@@ -30,6 +31,8 @@ pub struct ScanOptions {
     pub count: u32,
     pub pattern: Option<Bytes>,
     kind: Option<Kind>,
+    /// True for `TYPE zset`, which `kind` cannot express.
+    wants_sorted_sets: bool,
     /// True if `TYPE` names a Redis type that Tidewater does not have, so no key can match.
     matches_no_type: bool,
     pub without_values: bool,
@@ -37,15 +40,22 @@ pub struct ScanOptions {
 
 /// Redis types that Tidewater does not have. Some clients scan every type in turn, so these give an empty result and
 /// not an error.
-const UNSUPPORTED_TYPES: [&str; 3] = ["list", "zset", "stream"];
+const UNSUPPORTED_TYPES: [&str; 2] = ["list", "stream"];
 
 impl ScanOptions {
     /// Parses the cursor at argument index `at` and the options after it.
     pub fn parse(call: &Call<'_>, at: usize) -> Result<Self, Refusal> {
         let cursor = std::str::from_utf8(&call.arguments[at]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or("ERR invalid cursor")?;
-        let mut parsed =
-            Self { cursor, count: 10, pattern: None, kind: None, matches_no_type: false, without_values: false };
+        let mut parsed = Self {
+            cursor,
+            count: 10,
+            pattern: None,
+            kind: None,
+            wants_sorted_sets: false,
+            matches_no_type: false,
+            without_values: false,
+        };
         let mut options = call.arguments[at + 1..].iter();
         while let Some(option) = options.next() {
             let option = word(option);
@@ -64,7 +74,8 @@ impl ScanOptions {
                     let kinds = [Kind::String, Kind::Set, Kind::Hash, Kind::Siblings, Kind::Flag];
                     parsed.kind = kinds.into_iter().find(|kind| is(value, kind_name(*kind)));
                     parsed.matches_no_type = UNSUPPORTED_TYPES.into_iter().any(|name| is(value, name));
-                    if parsed.kind.is_none() && !parsed.matches_no_type {
+                    parsed.wants_sorted_sets = is(value, "zset");
+                    if parsed.kind.is_none() && !parsed.wants_sorted_sets && !parsed.matches_no_type {
                         return Err(format!("ERR unknown type name '{}'", String::from_utf8_lossy(value)).into());
                     }
                 }
@@ -98,7 +109,8 @@ fn scan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if parsed.matches_no_type {
         return Ok(Plan::Now(Frame::Array(vec![Frame::text("0"), Frame::Array(Vec::new())])));
     }
-    Ok(key_scan(Goal::Page { cursor: parsed.cursor, count: parsed.count }, parsed.pattern, parsed.kind))
+    let count = if parsed.wants_sorted_sets { parsed.count | SORTED_SETS } else { parsed.count };
+    Ok(key_scan(Goal::Page { cursor: parsed.cursor, count }, parsed.pattern, parsed.kind))
 }
 
 fn keys(call: &mut Call<'_>) -> Result<Plan, Refusal> {

@@ -334,7 +334,7 @@ fn keys_of(line: &[Bytes]) -> Result<Plan, Refusal> {
     let keys: Vec<Bytes> = if found.name.starts_with("eval") {
         // Redis also lists no key, rather than an error, for a script that declares none.
         return now(Frame::Array(Frame::bulks(super::scripting::declared_keys(line)?.to_vec())));
-    } else if found.name == "sintercard" {
+    } else if matches!(found.name, "sintercard" | "zmpop") {
         let count = integer(&line[1]).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         line[2..].iter().take(count).cloned().collect()
     } else {

@@ -1,0 +1,94 @@
+//! The JSON forms of sorted sets and HyperLogLogs in import and export records.
+//!
+//! A sorted set maps members to scores, or lists `[member, score]` pairs if a member is not UTF-8. A score is a number
+//! or a string, which can also be `inf` or `-inf`. A HyperLogLog maps the numbers of its nonzero registers to their
+//! values.
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use crate::admin::format::{bytes_of_json, json_bytes};
+use crate::data::hyperloglog::{REGISTER_MAX, REGISTERS, Sketch};
+use crate::data::sorted::{Scored, format_score, parse_score};
+
+fn score(value: &Value) -> Result<f64, String> {
+    let parsed = value.as_str().map_or_else(|| value.as_f64(), |text| parse_score(text.as_bytes()));
+    parsed.ok_or_else(|| format!("{value} is not a score: use a number, \"inf\" or \"-inf\""))
+}
+
+fn score_json(score: f64) -> Value {
+    if score.is_finite() { score.into() } else { format_score(score).into() }
+}
+
+pub(super) fn scored(value: &Value) -> Result<Vec<Scored>, String> {
+    match value {
+        Value::Object(members) => {
+            members.iter().map(|(member, value)| Ok((Bytes::from(member.clone()), score(value)?))).collect()
+        }
+        Value::Array(pairs) => {
+            let pair = |pair: &Value| match pair.as_array().map(Vec::as_slice) {
+                Some([member, value]) => Ok((bytes_of_json(member)?, score(value)?)),
+                _ => Err("each pair must be [member, score]".to_owned()),
+            };
+            pairs.iter().map(pair).collect()
+        }
+        _ => Err("use an object, or a list of [member, score]".into()),
+    }
+}
+
+pub(super) fn scored_json(members: &[Scored]) -> Value {
+    let text = |(member, score): &Scored| Some((std::str::from_utf8(member).ok()?.to_owned(), score_json(*score)));
+    let pair = |(member, score): &Scored| Value::from(vec![json_bytes(member), score_json(*score)]);
+    match members.iter().map(text).collect::<Option<Map<String, Value>>>() {
+        Some(members) => Value::Object(members),
+        None => members.iter().map(pair).collect(),
+    }
+}
+
+pub(super) fn sketch(value: &Value) -> Result<Sketch, String> {
+    let invalid = || format!("use an object that maps registers below {REGISTERS} to values up to {REGISTER_MAX}");
+    let mut registers = vec![0; REGISTERS];
+    for (number, value) in value.as_object().ok_or_else(invalid)? {
+        let register = number.parse::<usize>().ok().and_then(|number| registers.get_mut(number)).ok_or_else(invalid)?;
+        *register = value.as_u64().and_then(|value| u8::try_from(value).ok()).ok_or_else(invalid)?;
+    }
+    Sketch::from_registers(&registers).ok_or_else(invalid)
+}
+
+pub(super) fn sketch_json(sketch: &Sketch) -> Value {
+    let used = sketch.registers().into_iter().enumerate().filter(|(_, value)| *value != 0);
+    Value::Object(used.map(|(number, value)| (number.to_string(), value.into())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::transfer::ndjson::Item;
+
+    #[test]
+    fn records_round_trip() {
+        for line in [
+            r#"{"key":"z","zset":{"a":0.1,"b":"-inf","c":5e-324}}"#,
+            r#"{"key":"z","zset":[[{"base64":"/w=="},2.0]]}"#,
+            r#"{"hyperloglog":{"0":51,"16383":1},"key":"u"}"#,
+            r#"{"hyperloglog":{},"key":"u"}"#,
+        ] {
+            let item = Item::parse(line).expect(line);
+            assert_eq!(Item::parse(&item.line()), Ok(item), "{line}");
+        }
+    }
+
+    #[test]
+    fn invalid_values_name_their_field() {
+        for (field, value) in [
+            ("zset", r#"{"a":"nan"}"#),
+            ("zset", r#"{"a":null}"#),
+            ("zset", r#"["a"]"#),
+            ("hyperloglog", r#"{"16384":1}"#),
+            ("hyperloglog", r#"{"1":52}"#),
+            ("hyperloglog", "[]"),
+        ] {
+            let error = Item::parse(&format!(r#"{{"key":"k","{field}":{value}}}"#)).expect_err(value);
+            assert!(error.starts_with(field), "{error}");
+        }
+    }
+}
