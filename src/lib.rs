@@ -61,6 +61,9 @@ mod config;
 pub mod data;
 #[doc(hidden)]
 pub mod devcluster;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
 #[doc(hidden)]
 pub mod host;
 pub mod net;
