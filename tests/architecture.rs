@@ -44,6 +44,7 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("quinn", &["net"]),
     ("quinn_proto", &["net"]),
     ("rcgen", &["net"]),
+    ("redis", &["transfer/from_redis/source.rs"]),
     ("rlimit", &["cli/node.rs"]),
     ("rocksdb", &["storage/rocks.rs", "storage/rocks"]),
     ("rustls", &["net", "host/backup/s3.rs"]),

@@ -358,7 +358,7 @@ pub(super) fn command() -> Command {
         .long_about(None);
     let command = database::add_flags(command);
     command
-        .mut_subcommand("import", |import| import.arg(format))
+        .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("dev", |dev| backup::DevRestore::add_flags(start::Resize::add_flags(dev)))
 }
 

@@ -20,6 +20,7 @@ pub mod explain;
 pub mod export;
 pub mod faults;
 pub mod import;
+mod import_redis;
 pub mod keys;
 mod layout;
 pub mod log;
@@ -121,9 +122,10 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run(args)),
         Verb::Faults(args) => wait(faults::run(args)),
-        Verb::Import(args) => {
-            wait(import::run_as(args, ImportFormat::of(matches), args::database::of(matches).unwrap_or_default()))
-        }
+        Verb::Import(args) => match (import_redis::url_of(matches), args::database::of(matches)) {
+            (Some(url), namespace) => wait(import_redis::run(args, url, namespace)),
+            (None, namespace) => wait(import::run_as(args, ImportFormat::of(matches), namespace.unwrap_or_default())),
+        },
         Verb::Export(args) => wait(export::run_in(args, args::database::of(matches))),
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),

@@ -3,6 +3,7 @@
 //! `docs/import-export.md` describes the record format and the guarantees of a resumed import.
 
 pub(crate) mod export;
+pub(crate) mod from_redis;
 pub(crate) mod import;
 pub(crate) mod journal;
 pub(crate) mod ndjson;

@@ -37,8 +37,8 @@ use crate::data::sorted::{ScoreRule, Scored, SortedOp};
 use crate::data::types::Type;
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
-const CHUNK_ITEMS: usize = 512;
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_ITEMS: usize = 512;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// The approximate size limit of one exported line, which a reader must hold in memory. Each member, field or sibling
 /// counts as its length plus `ENTRY_BYTES`.
 const LINE_BYTES: usize = 8 << 20;
@@ -370,7 +370,7 @@ fn hash(pairs: &[(Bytes, Bytes)]) -> Value {
 
 /// Splits `items` into chunks of at most `items_max` items and `bytes_max` bytes. A single larger item gets a chunk of
 /// its own.
-fn chunks<T: Clone>(items: &[T], items_max: usize, bytes_max: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+pub(super) fn chunks<T: Clone>(items: &[T], items_max: usize, bytes_max: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut chunks: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
     for item in items {

@@ -25,6 +25,7 @@ mod faults;
 mod harness;
 mod http_api;
 mod import_formats;
+mod import_redis;
 mod late_requests;
 mod layout;
 mod ledger;

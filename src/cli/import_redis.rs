@@ -1,0 +1,82 @@
+//! `tidewater import --from`: copies a running Redis, and prints a summary.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Arg, ArgMatches, Command};
+use serde_json::json;
+
+use super::args::{ImportArgs, Output};
+use super::{CliError, EXIT_FAILED, connect, print, render};
+use crate::data::id::{Namespace, hash64};
+use crate::transfer::from_redis::{self, CopyOptions, CopyReport, RedisUrl};
+use crate::transfer::import::sources::JOURNAL_NAME;
+
+/// The variable from which `redis-cli` reads its password too. Unlike a URL, it does not show in the process list.
+const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+
+/// Adds `--from` to the definition of `tidewater import`.
+pub(super) fn add_flag(import: Command) -> Command {
+    let from = Arg::new("from")
+        .long("from")
+        .value_name("URL")
+        .conflicts_with_all(["paths", "prefix", "format"])
+        .help(
+            "Copy a running Redis or Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS; \
+             REDISCLI_AUTH can hold the password",
+        )
+        .help_heading(None::<&str>);
+    import.arg(from).mut_arg("paths", |paths| paths.required(false).required_unless_present("from"))
+}
+
+/// Returns the value of `--from` in a parsed command line.
+pub(super) fn url_of(matches: &ArgMatches) -> Option<&String> {
+    matches.subcommand_matches("import")?.get_one("from")
+}
+
+/// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if every key was taken.
+pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
+    let source = RedisUrl::parse(url, std::env::var(PASSWORD_VARIABLE).ok().as_deref())?;
+    if namespace.is_some() && !source.names_a_database() {
+        return Err(CliError::usage("with --db, --from must name one database, as in redis://HOST:PORT/0"));
+    }
+    let client = connect::connect(&args.connect, args.consistency.consistency()).await?;
+    client.learn_time().await;
+    let journal = match &args.journal {
+        Some(named) => named.clone(),
+        None => default_journal(&args, &source, namespace)?,
+    };
+    let ImportArgs { afresh, concurrency, retries, quiet, .. } = args;
+    let options = CopyOptions { source, namespace, journal, afresh, concurrency, retries, quiet };
+    let report = from_redis::run(&client, &options).await;
+    client.close();
+    let report = report?;
+    let summary = match args.connect.output {
+        Output::Text => summary_text(&report),
+        Output::Json => json!({
+            "copied": report.copied, "not_taken": report.not_taken, "list": report.list.as_ref().map(|list| list.display().to_string()),
+            "bytes": report.bytes, "elapsed_ms": report.elapsed.as_millis() as u64, "complete": report.not_taken == 0,
+        })
+        .to_string(),
+    };
+    print(&format!("{summary}\n"))?;
+    Ok(if report.not_taken == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+/// Returns a path in the working directory that is particular to the source, the namespace and the target cluster.
+fn default_journal(args: &ImportArgs, source: &RedisUrl, namespace: Option<Namespace>) -> Result<PathBuf, CliError> {
+    let path = args.connect.tls_dir.join(connect::AUTHORITY);
+    let mut identity = std::fs::read(&path).map_err(CliError::io(format!("reading {}", path.display())))?;
+    identity.extend_from_slice(format!("{} {:?}", source.label(), namespace.map(|namespace| namespace.0)).as_bytes());
+    Ok(PathBuf::from(format!("{JOURNAL_NAME}redis-{:016x}", hash64(&identity))))
+}
+
+fn summary_text(report: &CopyReport) -> String {
+    let (keys, took) = (render::counted(report.copied, "key"), render::duration(report.elapsed));
+    let mut text = format!("import: {keys} copied, {}, in {took}", render::bytes(report.bytes));
+    if let Some(list) = &report.list {
+        let keys = render::counted(report.not_taken, "key");
+        text.push_str(&format!("\nimport: {keys} not taken; {} lists each with its reason", list.display()));
+    }
+    text
+}

@@ -1,0 +1,202 @@
+//! Copies one key from Redis. A copy replaces the key's contents and expiry, so repeating it is harmless.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use super::hyperloglog;
+use super::source::{Lifetime, ReadError, Reader};
+use crate::admin::{CliError, format};
+use crate::client::routing::backoff;
+use crate::client::{Client, ClientError};
+use crate::data::hyperloglog::SketchOp;
+use crate::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
+use crate::data::sorted::{ScoreRule, SortedOp, parse_score};
+use crate::data::types::names_reserved_field;
+use crate::net::entropy;
+use crate::transfer::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
+use crate::wire::codec::MESSAGE_BYTES_MAX;
+
+/// The limit on the total size of the strings in flight, in KiB. No node accepts a larger string.
+pub(super) const STRINGS_KIB_MAX: usize = MESSAGE_BYTES_MAX >> 10;
+const PAUSE_BASE: Duration = Duration::from_millis(200);
+const PAUSE_CAP: Duration = Duration::from_secs(5);
+
+/// The reason why a key was not copied.
+pub(super) enum NotCopied {
+    /// The key expired or was deleted in Redis after the scan had listed it.
+    Gone,
+    /// Tidewater cannot take this key. The import lists it and continues.
+    NotTaken(String),
+    /// Redis or the cluster is unusable. The import stops, and can be resumed.
+    Failed(CliError),
+}
+
+impl From<ReadError> for NotCopied {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Key(why) => Self::NotTaken(why),
+            ReadError::Source(error) => Self::Failed(error),
+        }
+    }
+}
+
+impl From<ClientError> for NotCopied {
+    fn from(error: ClientError) -> Self {
+        use RequestError::{CollectionTooLarge, KeyTooLarge, ValueTooLarge, WrongType};
+        let is_about_the_key = error.refusal().is_some_and(|refusal| {
+            matches!(refusal, KeyTooLarge { .. } | ValueTooLarge { .. } | CollectionTooLarge { .. } | WrongType)
+                || refusal.is_denied()
+        });
+        if is_about_the_key { Self::NotTaken(error.to_string()) } else { Self::Failed(error.into()) }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Collection {
+    Set,
+    Hash,
+    SortedSet,
+}
+
+impl Collection {
+    fn scan_command(self) -> &'static str {
+        match self {
+            Self::Set => "SSCAN",
+            Self::Hash => "HSCAN",
+            Self::SortedSet => "ZSCAN",
+        }
+    }
+
+    /// Returns the writes that add one page of the scan's reply.
+    fn writes(self, page: &[Bytes]) -> Result<Vec<Op>, NotCopied> {
+        let pairs = || {
+            let pairs: Vec<_> = page.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            chunks(&pairs, CHUNK_ITEMS, CHUNK_BYTES, |(name, value)| name.len() + value.len()).into_iter()
+        };
+        let add_scored = |pairs: Vec<(Bytes, Bytes)>| {
+            let members = pairs.into_iter().map(|(member, score)| Some((member, parse_score(&score)?)));
+            let members = members.collect::<Option<_>>();
+            let members = members.ok_or_else(|| NotCopied::NotTaken("a score is not a number".into()))?;
+            Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op())
+        };
+        match self {
+            Self::Set => {
+                let batches = chunks(page, CHUNK_ITEMS, CHUNK_BYTES, Bytes::len).into_iter();
+                Ok(batches.map(|members| Op::SetAdd { members }).collect())
+            }
+            Self::Hash => Ok(pairs().map(|fields| Op::HashSet { fields, absent_only: false }).collect()),
+            Self::SortedSet => pairs().map(add_scored).collect(),
+        }
+    }
+}
+
+/// Copies keys from one Redis database into one namespace.
+pub(super) struct Copier<'a> {
+    pub source: &'a Reader,
+    pub target: Client,
+    /// The maximum number of times that a write is retried after a retryable error.
+    pub retries: u32,
+    /// Limits the size of the strings held in memory; one permit is 1 KiB.
+    pub memory: Semaphore,
+}
+
+impl Copier<'_> {
+    /// Copies `key`, and returns the size of its contents in bytes.
+    pub(super) async fn copy(&self, key: &Bytes) -> Result<u64, NotCopied> {
+        match self.source.type_name(key).await?.as_str() {
+            "none" => Err(NotCopied::Gone),
+            "string" => self.copy_string(key).await,
+            "set" => self.copy_collection(key, Collection::Set).await,
+            "hash" => self.copy_collection(key, Collection::Hash).await,
+            "zset" => self.copy_collection(key, Collection::SortedSet).await,
+            other => Err(NotCopied::NotTaken(format!("Tidewater has no type {}", format::text(other.as_bytes())))),
+        }
+    }
+
+    async fn copy_string(&self, key: &Bytes) -> Result<u64, NotCopied> {
+        let length = self.source.string_length(key).await?;
+        if length >= MESSAGE_BYTES_MAX as u64 {
+            return Err(NotCopied::NotTaken(format!("the value has {}, which is too large", format::bytes(length))));
+        }
+        let _reservation = self.memory.acquire_many((length >> 10) as u32).await;
+        let (value, lifetime) = self.source.string(key).await?;
+        let (value, at_ms) = (value.ok_or(NotCopied::Gone)?, self.expiry(lifetime)?);
+        let size = value.len() as u64;
+        if let Some(sketch) = hyperloglog::decode(&value) {
+            self.write(key, Op::Delete).await?;
+            self.write(key, SketchOp::Merge(sketch).into_op()).await?;
+            self.expire(key, at_ms).await?;
+        } else {
+            let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
+            self.write(key, Op::Set { value, expiry, condition: Condition::Always, old: false }).await?;
+        }
+        Ok(size)
+    }
+
+    async fn copy_collection(&self, key: &Bytes, collection: Collection) -> Result<u64, NotCopied> {
+        let first = self.source.entries(collection.scan_command(), key, 0).await?;
+        self.write(key, Op::Delete).await?;
+        let copied = self.copy_pages(key, collection, first).await;
+        if let Err(NotCopied::Gone | NotCopied::NotTaken(_)) = copied {
+            // A part of a collection must not pass for the whole.
+            self.write(key, Op::Delete).await?;
+        }
+        copied
+    }
+
+    async fn copy_pages(
+        &self,
+        key: &Bytes,
+        collection: Collection,
+        first: (u64, Vec<Bytes>),
+    ) -> Result<u64, NotCopied> {
+        let ((mut cursor, mut page), mut size) = (first, 0);
+        loop {
+            size += page.iter().map(|entry| entry.len() as u64).sum::<u64>();
+            for op in collection.writes(&page)? {
+                if names_reserved_field(&op) {
+                    return Err(NotCopied::NotTaken("a field name starts with bytes that Tidewater reserves".into()));
+                }
+                self.write(key, op).await?;
+            }
+            if cursor == 0 {
+                break;
+            }
+            (cursor, page) = self.source.entries(collection.scan_command(), key, cursor).await?;
+        }
+        let at_ms = self.expiry(self.source.lifetime(key).await?)?;
+        self.expire(key, at_ms).await?;
+        Ok(size)
+    }
+
+    /// Converts a remaining lifetime to an expiry on the cluster's clock, so that Redis's clock does not matter.
+    fn expiry(&self, lifetime: Lifetime) -> Result<Option<u64>, NotCopied> {
+        match lifetime {
+            Lifetime::Gone => Err(NotCopied::Gone),
+            Lifetime::Unlimited => Ok(None),
+            Lifetime::Millis(left) => Ok(Some(self.target.time_ms().saturating_add(left))),
+        }
+    }
+
+    async fn expire(&self, key: &Bytes, at_ms: Option<u64>) -> Result<(), NotCopied> {
+        match at_ms {
+            Some(_) => self.write(key, Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Sends one idempotent write, with retries.
+    async fn write(&self, key: &Bytes, op: Op) -> Result<(), NotCopied> {
+        let mut attempt = 0;
+        loop {
+            match self.target.request(key, op.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(error) if error.retryable() && attempt < self.retries => attempt += 1,
+                Err(error) => return Err(error.into()),
+            }
+            tokio::time::sleep(backoff(attempt, PAUSE_BASE, PAUSE_CAP, entropy::random_u64())).await;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Copies a running Redis server or Redis Cluster into Tidewater.
+//!
+//! ```text
+//!  survey the masters -> for each database: SCAN a page -> copy its keys concurrently -> record the cursor
+//! ```
+//!
+//! `SCAN` returns every key that exists during the whole scan, so the copy contains all such keys. It is no snapshot.
+
+mod checkpoint;
+mod copy;
+pub(crate) mod hyperloglog;
+mod source;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde_json::json;
+use tokio::sync::Semaphore;
+
+use self::checkpoint::Checkpoint;
+use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX};
+pub(crate) use self::source::RedisUrl;
+use self::source::{Keyspace, Reader};
+use crate::admin::progress::Progress;
+use crate::admin::{CliError, format};
+use crate::client::Client;
+use crate::data::id::Namespace;
+
+/// The number of keys that are not taken for which the import also prints a line. The list has all of them.
+const PRINTED_MAX: u64 = 20;
+
+pub(crate) struct CopyOptions {
+    pub source: RedisUrl,
+    /// The namespace for all keys. With `None`, each key keeps its database number.
+    pub namespace: Option<Namespace>,
+    /// The file that records the progress.
+    pub journal: PathBuf,
+    /// Ignores the recorded progress.
+    pub afresh: bool,
+    /// The maximum number of keys in flight.
+    pub concurrency: u16,
+    pub retries: u32,
+    pub quiet: bool,
+}
+
+/// The result of a finished copy. The counts include the earlier runs that this run resumed.
+pub(crate) struct CopyReport {
+    pub copied: u64,
+    pub not_taken: u64,
+    /// The file that lists the keys that were not taken, if there are any.
+    pub list: Option<PathBuf>,
+    /// The size of the values that this run copied.
+    pub bytes: u64,
+    pub elapsed: Duration,
+}
+
+/// Copies all keys of the source. After an error or Ctrl-C, a call with the same options resumes.
+pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyReport, CliError> {
+    let survey = source::survey(&options.source).await?;
+    let mut checkpoint = Checkpoint::open(&options.journal, &survey.topology, options.afresh)?;
+    let (copied, not_taken) = checkpoint.totals();
+    let keys: u64 = survey.keyspaces.iter().map(|keyspace| keyspace.keys).sum();
+    let progress = Progress::new("import", "keys", Some(keys.saturating_sub(copied + not_taken)), options.quiet);
+    if checkpoint.is_restarted {
+        progress.say("import: Redis has restarted or moved slots since the last run, so the copy starts again");
+    } else if copied > 0 {
+        progress.say(&format!("import: resuming after {}", format::counted(copied, "key")));
+    }
+    let copy_all = async {
+        for keyspace in &survey.keyspaces {
+            copy_keyspace(client, keyspace, options, &mut checkpoint, &progress).await?;
+        }
+        // A key that moved from a master that was scanned later to one that was scanned earlier has been missed.
+        match source::survey(&options.source).await?.topology == survey.topology {
+            true => Ok(()),
+            false => Err(CliError::failed("Redis restarted or moved slots during the copy, so keys may be missing")),
+        }
+    };
+    let result = tokio::select! {
+        result = copy_all => result,
+        _ = tokio::signal::ctrl_c() => Err(CliError::failed("the copy was interrupted")),
+    };
+    progress.finish();
+    result.map_err(|error| CliError::failed(format!("{error}\nrepeat the command without --afresh to resume")))?;
+    let (copied, not_taken) = checkpoint.totals();
+    Ok(CopyReport {
+        copied,
+        not_taken,
+        list: checkpoint.finish()?,
+        bytes: progress.bytes(),
+        elapsed: progress.elapsed(),
+    })
+}
+
+async fn copy_keyspace(
+    client: &Client,
+    keyspace: &Keyspace,
+    options: &CopyOptions,
+    checkpoint: &mut Checkpoint,
+    progress: &Progress,
+) -> Result<(), CliError> {
+    let name = format!("{}/{}", keyspace.run_id, keyspace.db);
+    let source = Reader::open(keyspace).await?;
+    let copier = options.namespace.or(Namespace::numbered(keyspace.db.into())).map(|namespace| Copier {
+        source: &source,
+        target: client.in_namespace(namespace),
+        retries: options.retries,
+        memory: Semaphore::new(STRINGS_KIB_MAX),
+    });
+    let copier = copier.as_ref();
+    while let Some(cursor) = checkpoint.cursor(&name) {
+        let (next, keys) = source.keys(cursor).await?;
+        let copies = stream::iter(keys).map(|key| async move {
+            let result = match copier {
+                Some(copier) => copier.copy(&key).await,
+                None => Err(NotCopied::NotTaken("Tidewater has only the databases 0 to 15".into())),
+            };
+            (key, result)
+        });
+        let mut copies = copies.buffer_unordered(options.concurrency.into());
+        let (mut copied, mut not_taken) = (0, Vec::new());
+        while let Some((key, result)) = copies.next().await {
+            progress.advance(*result.as_ref().unwrap_or(&0));
+            match result {
+                Ok(_) => copied += 1,
+                Err(NotCopied::Gone) => {}
+                Err(NotCopied::NotTaken(why)) => {
+                    if checkpoint.totals().1 + (not_taken.len() as u64) < PRINTED_MAX {
+                        progress.say(&format!("import: {} in database {}: {why}", format::text(&key), keyspace.db));
+                    }
+                    not_taken.push(json!({"db": keyspace.db, "key": format::json_bytes(&key), "why": why}).to_string());
+                }
+                Err(NotCopied::Failed(error)) => {
+                    return Err(CliError::failed(format!("cannot copy {}: {error}", format::text(&key))));
+                }
+            }
+        }
+        checkpoint.advance(&name, Some(next).filter(|next| *next != 0), copied, &not_taken)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,293 @@
+//! Reads a running Redis server or Redis Cluster. This is the only module that uses the `redis` crate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError, Value};
+
+use crate::admin::CliError;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `COUNT` hint of each `SCAN`. A resumed import copies about this many keys again.
+const KEYS_PER_PAGE: usize = 500;
+/// The `COUNT` hint of each `SSCAN`, `HSCAN` and `ZSCAN`.
+const ENTRIES_PER_PAGE: usize = 200;
+
+/// The address and credentials of a Redis server. The type has no `Debug`, so that the password cannot reach a log.
+#[derive(Clone)]
+pub(crate) struct RedisUrl {
+    info: ConnectionInfo,
+    /// The database that the URL names. `None` selects all databases.
+    db: Option<u32>,
+}
+
+impl RedisUrl {
+    /// Parses `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS. `password` applies if the URL has none.
+    /// An error does not repeat the URL, which may contain a password.
+    pub(crate) fn parse(text: &str, password: Option<&str>) -> Result<Self, CliError> {
+        let invalid = |why: &dyn std::fmt::Display| {
+            CliError::usage(format!("--from needs redis://[USER:PASSWORD@]HOST[:PORT][/DB] or rediss://...: {why}"))
+        };
+        let url = url::Url::parse(text).map_err(|error| invalid(&error))?;
+        if !matches!(url.scheme(), "redis" | "rediss") || url.query().is_some() {
+            return Err(invalid(&"the URL has another scheme, or a query"));
+        }
+        let db = match url.path().trim_matches('/') {
+            "" => None,
+            number => Some(number.parse().map_err(|_| invalid(&"the database is not a number"))?),
+        };
+        let mut info = text.into_connection_info().map_err(|error| invalid(&error))?;
+        if let (None, Some(password)) = (info.redis_settings().password(), password) {
+            let settings = info.redis_settings().clone().set_password(password);
+            info = info.set_redis_settings(settings);
+        }
+        Ok(Self { info, db })
+    }
+
+    /// Returns `HOST:PORT`, with `/DB` if the URL names a database.
+    pub(crate) fn label(&self) -> String {
+        format!("{}{}", self.info.addr(), self.db.map(|db| format!("/{db}")).unwrap_or_default())
+    }
+
+    pub(crate) fn names_a_database(&self) -> bool {
+        self.db.is_some()
+    }
+
+    /// Returns the URL of another node of the same Redis Cluster. An empty `host` stands for this URL's host.
+    fn of_peer(&self, host: &str, port: u16) -> Self {
+        let mut address = self.info.addr().clone();
+        if let ConnectionAddr::Tcp(own_host, own_port) | ConnectionAddr::TcpTls { host: own_host, port: own_port, .. } =
+            &mut address
+        {
+            *own_port = port;
+            if !host.is_empty() {
+                host.clone_into(own_host);
+            }
+        }
+        Self { info: self.info.clone().set_addr(address), db: None }
+    }
+}
+
+/// One database of one Redis process: the range of one `SCAN` cursor.
+pub(super) struct Keyspace {
+    url: RedisUrl,
+    /// Changes when the process restarts, which invalidates its cursors.
+    pub run_id: String,
+    pub db: u32,
+    /// The number of keys at the time of the survey.
+    pub keys: u64,
+}
+
+/// The keyspaces of a source, and the distribution of the keys over them.
+pub(super) struct Survey {
+    pub keyspaces: Vec<Keyspace>,
+    /// Describes the source's processes and their slots. A scan is complete only if this text was the same throughout.
+    pub topology: String,
+}
+
+/// Finds the keyspaces to copy: those of every master if `url` is a node of a Redis Cluster.
+pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
+    let seed = Reader::connect(url, 0).await?;
+    let mut masters = BTreeMap::new();
+    if seed.info("cluster").await?.get("cluster_enabled").is_some_and(|enabled| enabled == "1") {
+        if url.db.is_some_and(|db| db != 0) {
+            return Err(CliError::usage("a Redis Cluster has only database 0: remove the number from --from"));
+        }
+        let ranges: Vec<Vec<Value>> = seed.query(redis::cmd("CLUSTER").arg("SLOTS")).await?;
+        for range in ranges {
+            let (host, port, slots) = master_of(&range).ok_or_else(|| seed.failed("CLUSTER SLOTS is malformed"))?;
+            let master = url.of_peer(&host, port);
+            masters.entry(master.label()).or_insert((master, BTreeSet::new())).1.insert(slots);
+        }
+        if masters.is_empty() {
+            return Err(seed.failed("the Redis Cluster has no slots assigned"));
+        }
+    } else {
+        masters.insert(url.label(), (url.clone(), BTreeSet::new()));
+    }
+    let mut survey = Survey { keyspaces: Vec::new(), topology: String::new() };
+    for (master, slots) in masters.into_values() {
+        let reader = Reader::connect(&master, 0).await?;
+        let run_id = reader.info("server").await?.remove("run_id");
+        let run_id = run_id.ok_or_else(|| reader.failed("INFO has no run_id"))?;
+        if !slots.is_empty() && is_migrating(&reader.query::<String>(redis::cmd("CLUSTER").arg("NODES")).await?) {
+            return Err(reader.failed("a slot is being migrated; repeat the command when the resharding has finished"));
+        }
+        survey.topology.push_str(&format!("{run_id} {slots:?};"));
+        for (name, counts) in reader.info("keyspace").await? {
+            let Some(db) = name.strip_prefix("db").and_then(|number| number.parse().ok()) else { continue };
+            let keys = counts.split(',').find_map(|count| count.strip_prefix("keys=")?.parse().ok()).unwrap_or(0);
+            if url.db.is_none_or(|wanted| wanted == db) {
+                survey.keyspaces.push(Keyspace { url: master.clone(), run_id: run_id.clone(), db, keys });
+            }
+        }
+    }
+    Ok(survey)
+}
+
+/// Returns the master's host and port, and the first and last slot, of one entry of `CLUSTER SLOTS`.
+fn master_of(range: &[Value]) -> Option<(String, u16, (i64, i64))> {
+    let [Value::Int(first), Value::Int(last), Value::Array(master), ..] = range else { return None };
+    let [host, Value::Int(port), ..] = &master[..] else { return None };
+    let host = match host {
+        Value::BulkString(host) => String::from_utf8(host.clone()).ok()?,
+        _ => String::new(),
+    };
+    Some((host, u16::try_from(*port).ok()?, (*first, *last)))
+}
+
+/// Returns true if a reply to `CLUSTER NODES` shows a slot that is moving to or from the node.
+fn is_migrating(nodes: &str) -> bool {
+    nodes.contains("->-") || nodes.contains("-<-")
+}
+
+/// The remaining lifetime of a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Lifetime {
+    Gone,
+    Unlimited,
+    Millis(u64),
+}
+
+impl Lifetime {
+    fn of_pttl(pttl: i64) -> Self {
+        match pttl {
+            -1 => Self::Unlimited,
+            pttl => u64::try_from(pttl).map_or(Self::Gone, Self::Millis),
+        }
+    }
+}
+
+/// The reason why a key could not be read.
+pub(super) enum ReadError {
+    /// Redis refuses this key, for example because its type has just changed or an ACL rule hides it.
+    Key(String),
+    /// The source is unusable.
+    Source(CliError),
+}
+
+impl From<ReadError> for CliError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Key(why) => CliError::failed(why),
+            ReadError::Source(error) => error,
+        }
+    }
+}
+
+/// A connection to one keyspace. Concurrent calls share the connection as one pipeline.
+pub(super) struct Reader {
+    connection: MultiplexedConnection,
+    label: String,
+}
+
+impl Reader {
+    pub(super) async fn open(keyspace: &Keyspace) -> Result<Self, CliError> {
+        Self::connect(&keyspace.url, keyspace.db).await
+    }
+
+    async fn connect(url: &RedisUrl, db: u32) -> Result<Self, CliError> {
+        let label = url.info.addr().to_string();
+        let failed = |error: RedisError| CliError::failed(format!("cannot connect to Redis at {label}: {error}"));
+        let info = url.info.clone().set_redis_settings(url.info.redis_settings().clone().set_db(db.into()));
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(CONNECT_TIMEOUT))
+            .set_response_timeout(Some(REPLY_TIMEOUT));
+        let client = redis::Client::open(info).map_err(failed)?;
+        let connection = client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?;
+        Ok(Self { connection, label })
+    }
+
+    /// Returns the cursor of the next page, which is 0 after the last page, and the distinct keys of this page.
+    pub(super) async fn keys(&self, cursor: u64) -> Result<(u64, BTreeSet<Bytes>), CliError> {
+        let (next, keys): (u64, Vec<Vec<u8>>) =
+            self.query(redis::cmd("SCAN").arg(cursor).arg("COUNT").arg(KEYS_PER_PAGE)).await?;
+        Ok((next, keys.into_iter().map(Bytes::from).collect()))
+    }
+
+    /// Returns the reply to `TYPE`, which is `none` for a missing key.
+    pub(super) async fn type_name(&self, key: &[u8]) -> Result<String, ReadError> {
+        self.query(redis::cmd("TYPE").arg(key)).await
+    }
+
+    pub(super) async fn string_length(&self, key: &[u8]) -> Result<u64, ReadError> {
+        self.query(redis::cmd("STRLEN").arg(key)).await
+    }
+
+    /// Reads a string and its lifetime in one transaction.
+    pub(super) async fn string(&self, key: &[u8]) -> Result<(Option<Bytes>, Lifetime), ReadError> {
+        let mut transaction = redis::pipe();
+        transaction.atomic().cmd("GET").arg(key).cmd("PTTL").arg(key);
+        let replies = transaction.query_async(&mut self.connection.clone()).await;
+        let (value, pttl): (Option<Vec<u8>>, i64) = replies.map_err(|error| self.classify(error))?;
+        Ok((value.map(Bytes::from), Lifetime::of_pttl(pttl)))
+    }
+
+    pub(super) async fn lifetime(&self, key: &[u8]) -> Result<Lifetime, ReadError> {
+        self.query(redis::cmd("PTTL").arg(key)).await.map(Lifetime::of_pttl)
+    }
+
+    /// Sends `command`, one of `SSCAN`, `HSCAN` and `ZSCAN`. Returns the next cursor and the flat list of the page.
+    pub(super) async fn entries(&self, command: &str, key: &[u8], cursor: u64) -> Result<(u64, Vec<Bytes>), ReadError> {
+        let (next, entries): (u64, Vec<Vec<u8>>) =
+            self.query(redis::cmd(command).arg(key).arg(cursor).arg("COUNT").arg(ENTRIES_PER_PAGE)).await?;
+        Ok((next, entries.into_iter().map(Bytes::from).collect()))
+    }
+
+    async fn info(&self, section: &str) -> Result<BTreeMap<String, String>, CliError> {
+        let text: String = self.query(redis::cmd("INFO").arg(section)).await?;
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    async fn query<T: redis::FromRedisValue>(&self, command: &redis::Cmd) -> Result<T, ReadError> {
+        command.query_async(&mut self.connection.clone()).await.map_err(|error| self.classify(error))
+    }
+
+    fn classify(&self, error: RedisError) -> ReadError {
+        let text = error.to_string();
+        // A transaction reports the errors of its commands only in its text.
+        match ["WRONGTYPE", "NOPERM", "NoPerm"].iter().any(|code| text.contains(code)) {
+            true => ReadError::Key(format!("Redis at {} refused: {text}", self.label)),
+            false => ReadError::Source(self.failed(&text)),
+        }
+    }
+
+    fn failed(&self, why: &str) -> CliError {
+        CliError::failed(format!("cannot read from Redis at {}: {why}", self.label))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_names_a_server_and_optionally_a_database() {
+        let label = |text| RedisUrl::parse(text, None).map(|url| url.label()).expect(text);
+        assert_eq!(label("redis://localhost"), "localhost:6379");
+        assert_eq!(label("redis://ada:secret@127.0.0.1:7000/"), "127.0.0.1:7000");
+        assert_eq!(label("rediss://localhost/0"), "localhost:6379/0");
+    }
+
+    #[test]
+    fn an_invalid_url_is_refused_without_showing_its_password() {
+        for text in ["localhost:6379", "http://:secret@host", "redis://:secret@host/x", "redis://:secret@host:99999"] {
+            let error = RedisUrl::parse(text, None).err().expect(text).to_string();
+            assert!(error.contains("--from needs redis://") && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_password_in_the_url_takes_precedence() {
+        let password = |text| {
+            let url = RedisUrl::parse(text, Some("other")).expect(text);
+            url.info.redis_settings().password().map(str::to_owned)
+        };
+        assert_eq!(password("redis://:own@localhost").as_deref(), Some("own"));
+        assert_eq!(password("redis://localhost").as_deref(), Some("other"));
+    }
+}

@@ -1,0 +1,182 @@
+//! Tests of `tidewater import --from` against real Redis servers that the tests start on loopback.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::harness::{Cluster, Resp, WAIT_MAX, free_ports, until, within};
+
+const LONGEST: Duration = Duration::from_secs(180);
+
+struct Redis {
+    address: String,
+    port: u16,
+    /// The port of the Redis Cluster bus.
+    bus_port: u16,
+    _process: Child,
+}
+
+impl Redis {
+    async fn start(folder: &Path, flags: &[&str]) -> Self {
+        let port = free_ports(2);
+        let bus_port = port + 1;
+        let spawn = |program: &str| {
+            Command::new(program)
+                .arg0("redis-server")
+                .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--databases", "20"])
+                .args(["--cluster-port", &bus_port.to_string(), "--cluster-config-file", &format!("{port}.conf")])
+                .args(flags)
+                .current_dir(folder)
+                .stdout(Stdio::null())
+                .kill_on_drop(true)
+                .spawn()
+        };
+        // Debian's `redis-tools` contains the server's binary, which selects its role by the name that it is run under.
+        let process = spawn("redis-server").or_else(|_| spawn("redis-check-rdb")).expect("run `make setup`");
+        let address = format!("127.0.0.1:{port}");
+        until("Redis listens", WAIT_MAX, async || TcpStream::connect(&address).await.is_ok()).await;
+        Self { address, port, bus_port, _process: process }
+    }
+
+    async fn connect(&self) -> Resp {
+        Resp::connect(&self.address).await
+    }
+}
+
+async fn finalized() -> Cluster {
+    let cluster = Cluster::start(1).await;
+    tidewater::devcluster::Resizer::open(&cluster.local.data).unwrap().finalize().await.unwrap();
+    cluster
+}
+
+fn number(reply: &str) -> i64 {
+    reply.trim_start_matches(':').trim().parse().unwrap_or_else(|_| panic!("not a number: {reply:?}"))
+}
+
+fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+    (0..count).map(word).collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
+    within(LONGEST, async {
+        let cluster = finalized().await;
+        let redis = Redis::start(cluster.path(), &["--requirepass", "secret"]).await;
+        let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
+        for line in [
+            "AUTH secret",
+            "SET text hello EX 1000",
+            "INCRBY count 41",
+            &format!("SADD set {}", words(1_000, |at| format!("m{at}"))),
+            "EXPIRE set 2000",
+            "HSET hash a 1 b 2",
+            "ZADD sorted 1.5 a -inf b 0.1 c",
+            "PFADD few a b c",
+            &format!("PFADD many {}", words(5_000, |at| format!("e{at}"))),
+            "RPUSH list a",
+            "SELECT 3",
+            "SET text three",
+            "SELECT 17",
+            "SET beyond x",
+            "SELECT 0",
+        ] {
+            assert!(!source.line(line).await.starts_with('-'), "{line}");
+        }
+        source.ask(&[b"SET", b"\xff\r\n", b"binary key"]).await;
+        source.ask(&[b"SET", b"huge", &vec![b'x'; 9 << 20]]).await;
+        target.line("SADD hash stale").await;
+        target.line("SET list kept").await;
+
+        let wrong = cluster.operate(&format!("import --from redis://:guess@{}", redis.address)).await.expect(1);
+        assert!(wrong.err.contains("cannot connect to Redis") && !wrong.err.contains("guess"), "{wrong:?}");
+        let line = format!("import --from redis://:secret@{} --output json", redis.address);
+        let report = cluster.operate(&line).await.expect(1).json();
+        assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(9), Some(3)), "{report}");
+        let list = std::fs::read_to_string(cluster.path().join(report["list"].as_str().unwrap())).unwrap();
+        for key in ["list", "huge", "beyond"] {
+            assert!(list.contains(&format!(r#""key":"{key}""#)), "{list}");
+        }
+
+        for line in [
+            "GET text",
+            "INCR count",
+            "SCARD set",
+            "HGET hash b",
+            "HLEN hash",
+            "TTL hash",
+            "ZRANK sorted a",
+            "ZSCORE sorted b",
+            "ZCOUNT sorted 0.1 1.5",
+            "PFADD few a",
+            "PFCOUNT few",
+            "PFADD many e7",
+            "PFCOUNT many",
+            "SELECT 3",
+            "GET text",
+            "SELECT 0",
+        ] {
+            assert_eq!(target.line(line).await, source.line(line).await, "{line}");
+        }
+        assert!(target.ask(&[b"GET", b"\xff\r\n"]).await.contains("binary key"));
+        assert!(target.line("GET list").await.contains("kept"));
+        assert!((800..=1_000).contains(&number(&target.line("TTL text").await)));
+        assert!((1_800..=2_000).contains(&number(&target.line("TTL set").await)));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_copy_resumes() {
+    within(LONGEST, async {
+        // Without finalization the cluster refuses database 1, which stops the copy after database 0.
+        let cluster = Cluster::start(1).await;
+        let redis = Redis::start(cluster.path(), &[]).await;
+        let mut source = redis.connect().await;
+        source.line(&format!("MSET {}", words(1_200, |at| format!("k{at} v")))).await;
+        source.line("SELECT 1").await;
+        source.line("SET late x").await;
+        let line = format!("import --from redis://{}", redis.address);
+        let stopped = cluster.operate(&line).await.expect(1);
+        assert!(stopped.err.contains("upgrade finalize") && stopped.err.contains("to resume"), "{stopped:?}");
+
+        let mut target = cluster.resp(1).await;
+        target.line("SET k7 newer").await;
+        tidewater::devcluster::Resizer::open(&cluster.local.data).unwrap().finalize().await.unwrap();
+        let resumed = cluster.operate(&line).await.expect(0);
+        assert!(resumed.out.contains("1,201 keys copied"), "{resumed:?}");
+        assert!(target.line("GET k7").await.contains("newer"), "a finished page was copied again");
+        assert_eq!(number(&target.line("DBSIZE").await), 1_200);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_master_of_a_redis_cluster_is_copied() {
+    within(LONGEST, async {
+        let cluster = finalized().await;
+        let one = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
+        let two = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
+        let mut masters = [one.connect().await, two.connect().await];
+        masters[0].line("CLUSTER ADDSLOTSRANGE 0 8191").await;
+        masters[1].line("CLUSTER ADDSLOTSRANGE 8192 16383").await;
+        masters[0].line(&format!("CLUSTER MEET 127.0.0.1 {} {}", two.port, two.bus_port)).await;
+        for master in &mut masters {
+            until("the Redis Cluster is up", WAIT_MAX, async || master.line("CLUSTER INFO").await.contains("state:ok"))
+                .await;
+            for at in 0..50 {
+                master.line(&format!("SET k{at} v")).await;
+            }
+            assert!((1..50).contains(&number(&master.line("DBSIZE").await)));
+        }
+        cluster.operate(&format!("import --from redis://{} --db 2", one.address)).await.expect(2);
+        let report = cluster.operate(&format!("import --from redis://{}/0 --db 2", one.address)).await.expect(0);
+        assert!(report.out.contains("50 keys copied"), "{report:?}");
+        let mut target = cluster.resp(1).await;
+        target.line("SELECT 2").await;
+        assert_eq!(number(&target.line("DBSIZE").await), 50);
+    })
+    .await;
+}
