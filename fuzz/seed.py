@@ -11,7 +11,7 @@ TEXT_SEEDS: dict[str, list[bytes]] = {
     "import": [
         b'{"key":"k","db":3,"string":{"base64":"/wA="},"expire_at_ms":1,"mixes":true}',
         b'{"key":"k","hash":[["f","v"]],"set":["a"],"counter":"0.5","siblings":["x"],"flag":true}',
-        b'{"key":"k","sorted_set":[["a",1.5],["b","inf"]]}',
+        b'{"key":"k","zset":[["a",1.5],["b","inf"]]}',
         b"HYLL\x01" + bytes(11) + b"\x00\x91\x7f\xfc",
     ],
 }
