@@ -88,11 +88,13 @@ pub enum InjectedBug {
     RestoreResumesIncarnation,
     RestoreOmitsContexts,
     RestoreKeepsOrigin,
+    ScoreListsTrusted,
+    OldScoresIndexed,
 }
 
 impl InjectedBug {
     /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 79] = [
+    pub const ALL: [InjectedBug; 81] = [
         InjectedBug::ExpiredRequestsRun,
         InjectedBug::GenerationsUnordered,
         InjectedBug::BootstrappingOwnersCount,
@@ -165,6 +167,8 @@ impl InjectedBug {
         InjectedBug::NewsOfSyncsLost,
         InjectedBug::FloorOfTheFastest,
         InjectedBug::StraysNotTold,
+        InjectedBug::ScoreListsTrusted,
+        InjectedBug::OldScoresIndexed,
         InjectedBug::UnitsNotAwaited,
         InjectedBug::LostHoldsUsed,
         InjectedBug::ExpiryInsideUnits,
@@ -182,6 +186,8 @@ impl InjectedBug {
             InjectedBug::RestoreResumesIncarnation => "restore_resumes_incarnation",
             InjectedBug::RestoreOmitsContexts => "restore_omits_contexts",
             InjectedBug::RestoreKeepsOrigin => "restore_keeps_origin",
+            InjectedBug::ScoreListsTrusted => "score_lists_trusted",
+            InjectedBug::OldScoresIndexed => "old_scores_indexed",
             InjectedBug::UnitsNotAwaited => "units_not_awaited",
             InjectedBug::LostHoldsUsed => "lost_holds_used",
             InjectedBug::ExpiryInsideUnits => "expiry_inside_units",
@@ -270,6 +276,8 @@ impl InjectedBug {
             InjectedBug::RestoreResumesIncarnation => "a restored node uses a new incarnation",
             InjectedBug::RestoreOmitsContexts => "causal contexts are restored together with the rows",
             InjectedBug::RestoreKeepsOrigin => "a restored cluster refuses the nodes of the old one",
+            InjectedBug::ScoreListsTrusted => "a range is read again by name if the owners list different members",
+            InjectedBug::OldScoresIndexed => "the score index holds exactly the scores of the rows",
             InjectedBug::UnitsNotAwaited => "a command waits for the transaction or script that holds its key",
             InjectedBug::LostHoldsUsed => "a transaction or script that lost its key runs no further command",
             InjectedBug::ExpiryInsideUnits => "a transaction or script lets an imminent expiry pass first",

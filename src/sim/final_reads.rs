@@ -13,12 +13,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::check::{Objects, objects};
+use super::check::{Objects, objects, sorted_sets};
 use super::history::End;
 use super::world::World;
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
+use crate::data::types::Type;
 use crate::node::coordinator::plan;
 
 /// A member that the workload never adds to any set.
@@ -38,8 +39,10 @@ pub fn hold(world: &mut World) -> Result<(), String> {
     let mut asked = Vec::new();
     for key in &keys {
         let read = expected_read(&objects, key, world.true_ms());
+        let around_ms = [world.true_ms() - SLACK_MS, world.true_ms() + SLACK_MS];
+        let indexed = objects.get(key).map(|object| sorted_sets::final_reads(key, object, around_ms));
         for node in world.members() {
-            if let Some((op, reply)) = &read {
+            for (op, reply) in read.iter().chain(indexed.iter().flatten()) {
                 asked.push((node, world.ask(node, key.clone(), op.clone()), Some(reply.clone())));
             }
             let members = vec![Bytes::from_static(ABSENT_MEMBER)];
@@ -115,6 +118,11 @@ fn expected_read(objects: &Objects, key: &Key, now_ms: u64) -> Option<(Op, Reply
             None => Op::Exists,
             Some(Kind::String) => Op::Get,
             Some(Kind::Set) => Op::SetMembers,
+            Some(Kind::Hash)
+                if Type::of_reply(&plan::answer(&Op::Kind, key, object, None, wall_ms)) != Some(vec![Type::Hash]) =>
+            {
+                Op::Kind
+            }
             Some(Kind::Hash) => Op::HashAll,
             Some(Kind::Siblings) => Op::SiblingsGet,
             Some(Kind::Flag) => Op::FlagGet,

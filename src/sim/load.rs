@@ -11,6 +11,7 @@
 //! | `k` | a key that alternates between a string and a set |
 //! | `l` | a rate limiter |
 //! | `q`, `n` | a counter and a rate limiter that only transactions and scripts write (`world::units`) |
+//! | `z`, `w`, `p`, `g`, `y` | sorted sets and HyperLogLogs (`typed_load`) |
 //! | `x` | any operation, with expiry; only convergence is checked |
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::random::Random;
+use super::typed_load;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, SetExpiry};
@@ -170,6 +172,7 @@ pub fn draw(
                 _ => Op::HashSet { fields: vec![(field, value())], absent_only: false },
             }
         }
+        _ if typed_load::KINDS.contains(&kind) => typed_load::draw(random, kind, number, wall_ms),
         b'f' => match random.below(5) {
             0 => Op::FlagGet,
             _ => Op::FlagSet { on: random.chance(500_000) },

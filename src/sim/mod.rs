@@ -29,6 +29,7 @@ pub mod random;
 pub mod shrink;
 pub mod summary;
 pub mod trace;
+mod typed_load;
 pub mod world;
 
 // Former module names, kept so that existing programs still compile.
@@ -140,7 +141,8 @@ fn run_world(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
     let has_restore = options.aim == Aim::Backups;
-    let has_moves = matches!(options.aim, Aim::Moves | Aim::UnitMoves) || has_restore && world::resizes(seed, &plan);
+    let has_moves = matches!(options.aim, Aim::Moves | Aim::UnitMoves | Aim::SortedSetMoves)
+        || has_restore && world::resizes(seed, &plan);
     let mut world = World::start_all(seed, plan, trace, options.planted, has_moves);
     let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);

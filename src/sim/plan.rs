@@ -3,6 +3,7 @@
 
 use super::load::KINDS;
 use super::random::Random;
+use super::typed_load;
 
 /// The kinds of key in a run with transactions and scripts.
 const UNIT_KINDS: &[u8] = b"qqncdtsrhix";
@@ -131,10 +132,14 @@ pub enum Aim {
     UnitMoves,
     /// A backup under faults, the loss of every disk, and a restore.
     Backups,
+    /// Sorted sets and HyperLogLogs, under the faults of the other families.
+    SortedSets,
+    /// The same workload during an upgrade and layout changes.
+    SortedSetMoves,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 18] = [
+    pub const ALL: [Aim; 20] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -153,6 +158,8 @@ impl Aim {
         Aim::Units,
         Aim::UnitMoves,
         Aim::Backups,
+        Aim::SortedSets,
+        Aim::SortedSetMoves,
     ];
 
     pub fn name(self) -> &'static str {
@@ -173,6 +180,8 @@ impl Aim {
             Aim::LostCopies => "lost_copies",
             Aim::Moves => "moves",
             Aim::Backups => "backups",
+            Aim::SortedSets => "sorted_sets",
+            Aim::SortedSetMoves => "sorted_set_moves",
             Aim::Units => "units",
             Aim::UnitMoves => "unit_moves",
         }
@@ -279,6 +288,8 @@ impl Plan {
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
             Aim::Backups => usual.of_backups(&mut draw),
+            Aim::SortedSets => usual.of_sorted_sets(&mut draw),
+            Aim::SortedSetMoves => usual.of_moves(&mut draw).with_sorted_sets(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
         }
@@ -576,6 +587,23 @@ impl Plan {
             _ => self.of_moves(draw),
         };
         Self { nodes: plan.nodes.max(4), ..plan }
+    }
+
+    fn of_sorted_sets(self, draw: &mut Random) -> Self {
+        let plan = match draw.below(6) {
+            0 => self.of_full_syncs(draw),
+            1 => self.of_hints(draw),
+            2 => self.of_removals(draw),
+            3 => self.of_retries(draw),
+            _ => self,
+        };
+        plan.with_sorted_sets(draw)
+    }
+
+    /// Replaces the workload. A set with more than `entries_max` rows is read through its score index.
+    fn with_sorted_sets(self, draw: &mut Random) -> Self {
+        let kinds = *draw.pick(&[typed_load::KINDS, typed_load::KINDS, &b"z"[..], &b"y"[..]]);
+        Self { kinds, keys: self.keys.min(2), entries_max: *draw.pick(&[2, 2, 6, 20_000]), ..self }
     }
 
     fn of_lost_copies(self, draw: &mut Random) -> Self {

@@ -8,6 +8,7 @@ use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, plan};
 use crate::data::object::Object;
 use crate::data::op::Request;
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{PAGE_BYTES, Scope};
 
@@ -56,7 +57,8 @@ impl Coordinator {
         let owner = local.is_some();
         // An owner whose digest matched has the local rows.
         let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
-        let replies = held.map(|held| Object { rows: held.rows }).collect();
+        let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
+        let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
         // A write always reads by name, because that read also finds an earlier attempt of the write.
         let may_trust = running.request.op.is_read();
         match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted, may_trust)) {

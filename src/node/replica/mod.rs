@@ -42,7 +42,7 @@ pub mod packed;
 pub mod read;
 pub mod recent_ops;
 mod replaced;
-mod score_index;
+pub(crate) mod score_index;
 mod score_read;
 mod state;
 pub mod sync;

@@ -31,10 +31,11 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::row::{Deadline, Generation, Row, tally_is_live};
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 
 /// The first byte of the index's keys in the metadata space.
-pub(super) const TAG: u8 = b'z';
+pub(crate) const TAG: u8 = b'z';
 
 const ASCENDING: u8 = 0;
 const DESCENDING: u8 = 1;
@@ -96,7 +97,8 @@ impl Replica {
                 };
             }
             let old = entries(&prefix, &field, &object);
-            for key in old.keys().filter(|key| !new.contains_key(*key)) {
+            let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
+            for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
                 turn.delete(Space::Meta, key.clone());
             }
             for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
@@ -211,6 +213,18 @@ fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'s
         }
     }
     entries
+}
+
+/// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
+pub(crate) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut fields: BTreeMap<Bytes, Object> = BTreeMap::new();
+    for (path, row) in &object.rows {
+        if let Some(field) = path.field() {
+            fields.entry(field).or_default().rows.insert(path.clone(), row.clone());
+        }
+    }
+    let all = fields.iter().flat_map(|(field, rows)| entries(prefix, field, rows));
+    all.map(|(key, value)| (key, value.to_vec())).collect()
 }
 
 fn section_start(prefix: &[u8], section: u8) -> Vec<u8> {

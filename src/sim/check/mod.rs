@@ -32,6 +32,7 @@ pub mod rows;
 pub mod scans;
 pub mod sets;
 pub mod siblings;
+pub(crate) mod sorted_sets;
 pub(crate) mod units;
 
 // The former module name, kept so that existing programs still compile.
@@ -55,6 +56,7 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
     sets::check(world, &objects).map_err(|message| ("sets", message))?;
     registers::check(world, &objects).map_err(|message| ("registers", message))?;
     expiry::check(world, &objects).map_err(|message| ("endings", message))?;
+    sorted_sets::check(world, &objects).map_err(|message| ("sorted_sets", message))?;
     siblings::check(world, &objects).map_err(|message| ("siblings", message))
 }
 
@@ -62,6 +64,7 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
     units::check(world).map_err(|message| ("units", message))?;
+    sorted_sets::reads(world).map_err(|message| ("sorted_sets", message))?;
     late_writes::check(world).map_err(|message| ("late_writes", message))?;
     // This must precede the final requests, which write to every key.
     limiters::check(world, &objects(world)).map_err(|message| ("limiters", message))?;

@@ -6,6 +6,7 @@
 
 use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
+use crate::data::extended::Extended;
 use crate::data::op::{Op, SetExpiry};
 use crate::data::path::key_hash;
 
@@ -50,6 +51,8 @@ fn only_adds(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
         Op::Increment { .. } | Op::Append { .. } => true,
+        // An extended operation may remove data, or may have a condition.
+        _ if Extended::of(op).is_some() => false,
         Op::SetAdd { .. } | Op::HashSet { .. } | Op::HashIncrement { .. } | Op::SiblingsPut { .. } => true,
         _ => false,
     }

@@ -168,7 +168,12 @@ impl World {
         let mut drifts = random.fork("drifts");
         let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
         let moves = has_moves.then(|| Moves::new(Record::first(first.clone()), random.fork("moves")));
-        let base = View::new(Arc::new(first));
+        // Sorted sets need a finalized upgrade, which only an operator can bring about later.
+        let is_finalized = !has_moves && plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
+        let base = match is_finalized {
+            true => View::of_record(&Record { epoch: 1, ..Record::first(first) }),
+            false => View::new(Arc::new(first)),
+        };
         let ids: Vec<NodeId> = layout(&plan).members.iter().map(|member| member.id).collect();
         let count = ids.len();
         let nodes = ids
