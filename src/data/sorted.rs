@@ -234,7 +234,7 @@ pub(crate) fn encode_score(score: f64) -> Bytes {
     Bytes::copy_from_slice(&(score + 0.0).to_be_bytes())
 }
 
-fn decode_score(bytes: &[u8]) -> Option<f64> {
+pub(crate) fn decode_score(bytes: &[u8]) -> Option<f64> {
     Some(f64::from_be_bytes(bytes.try_into().ok()?)).filter(|score| !score.is_nan())
 }
 

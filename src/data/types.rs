@@ -17,6 +17,9 @@ use super::path::{Component, Path};
 /// The start of every field name that clients may not use in a hash. It is not valid UTF-8.
 pub(crate) const RESERVED: &[u8] = b"\xff\x00tw\xfe\x9c\xe1";
 
+/// The text of the error for a hash field whose name starts with [`RESERVED`].
+pub(crate) const RESERVED_NAME: &str = "hash field names that start with the bytes ff 00 74 77 fe 9c e1 are reserved";
+
 /// The components that hold hashes, sorted sets and HyperLogLogs.
 pub(crate) const FIELD_COMPONENTS: &[Component] = &[Component::Field, Component::FieldCounter, Component::FieldRetry];
 

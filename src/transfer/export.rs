@@ -217,8 +217,9 @@ const UNCHECKED_START: u64 = 1;
 fn may_hide_types((part, next): &(Option<Part>, Option<u64>)) -> bool {
     next.is_some()
         || match part {
-            Some(Part::Hash(pairs)) => pairs.len() >= GLANCE / 4,
-            Some(Part::SortedSet(members)) => members.len() >= GLANCE / 4,
+            Some(Part::Hash(pairs)) => {
+                pairs.len() >= GLANCE / 4 || pairs.iter().any(|(field, _)| Type::of_field(field) == Type::HyperLogLog)
+            }
             _ => true,
         }
 }
@@ -314,9 +315,9 @@ async fn page(client: &Client, key: &Bytes, kind: Type, from: u64) -> Result<(Op
         Type::SortedSet => {
             let mut page = client.sorted_page(key, from, PAGE_PLACES).await?.value;
             page.items.sort_unstable_by(|(one, _), (two, _)| one.cmp(two));
-            (Some(Part::SortedSet(page.items)), page.next)
+            (Some(Part::sorted_set(page.items)), page.next)
         }
-        Type::HyperLogLog => (client.hyperloglog(key).await?.value.map(Part::HyperLogLog), None),
+        Type::HyperLogLog => (client.hyperloglog(key).await?.value.as_ref().map(Part::hyperloglog), None),
         Type::Siblings => (Some(Part::Siblings(client.siblings(key).await?.value.values)), None),
         Type::Flag => (client.flag(key).await?.value.then_some(Part::Flag(true)), None),
     })

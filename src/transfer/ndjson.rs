@@ -27,14 +27,12 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::ndjson_types::{scored, scored_json, sketch, sketch_json};
+use super::ndjson_types::{Stored, scored, sketch};
 use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
-use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
-use crate::data::op::{Condition, DeadlineCondition, Op, SetExpiry};
-use crate::data::sorted::{ScoreRule, Scored, SortedOp};
-use crate::data::types::Type;
+use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
+use crate::data::types::{RESERVED, RESERVED_NAME, Type};
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
 pub(super) const CHUNK_ITEMS: usize = 512;
@@ -67,9 +65,8 @@ pub enum Part {
     /// An amount to add to the key's current number.
     Counter(Decimal),
     Set(Vec<Bytes>),
+    /// The fields of a hash. A sorted set or a HyperLogLog is a hash whose fields have reserved names.
     Hash(Vec<(Bytes, Bytes)>),
-    SortedSet(Vec<Scored>),
-    HyperLogLog(Sketch),
     Siblings(Vec<Bytes>),
     Flag(bool),
 }
@@ -122,9 +119,9 @@ impl Item {
                 "string" => Part::String(named(name, bytes_of_json(value))?),
                 "counter" => Part::Counter(named(name, number(value))?),
                 "set" => Part::Set(named(name, list(value))?),
-                "hash" => Part::Hash(named(name, pairs(value))?),
-                "zset" => Part::SortedSet(named(name, scored(value))?),
-                "hyperloglog" => Part::HyperLogLog(named(name, sketch(value))?),
+                "hash" => Part::Hash(named(name, pairs(value).and_then(unreserved))?),
+                "zset" => Part::sorted_set(named(name, scored(value))?),
+                "hyperloglog" => Part::hyperloglog(&named(name, sketch(value))?),
                 "siblings" => Part::Siblings(named(name, list(value))?),
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
                 other => {
@@ -170,9 +167,7 @@ impl Item {
                     None => ("counter", sum.to_string().into()),
                 },
                 Part::Set(members) => ("set", members.iter().map(|member| json_bytes(member)).collect()),
-                Part::Hash(pairs) => ("hash", hash(pairs)),
-                Part::SortedSet(members) => ("zset", scored_json(members)),
-                Part::HyperLogLog(sketch) => ("hyperloglog", sketch_json(sketch)),
+                Part::Hash(pairs) => Stored::of(pairs).map_or_else(|| ("hash", hash(pairs)), |stored| stored.json()),
                 Part::Siblings(values) => ("siblings", values.iter().map(|value| json_bytes(value)).collect()),
                 Part::Flag(on) => ("flag", (*on).into()),
             };
@@ -202,9 +197,7 @@ impl Item {
     /// Returns true if the record overwrites data (a string, fields, scores or a flag), so that its order among the key's
     /// other records affects the result.
     pub fn order_matters(&self) -> bool {
-        self.parts
-            .iter()
-            .any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::SortedSet(_) | Part::Flag(_)))
+        self.parts.iter().any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::Flag(_)))
     }
 
     /// Returns true if the record increments a counter.
@@ -213,7 +206,12 @@ impl Item {
     }
 
     /// Returns true if the record can be added to a key that holds a value of type `kind`.
-    pub fn fits(&self, kind: Type) -> bool {
+    pub fn fits(&self, kind: Kind) -> bool {
+        self.fits_type(kind.into())
+    }
+
+    /// Like [`Item::fits`], for any type.
+    pub(crate) fn fits_type(&self, kind: Type) -> bool {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
 
@@ -246,18 +244,10 @@ impl Item {
                 Part::Hash(pairs) => {
                     let size = |(field, value): &(Bytes, Bytes)| field.len() + value.len();
                     for fields in chunks(pairs, CHUNK_ITEMS, CHUNK_BYTES, size) {
-                        step(Op::HashSet { fields, absent_only: false }, false);
+                        let stored = Stored::of(&fields).map(Stored::into_op);
+                        step(stored.unwrap_or(Op::HashSet { fields, absent_only: false }), false);
                     }
                 }
-                Part::SortedSet(members) => {
-                    for members in chunks(members, CHUNK_ITEMS, CHUNK_BYTES, |(member, _): &Scored| member.len()) {
-                        step(
-                            SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
-                            false,
-                        );
-                    }
-                }
-                Part::HyperLogLog(sketch) => step(SketchOp::Merge(sketch.clone()).into_op(), false),
                 Part::Siblings(values) => {
                     for value in values {
                         step(Op::SiblingsPut { value: value.clone(), context: None }, true);
@@ -280,8 +270,7 @@ impl Part {
         match self {
             Part::Set(items) | Part::Siblings(items) => items.is_empty(),
             Part::Hash(pairs) => pairs.is_empty(),
-            Part::SortedSet(members) => members.is_empty(),
-            Part::String(_) | Part::Counter(_) | Part::HyperLogLog(_) | Part::Flag(_) => false,
+            Part::String(_) | Part::Counter(_) | Part::Flag(_) => false,
         }
     }
 
@@ -290,9 +279,7 @@ impl Part {
         match self {
             Part::String(_) | Part::Counter(_) => Type::String,
             Part::Set(_) => Type::Set,
-            Part::Hash(_) => Type::Hash,
-            Part::SortedSet(_) => Type::SortedSet,
-            Part::HyperLogLog(_) => Type::HyperLogLog,
+            Part::Hash(pairs) => pairs.first().map_or(Type::Hash, |(field, _)| Type::of_field(field)),
             Part::Siblings(_) => Type::Siblings,
             Part::Flag(_) => Type::Flag,
         }
@@ -309,11 +296,7 @@ impl Part {
                 let size = |(field, value): &(Bytes, Bytes)| size(field) + size(value);
                 chunks(&pairs, usize::MAX, LINE_BYTES, size).into_iter().map(Part::Hash).collect()
             }
-            Part::SortedSet(members) => {
-                let size = |(member, _): &Scored| size(member);
-                chunks(&members, usize::MAX, LINE_BYTES, size).into_iter().map(Part::SortedSet).collect()
-            }
-            Part::String(_) | Part::Counter(_) | Part::HyperLogLog(_) | Part::Flag(_) => vec![self],
+            Part::String(_) | Part::Counter(_) | Part::Flag(_) => vec![self],
         }
     }
 }
@@ -358,6 +341,13 @@ fn pairs(value: &Value) -> Result<Vec<(Bytes, Bytes)>, String> {
     }
 }
 
+fn unreserved(pairs: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, String> {
+    match pairs.iter().any(|(field, _)| field.starts_with(RESERVED)) {
+        true => Err(RESERVED_NAME.into()),
+        false => Ok(pairs),
+    }
+}
+
 fn hash(pairs: &[(Bytes, Bytes)]) -> Value {
     let text = |(field, value): &(Bytes, Bytes)| {
         std::str::from_utf8(field).ok().map(|field| (field.to_owned(), json_bytes(value)))
@@ -370,7 +360,12 @@ fn hash(pairs: &[(Bytes, Bytes)]) -> Value {
 
 /// Splits `items` into chunks of at most `items_max` items and `bytes_max` bytes. A single larger item gets a chunk of
 /// its own.
-pub(super) fn chunks<T: Clone>(items: &[T], items_max: usize, bytes_max: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+pub(super) fn chunks<T: Clone>(
+    items: &[T],
+    items_max: usize,
+    bytes_max: usize,
+    size: impl Fn(&T) -> usize,
+) -> Vec<Vec<T>> {
     let mut chunks: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
     for item in items {
@@ -466,10 +461,10 @@ mod tests {
     #[test]
     fn record_fits_only_its_own_type() {
         let fits = |line: &str, kind| Item::parse(line).expect(line).fits(kind);
-        assert!(fits(r#"{"key":"a","counter":5}"#, Type::String));
-        assert!(fits(r#"{"key":"a","set":["x"]}"#, Type::Set));
-        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Type::String));
-        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Type::String));
+        assert!(fits(r#"{"key":"a","counter":5}"#, Kind::String));
+        assert!(fits(r#"{"key":"a","set":["x"]}"#, Kind::Set));
+        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Kind::String));
+        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Kind::String));
     }
 
     #[test]
@@ -477,7 +472,7 @@ mod tests {
         let mixes = |line: &str| {
             let item = Item::parse(line).expect(line);
             let steps = item.steps(None);
-            assert!(steps.iter().all(|step| step.mixes == item.mixes) && item.fits(Type::Hash) == item.mixes, "{line}");
+            assert!(steps.iter().all(|step| step.mixes == item.mixes) && item.fits(Kind::Hash) == item.mixes, "{line}");
             item.mixes
         };
         assert!(mixes(r#"{"key":"a","set":["x"],"mixes":true}"#));

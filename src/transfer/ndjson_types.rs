@@ -3,13 +3,70 @@
 //! A sorted set maps members to scores, or lists `[member, score]` pairs if a member is not UTF-8. A score is a number
 //! or a string, which can also be `inf` or `-inf`. A HyperLogLog maps the numbers of its nonzero registers to their
 //! values.
+//!
+//! [`Part`] is a released enum and cannot gain variants, so both types are held as a [`Part::Hash`] with reserved field
+//! names.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+use super::ndjson::Part;
 use crate::admin::format::{bytes_of_json, json_bytes};
-use crate::data::hyperloglog::{REGISTER_MAX, REGISTERS, Sketch};
-use crate::data::sorted::{Scored, format_score, parse_score};
+use crate::data::hyperloglog::{REGISTER_MAX, REGISTERS, Sketch, SketchOp};
+use crate::data::op::Op;
+use crate::data::sorted::{self, ScoreRule, Scored, SortedOp, format_score, parse_score};
+use crate::data::types::Type;
+
+impl Part {
+    pub(crate) fn sorted_set(members: Vec<Scored>) -> Self {
+        Part::Hash(
+            members.iter().map(|(member, score)| (sorted::field(member), sorted::encode_score(*score))).collect(),
+        )
+    }
+
+    pub(crate) fn hyperloglog(sketch: &Sketch) -> Self {
+        Part::Hash(vec![(Type::HyperLogLog.field(&[]), sketch.registers().into())])
+    }
+}
+
+/// The sorted set or HyperLogLog in a [`Part::Hash`].
+pub(super) enum Stored {
+    SortedSet(Vec<Scored>),
+    HyperLogLog(Sketch),
+}
+
+impl Stored {
+    /// Returns `None` if `pairs` are the fields of a hash.
+    pub(super) fn of(pairs: &[(Bytes, Bytes)]) -> Option<Self> {
+        let scored =
+            |(field, score): &(Bytes, Bytes)| Some((Type::SortedSet.entry(field)?, sorted::decode_score(score)?));
+        match pairs {
+            [] => None,
+            [(field, registers)] if Type::of_field(field) == Type::HyperLogLog => {
+                Sketch::from_registers(registers).map(Self::HyperLogLog)
+            }
+            _ => pairs.iter().map(scored).collect::<Option<_>>().map(Self::SortedSet),
+        }
+    }
+
+    /// Returns the name and the value of the record's field.
+    pub(super) fn json(&self) -> (&'static str, Value) {
+        match self {
+            Self::SortedSet(members) => ("zset", scored_json(members)),
+            Self::HyperLogLog(sketch) => ("hyperloglog", sketch_json(sketch)),
+        }
+    }
+
+    /// Returns the operation that adds this value to a key.
+    pub(super) fn into_op(self) -> Op {
+        match self {
+            Self::SortedSet(members) => {
+                SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+            }
+            Self::HyperLogLog(sketch) => SketchOp::Merge(sketch).into_op(),
+        }
+    }
+}
 
 fn score(value: &Value) -> Result<f64, String> {
     let parsed = value.as_str().map_or_else(|| value.as_f64(), |text| parse_score(text.as_bytes()));
@@ -36,7 +93,7 @@ pub(super) fn scored(value: &Value) -> Result<Vec<Scored>, String> {
     }
 }
 
-pub(super) fn scored_json(members: &[Scored]) -> Value {
+fn scored_json(members: &[Scored]) -> Value {
     let text = |(member, score): &Scored| Some((std::str::from_utf8(member).ok()?.to_owned(), score_json(*score)));
     let pair = |(member, score): &Scored| Value::from(vec![json_bytes(member), score_json(*score)]);
     match members.iter().map(text).collect::<Option<Map<String, Value>>>() {
@@ -55,7 +112,7 @@ pub(super) fn sketch(value: &Value) -> Result<Sketch, String> {
     Sketch::from_registers(&registers).ok_or_else(invalid)
 }
 
-pub(super) fn sketch_json(sketch: &Sketch) -> Value {
+fn sketch_json(sketch: &Sketch) -> Value {
     let used = sketch.registers().into_iter().enumerate().filter(|(_, value)| *value != 0);
     Value::Object(used.map(|(number, value)| (number.to_string(), value.into())).collect())
 }
@@ -86,6 +143,7 @@ mod tests {
             ("hyperloglog", r#"{"16384":1}"#),
             ("hyperloglog", r#"{"1":52}"#),
             ("hyperloglog", "[]"),
+            ("hash", r#"[[{"base64":"/wB0d/6c4Xo="},"1"]]"#),
         ] {
             let error = Item::parse(&format!(r#"{{"key":"k","{field}":{value}}}"#)).expect_err(value);
             assert!(error.starts_with(field), "{error}");

@@ -143,7 +143,7 @@ impl Writer {
     /// key's expiry.
     async fn would_accept(&self, key: &Key, item: &Item) -> Result<bool, Failure> {
         let held = Type::of_reply(&self.ask(key, Op::Kind).await?).and_then(|types| types.first().copied());
-        let fits = held.is_some_and(|kind| item.fits(kind));
+        let fits = held.is_some_and(|kind| item.fits_type(kind));
         // A counter added alongside another type starts from zero, so only a string needs to be numeric.
         if !fits || !item.counts() || held != Some(Type::String) {
             return Ok(fits);

@@ -32,7 +32,7 @@ fn invalid(text: &str) -> RequestError {
 /// Refuses an operation that the planner must not see. `is_finalized` is true once the cluster runs at version 6.
 pub(crate) fn check(op: &Op, is_finalized: bool, value_size_max: u64) -> Result<(), RequestError> {
     if types::names_reserved_field(op) {
-        return Err(invalid("hash field names that start with the bytes ff 00 74 77 fe 9c e1 are reserved"));
+        return Err(invalid(types::RESERVED_NAME));
     }
     if TypedOp::type_of(op).is_none() {
         return Ok(());
