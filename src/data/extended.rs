@@ -25,10 +25,8 @@ pub(crate) struct Tag(pub u8);
 impl Tag {
     /// An operation on a sorted set or a HyperLogLog.
     pub const TYPED: Self = Self(1);
-    /// Several commands that run as a unit on one key.
+    /// A step of a transaction or script (`wire::unit`).
     pub const TRANSACTION: Self = Self(2);
-    /// A script that runs on one key.
-    pub const SCRIPT: Self = Self(3);
 }
 
 /// What an extended operation may do to its key.
@@ -95,7 +93,7 @@ mod tests {
     #[test]
     fn an_operation_reports_its_access_and_size() {
         for access in [Access::Read, Access::Remove, Access::Write] {
-            let extended = Extended { tag: Tag::SCRIPT, access, payload: b"payload" };
+            let extended = Extended { tag: Tag::TYPED, access, payload: b"payload" };
             let op = extended.into_op();
             assert_eq!(Extended::of(&op), Some(extended));
             assert_eq!((op.is_read(), op.only_removes()), (access == Access::Read, access == Access::Remove));
