@@ -34,4 +34,5 @@ mod operations;
 mod outage;
 mod overload;
 mod resize;
+mod sorted_sets;
 mod transfer;

@@ -5,6 +5,7 @@
 //!  strings      strings and counters                \
 //!  collections  sets and hashes                      > tables that compare redis-cli output with Redis's
 //!  keys         deletion, expiry and key scans      /
+//!  sorted_sets  sorted sets and HyperLogLogs
 //!  server       connection and introspection commands, unsupported commands
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
@@ -38,6 +39,7 @@ mod pipelines;
 mod pubsub;
 mod resize;
 mod server;
+mod sorted_sets;
 mod strings;
 mod tidewater;
 mod units;

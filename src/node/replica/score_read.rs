@@ -166,3 +166,99 @@ fn first_name(window: &Window, position: &Position) -> Option<Position> {
     let first = Position { order: position.order, member: name.clone() };
     (!first.precedes(position, window.reverse)).then_some(first)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::super::object_cache::Objects;
+    use super::*;
+    use crate::data::clock::{Hlc, Stamp};
+    use crate::data::id::{Dot, Incarnation};
+    use crate::data::object::Object;
+    use crate::data::path::{Component, row_key};
+    use crate::data::row::Put;
+    use crate::storage::{Batch, MemoryStore, Storage};
+    use crate::wire::codec;
+
+    /// A store that counts the entries that are read from it.
+    struct Counting {
+        store: MemoryStore,
+        read: Cell<usize>,
+    }
+
+    impl Storage for Counting {
+        fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            self.read.set(self.read.get() + 1);
+            self.store.get(space, key)
+        }
+
+        fn scan(
+            &self,
+            space: Space,
+            from: &[u8],
+            to: &[u8],
+            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        ) -> Result<(), StoreError> {
+            self.store.scan(space, from, to, &mut |key, value| {
+                self.read.set(self.read.get() + 1);
+                visit(key, value)
+            })
+        }
+
+        fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
+            self.store.commit(batch, sync)
+        }
+
+        fn sync(&self) -> Result<(), StoreError> {
+            self.store.sync()
+        }
+
+        fn size_bytes(&self) -> u64 {
+            self.store.size_bytes()
+        }
+    }
+
+    fn write(replica: &mut Replica, turn: &mut Turn, key: &Key, number: u32, score: f64, life: u64) {
+        let partition = replica.partition_of(key);
+        let prefix = key_prefix(partition, key);
+        let (incarnation, counter) = (Incarnation(1), u64::from(number) + 1);
+        let stamp = Stamp { hlc: Hlc(counter), incarnation };
+        let put = Put::Field { stamp, life: Generation(life), payload: sorted::encode_score(score) };
+        let path = Path::new(Component::Field, sorted::field(format!("m{number:05}").as_bytes()));
+        replica.state(turn, partition).unwrap();
+        replica.record_component(partition, &prefix, Component::Field);
+        let row = Row::born(put, Dot { incarnation, counter }, &[]);
+        turn.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
+    }
+
+    #[test]
+    fn a_window_costs_its_members_and_includes_the_current_batch() {
+        let (store, key) = (Counting { store: MemoryStore::new(), read: Cell::new(0) }, Key::new("board"));
+        let mut replica = Replica::new(Incarnation(1), 4, Objects::new(1 << 20, 7));
+        let mut turn = Turn::new(&store as &dyn Storage);
+        // The upper half belongs to a generation that has expired. Each score has a thousand members.
+        for number in 0..10_000 {
+            write(&mut replica, &mut turn, &key, number, f64::from(number / 1_000), u64::from(number / 5_000));
+        }
+        replica.finish(&mut turn);
+        store.commit(&turn.take_batch(), false).unwrap();
+        write(&mut replica, &mut turn, &key, 4_999, -1.0, 0);
+        let name = |name: &'static str| Bound::Excluded(Bytes::from(name));
+        for (range, reverse, wanted) in [
+            (Range::ALL, true, ["m04997", "m04998"]),
+            (Range::ALL, false, ["m04999", "m00000"]),
+            (Range::Score(Bound::Excluded(1.0), Bound::Unbounded), false, ["m02000", "m02001"]),
+            (Range::Name(name("m02500"), Bound::Unbounded), false, ["m04999", "m02501"]),
+            (Range::Name(Bound::Unbounded, name("m00500")), true, ["m00498", "m00499"]),
+        ] {
+            let expired = vec![Generation(1)];
+            let window = Window { range, reverse, after: None, before: None, expired, limit: 2, counts_only: false };
+            store.read.set(0);
+            let rows = Object::new(replica.read(&turn, &key, &window.scope()).unwrap());
+            let members: Vec<Bytes> = sorted::positions(&rows, 0).into_iter().map(|found| found.member).collect();
+            assert_eq!(members, wanted, "{window:?}");
+            assert!(store.read.get() < 300, "{} entries were read for {window:?}", store.read.get());
+        }
+    }
+}

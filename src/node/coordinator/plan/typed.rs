@@ -23,6 +23,9 @@ use crate::wire::typed::TypedOp;
 /// The limit on the sum of a member's increments: 10^20. It leaves room for the sums of concurrent writers.
 const INCREMENTS_MAX: Decimal = Decimal(10_i128.pow(37));
 
+/// The maximum length of a member. A reply to a range read may hold a member three times, and must fit in a message.
+const MEMBER_BYTES_MAX: u64 = 1 << 20;
+
 /// Returns an error for invalid input. `BadConsistency` is the only released variant that carries free text, has the
 /// error code `ERR` and means that nothing was applied.
 fn invalid(text: &str) -> RequestError {
@@ -47,7 +50,13 @@ pub(crate) fn check(op: &Op, is_finalized: bool, value_size_max: u64) -> Result<
         return Err(RequestError::NotFloat);
     }
     let size = op.named().into_iter().flatten().map(|member| member.len() as u64).max().unwrap_or(0);
-    if size > value_size_max { Err(RequestError::ValueTooLarge { size, limit: value_size_max }) } else { Ok(()) }
+    match size {
+        _ if size > value_size_max => Err(RequestError::ValueTooLarge { size, limit: value_size_max }),
+        _ if size > MEMBER_BYTES_MAX => {
+            Err(invalid(&format!("the member has {size} bytes; a sorted set allows at most {MEMBER_BYTES_MAX}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the type that `op` works on, if it is one of the three that are stored in the rows of hash fields.
