@@ -13,7 +13,7 @@ use tidewater::data::id::Incarnation;
 use tidewater::data::mutation::Effect;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, SetExpiry};
 use tidewater::data::path::{Component, parse_row_key};
-use tidewater::data::row::Put;
+use tidewater::data::row::{Generation, Put};
 use tidewater::node::io::Input;
 use tidewater::ring::view::View;
 use tidewater::storage::{Space, Storage};
@@ -499,6 +499,12 @@ fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
         let tickets = [(); 2].map(|()| net.start(2, Level::All, increment()));
         let mut random = StdRng::seed_from_u64(seed);
         while !net.in_flight.is_empty() {
+            for envelope in &net.in_flight {
+                if let Body::Replicate { delta, .. } = &envelope.message.body {
+                    let is_relocated = delta.mutations.len() > 1;
+                    assert!(!is_relocated || delta.life() != Some(Generation(0)), "seed {seed}: {delta:?}");
+                }
+            }
             net.deliver_random(&mut |count| random.random_range(0..count));
         }
         for ticket in tickets {
