@@ -25,6 +25,16 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
     quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, cx.view.zone_of(node))))
 }
 
+/// Returns true if `node` has acknowledged as a fallback node for an owner whose place another node fills too. That
+/// happens when a node that was replaced as slow answers after all. The quorum counts each place once, so `node` is free
+/// for another owner. The owner itself keeps the place, or else a fallback node in the owner's zone.
+fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
+    let Some(place) = acks.get(node).and_then(|ack| ack.stand_in_for) else { return false };
+    let fillers = acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == place);
+    let keeper = fillers.min_by_key(|ack| (ack.node != place, ack.zone != cx.view.zone_of(place), ack.node));
+    keeper.is_some_and(|keeper| keeper.node != node)
+}
+
 impl Coordinator {
     /// Returns the delta that a fallback node keeps as a hint for this write. Returns `None` if the write only resends
     /// stored rows, and the quorum needs no hint or none can be built from them.
@@ -126,7 +136,7 @@ impl Coordinator {
         let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
         let is_free = |node| {
             !replicating.pending.contains(node)
-                && !replicating.acks.contains(node)
+                && (!replicating.acks.contains(node) || is_surplus(cx, &replicating.acks, node))
                 && !replicating.refusers.contains(node)
         };
         let free = self.fallback_candidates(cx, partition, is_free);
@@ -138,6 +148,7 @@ impl Coordinator {
         let Some(delta) = self.hint_for(cx, running, replicating)? else { return Ok(()) };
         for (owner, node) in stand_ins {
             cx.stats.add("stand_ins_asked_total", 1);
+            replicating.acks.remove(node);
             if node != me {
                 let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
                 self.send(cx, node, partition, body);
@@ -155,6 +166,39 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Returns true if `owner` or a fallback node for it has acknowledged, or a responsive fallback node has been asked.
+    fn is_covered(&self, replicating: &Replicating, owner: NodeId, now_us: u64) -> bool {
+        replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
+            || replicating
+                .pending
+                .iter()
+                .any(|(node, place)| *place == Some(owner) && !self.peers.is_silent(node, now_us))
+    }
+
+    /// If an acknowledgement has made a fallback node [surplus](is_surplus), offers that node to the owners that needed
+    /// a fallback node and still lack one.
+    pub(super) fn reuse_surplus_fallbacks(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        replicating: &mut Replicating,
+    ) -> Result<(), StoreError> {
+        if !replicating.acks.nodes().any(|node| is_surplus(cx, &replicating.acks, node))
+            || replicating.quorum.met(&replicating.acks)
+        {
+            return Ok(());
+        }
+        let is_open = |owner: &NodeId| {
+            replicating.replaced.contains(*owner) && !self.is_covered(replicating, *owner, cx.now.mono_us)
+        };
+        let open: Vec<NodeId> = cx.view.write_owners(running.partition).filter(is_open).collect();
+        for owner in &open {
+            replicating.replaced.remove(*owner);
+        }
+        self.ask_fallbacks(cx, ticket, running, replicating, &open)
+    }
+
     /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
     /// nodes that are unresponsive.
     pub(super) fn replace_slow_nodes(
@@ -166,13 +210,8 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
         let pending = replicating.pending.clone();
-        let is_silent = |node| self.peers.is_silent(node, now_us);
-        let is_covered = |owner| {
-            replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
-                || pending.iter().any(|(node, place)| *place == Some(owner) && !is_silent(node))
-        };
         let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
-        let slow: Vec<NodeId> = places.filter(|owner| !is_covered(*owner)).collect();
+        let slow: Vec<NodeId> = places.filter(|owner| !self.is_covered(&replicating, *owner, now_us)).collect();
         for owner in &slow {
             replicating.replaced.remove(*owner);
         }

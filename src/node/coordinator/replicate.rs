@@ -211,6 +211,7 @@ impl Coordinator {
                 {
                     replicating.acks.insert(other, ack(cx, other, None, kept.fsynced));
                 }
+                self.reuse_surplus_fallbacks(cx, ticket, &running, &mut replicating)?;
             }
             Err(refusal) => {
                 replicating.refused = Some(refused(cx, from, refusal.clone()));
