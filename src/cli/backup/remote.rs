@@ -85,6 +85,9 @@ impl Node {
                     (request, answered) = (BackupRequest::Job { id: job.id }, entropy::instant());
                 }
                 Ok(reply) => return Err(failure(reply)),
+                Err(AdminError::Unreachable(error)) if request == BackupRequest::Create => {
+                    return Err(CliError::failed(format!("the backup was not started: {error}")));
+                }
                 Err(error) if request == BackupRequest::Create || answered.elapsed() > UNRESPONSIVE_MAX => {
                     return Ok(Err(error));
                 }

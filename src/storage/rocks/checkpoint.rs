@@ -26,6 +26,9 @@ impl ReadOnlyStore {
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let mut options = Options::default();
         options.set_max_open_files(OPEN_FILES_MAX);
+        // This must match the store's own option. Otherwise RocksDB tries to edit the manifest of a read-only database if
+        // that lists a log, and crashes.
+        options.set_track_and_verify_wals_in_manifest(true);
         let db = DB::open_cf_for_read_only(&options, path, Space::ALL.map(Space::name), false);
         db.map(Self).map_err(|error| failed("opening a checkpoint", error))
     }
@@ -74,5 +77,37 @@ impl Storage for ReadOnlyStore {
     fn size_bytes(&self) -> u64 {
         let files = self.0.live_files().unwrap_or_default();
         files.iter().map(|file| file.size as u64).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{RocksOptions, RocksStore};
+
+    /// The synced writes make RocksDB list logs in its manifest while the checkpoints flush.
+    #[test]
+    fn a_checkpoint_of_a_busy_store_has_whole_batches_and_all_earlier_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(&folder.path().join("store"), RocksOptions::default()).unwrap();
+        let number_in = |store: &dyn Storage, space| store.get(space, b"number").unwrap();
+        std::thread::scope(|scope| {
+            let checkpoints = scope.spawn(|| {
+                for name in 0..10 {
+                    let (before, path) = (number_in(&store, Space::Rows), folder.path().join(name.to_string()));
+                    store.checkpoint(&path).unwrap();
+                    let checkpoint = ReadOnlyStore::open(&path).unwrap();
+                    let numbers = Space::ALL.map(|space| number_in(&checkpoint, space));
+                    assert!(numbers.iter().all(|number| *number == numbers[0] && *number >= before), "{numbers:?}");
+                }
+            });
+            for number in (0_u64..).take_while(|_| !checkpoints.is_finished()) {
+                let mut batch = Batch::new();
+                for space in Space::ALL {
+                    batch.put(space, &b"number"[..], number.to_be_bytes().to_vec());
+                }
+                store.commit(&batch, true).unwrap();
+            }
+        });
     }
 }
