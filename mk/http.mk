@@ -33,5 +33,10 @@ test-openapi: $(HTTP_BUILD) ## test the HTTP API against its OpenAPI document wi
 	@missing=""; python3 -c 'import ensurepip, venv' 2>/dev/null || missing=" python3 python3-venv"; $(call install,$$missing)
 	@[ -x $(SCHEMATHESIS)/bin/st ] || { python3 -m venv $(SCHEMATHESIS) \
 		&& $(SCHEMATHESIS)/bin/pip install --quiet --disable-pip-version-check 'schemathesis~=4.32'; }
-	cd $(SCHEMATHESIS) && $(WITH_CLUSTER) -- bin/st --config-file $(abspath tests/http/schemathesis.toml) \
-		run {url}/openapi.json --checks all --max-examples 30 --generation-deterministic $(ARGS)
+	$(call schemathesis,schemathesis.toml)
+	export RUN_UUID=$$(printf '%012x7%019d' $$(date +%s%3N) 0); $(call schemathesis,schemathesis-writes.toml) --phases fuzzing
+
+define schemathesis
+cd $(SCHEMATHESIS) && $(WITH_CLUSTER) -- bin/st --config-file $(abspath tests/http/$(1)) \
+	run {url}/openapi.json --checks all --max-examples 30 --generation-deterministic $(ARGS)
+endef

@@ -58,7 +58,7 @@ test("a partition is visible, both sides accept writes, and healing merges them"
   await shows("#summary h2", "Network partition: n1, n2 | n3");
   await shows("#liveness tbody", /^n1 seesitselfupdownn2 seesupitselfdownn3 seesdowndownitself$/);
   assert.match(await send("Add to set", "tea", "n3", "quorum"), /^NOREPLICAS/);
-  assert.match(await send("Add to set", "milk", "n1", "quorum"), /^OK.*n3 had not answered/);
+  assert.match(await send("Add to set", "milk", "n1", "quorum"), /^OK.*did not wait for n3/);
   assert.match(await send("Add to set", "eggs", "n3", "one"), /^OK.*n3 coordinated/);
   await stores("n1", 'member "bread"', 'member "milk"');
   await stores("n2", 'member "bread"', 'member "milk"');
@@ -68,10 +68,10 @@ test("a partition is visible, both sides accept writes, and healing merges them"
   await screenshot("during");
   await page.emulateMedia({ colorScheme: "dark" });
   await screenshot("during-dark");
+  await page.emulateMedia({ colorScheme: "light" });
   await page.setViewportSize({ width: 375, height: 740 });
   await screenshot("during-phone");
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page is wider than a phone");
-  await page.emulateMedia({ colorScheme: "light" });
   await page.setViewportSize(DESKTOP);
 
   await click("Heal the network");

@@ -220,6 +220,8 @@ async fn one_node_shows_and_reaches_both_sides_of_a_partition() {
     let mut cluster = Cluster::start_with_faults(3).await;
     cluster.until_all_see_each_other().await;
     let http = Http::new(&cluster, 1);
+    // A new node serves data only once it has the other members' access rules.
+    until("both nodes serve data", WAIT_MAX, async || http.get("/v1/replica/k?via=n3").await.status == 200).await;
     http.send("POST /v1/faults?via=n3&timeout=20s", r#"{"fault": "cut", "peers": ["n1", "n2"]}"#).await.ok();
     until("n1 reports that n3 sees no peer", WAIT_MAX * 2, async || {
         let peers = http.get("/v1/cluster").await.ok()["members"][2]["status"]["peers"].clone();

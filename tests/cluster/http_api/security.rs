@@ -87,6 +87,9 @@ async fn with_tls_the_api_needs_it_and_probes_do_not() {
         curl.arg(cluster.local.tls_dir().join("ca.crt")).arg(format!("https://{}{path}", cluster.node(1).http));
         output_of(curl.args(more).kill_on_drop(true)).await.expect(0)
     };
+    // A new node serves data only once it has the other members' access rules.
+    until("both nodes serve data", WAIT_MAX, async || curl("/v1/replica/k?via=n2", &[]).await.json()["node"] == "n2")
+        .await;
     let written = curl("/v1/kv/k?via=n2&write=one&read=one", &["-X", "PUT", "-d", "value"]).await.json();
     assert_eq!(written["receipt"]["coordinator"], "n2", "{written}");
     assert_eq!(curl("/v1/kv/k?via=n2&read=one", &[]).await.out, "value");
@@ -98,7 +101,8 @@ async fn add_users(cluster: &Cluster, users: &[&str]) {
     let mut resp = cluster.resp(1).await;
     assert_eq!(resp.line("AUTH secret").await, "+OK");
     for user in users {
-        assert_eq!(resp.line(&format!("ACL SETUSER {user} on >pw")).await, "+OK");
+        until("the user is added", WAIT_MAX, async || resp.line(&format!("ACL SETUSER {user} on >pw")).await == "+OK")
+            .await;
     }
 }
 

@@ -1,6 +1,6 @@
 // Turns the members' reports into sentences about the state of the cluster. It does not touch the page.
 
-import { counted, listed, sum } from "./dom.js";
+import { counted, listed } from "./dom.js";
 
 /** @import { Cluster, Member } from "./api.js" */
 /** @typedef {{tone: "good" | "warn" | "bad", title: string, lines: string[]}} Finding */
@@ -39,9 +39,15 @@ export function sides(members) {
   return groups.sort((one, other) => other.length - one.length);
 }
 
-/** Returns the number of writes that some owner has not received yet, counted once per owner. @param {Member[]} members */
-export const undelivered = (members) =>
-  sum(members.map(({ status }) => (status ? sum(Object.values(status.peer_lag)) + status.hints : 0)));
+/**
+ * Returns a lower bound on the writes that some owner lacks. Several nodes report the same write, so this is not a sum.
+ * @param {Member[]} members
+ */
+const undelivered = (members) =>
+  Math.max(0, ...members.flatMap(({ status }) => (status ? [status.peer_lag, status.hints_for].flatMap(Object.values) : [])));
+
+/** @param {number} writes */
+const backlog = (writes) => (writes > 0 ? ` (at least ${counted(writes, "write")} to deliver)` : "");
 
 /** @param {Member[]} members */
 const names = (members) => listed(members.map((member) => member.name));
@@ -60,7 +66,7 @@ function outages(cluster) {
   const groups = sides(members);
   const silent = members.filter((member) => !member.status);
   const down = silent.filter((member) => !members.some((other) => opinion(other, member) === "up"));
-  const waiting = `${counted(undelivered(members), "update")} waiting`;
+  const waiting = backlog(undelivered(members));
   /** @type {Finding[]} */
   const findings = [];
   if (groups.length > 1) {
@@ -69,13 +75,13 @@ function outages(cluster) {
       title: `Network partition: ${groups.map((side) => side.map((member) => member.name).join(", ")).join(" | ")}`,
       lines: [
         `The nodes are running, but these groups cannot reach each other. ${groups.map((side) => abilities(side, cluster)).join(" ")}`,
-        `Each side misses the other's writes, so their copies drift apart (${waiting}). They merge when the network heals.`,
+        `Each side misses the other's writes, so their copies drift apart${waiting}. They merge when the network heals.`,
       ],
     });
   }
   if (down.length > 0) {
     const why = `${names(down)} may have stopped or be cut off: no node that answers here can reach ${down.length > 1 ? "them" : "it"}.`;
-    const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster) : ""}`, `Missed writes are kept and delivered later (${waiting}).`];
+    const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster) : ""}`, `Missed writes are kept and delivered later${waiting}.`];
     findings.push({ tone: "bad", title: `Unreachable: ${names(down)}`, lines });
   }
   for (const member of silent.filter((member) => !down.includes(member))) {
@@ -113,8 +119,8 @@ function repairs({ members }, isRecovering) {
     return [{ tone: "warn", title: "The layout is changing", lines }];
   }
   const isSyncing = statuses.some((status) => status.sync.under_way + status.unheard + status.hints > 0);
-  if (isSyncing || waiting > (isRecovering ? 0 : LAG_NORMAL * members.length)) {
-    const lines = [`The owners are comparing their copies and fetching what they missed (${counted(waiting, "update")} waiting).`];
+  if (isSyncing || waiting > (isRecovering ? 0 : LAG_NORMAL)) {
+    const lines = [`The owners are comparing their copies and fetching what they missed${backlog(waiting)}.`];
     return [{ tone: "warn", title: "Catching up", lines }];
   }
   return [];
@@ -134,7 +140,7 @@ export function diagnose(cluster, isRecovering) {
   const waiting = undelivered(cluster.members);
   const lines = [
     `Every node reaches every other, and each key is stored on ${counted(copies, "node")}.`,
-    waiting > 0 ? `${counted(waiting, "recent update")} not yet confirmed, which is normal.` : "All copies are in sync.",
+    waiting > 0 ? "The latest writes are still on their way to some copies, which is normal." : "All copies are in sync.",
   ];
   return [{ tone: "good", title: "Healthy", lines }];
 }

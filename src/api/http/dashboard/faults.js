@@ -31,8 +31,11 @@ async function act(action, name) {
   }
   // A node without a report may have faults too.
   const targets = members.filter(({ status }) => !status || status.faults);
-  await Promise.all(targets.map((member) => inject(member.name, { fault: "heal" })));
-  return "You healed the network.";
+  const results = await Promise.allSettled(targets.map((member) => inject(member.name, { fault: "heal" })));
+  const failure = results.find((result) => result.status === "rejected");
+  const missed = targets.filter((_, at) => results[at].status === "rejected").map((member) => member.name);
+  if (failure && missed.length === targets.length) throw failure.reason;
+  return missed.length > 0 ? `You healed the network, except at ${listed(missed)}.` : "You healed the network.";
 }
 
 /** @param {(sentence: string) => void} onDone */

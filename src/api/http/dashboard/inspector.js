@@ -80,9 +80,9 @@ function receiptView(receipt) {
   const { coordinator, needed, acks, missing, disagreed, degraded, took_us } = receipt;
   const answered = acks.map((ack) => (ack.stand_in_for ? `${ack.node} (for ${ack.stand_in_for})` : ack.node));
   const sentences = [
-    coordinator && `${coordinator} coordinated the request in ${(took_us / 1000).toFixed(1)} ms.`,
-    needed > 0 && `It needed ${counted(needed, "answer")} and had ${answered.length > 0 ? listed(answered) : "none"}.`,
-    missing.length > 0 && `${listed(missing)} had not answered.`,
+    coordinator && `${coordinator} coordinated the request in ${took_us < 100 ? "under 0.1" : (took_us / 1000).toFixed(1)} ms.`,
+    needed > 0 && `It needed ${counted(needed, "answer")}; ${answered.length > 0 ? listed(answered.sort()) : "no node"} answered.`,
+    missing.length > 0 && (acks.length >= needed ? `It did not wait for ${listed(missing)}.` : `${listed(missing)} did not.`),
     disagreed.length > 0 && `${listed(disagreed)} had a different copy.`,
     degraded && acks.length >= needed && "Nodes without a complete copy made up the quorum.",
   ];

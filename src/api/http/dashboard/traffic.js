@@ -5,6 +5,8 @@ import { html, show, sum, svg } from "./dom.js";
 /** @import { Cluster, Status } from "./api.js" */
 /** @typedef {{at: number, rate: number, errors: Map<string, number>, took: number[]}} Sample */
 
+/** The charts start with the shorter span of time and widen to the longer. */
+const WINDOW_MIN_MS = 15_000;
 const WINDOW_MS = 120_000;
 /** The upper bounds of the latency buckets in `/status`. One more bucket holds all slower requests. */
 const BOUNDS_MS = [0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500];
@@ -51,7 +53,8 @@ const rounded = (value) => value.toLocaleString("en", { maximumFractionDigits: v
 /** @param {string} title @param {string} current @param {string} unit @param {(sample: Sample) => number} valueOf @param {string} [tone] */
 function chart(title, current, unit, valueOf, tone = "") {
   const [peak, now] = [Math.max(0, ...samples.map(valueOf)), performance.now()];
-  const points = samples.map((sample) => [100 - (100 * (now - sample.at)) / WINDOW_MS, 98 - (94 * valueOf(sample)) / (peak || 1)]);
+  const span = Math.max(WINDOW_MIN_MS, now - (samples[0]?.at ?? now));
+  const points = samples.map((sample) => [100 - (100 * (now - sample.at)) / span, 98 - (94 * valueOf(sample)) / (peak || 1)]);
   const area = points.length > 0 ? [[points[0][0], 100], ...points, [points[points.length - 1][0], 100]] : [];
   return html(
     "div",

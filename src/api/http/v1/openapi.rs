@@ -3,6 +3,7 @@
 use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, OperationBuilder, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::schema::AdditionalProperties;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{
     ComponentsBuilder, Content, HeaderBuilder, HttpMethod, InfoBuilder, ObjectBuilder, OpenApi, OpenApiBuilder, Paths,
@@ -102,7 +103,9 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Operation {
         Input::None => None,
         Input::Raw => Some(RequestBodyBuilder::new().content(OCTET_STREAM, Content::default())),
         Input::Json(of) => {
+            let first = schemas.len();
             let body = RequestBodyBuilder::new().content(JSON, Content::new(Some(of(schemas))));
+            schemas[first..].iter_mut().for_each(|(_, schema)| deny_unknown_fields(schema));
             Some(body.required(Some(Required::True)))
         }
     };
@@ -120,6 +123,18 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Operation {
         operation = operation.response(status, RefOr::Ref(Ref::from_response_name(format!("Error{status}"))));
     }
     operation.response("200", success.description("The request succeeded.").build()).build()
+}
+
+/// Marks every object in a request's schema as closed. utoipa does that for structs, but not for the variants of enums.
+fn deny_unknown_fields(schema: &mut RefOr<Schema>) {
+    match schema {
+        RefOr::T(Schema::OneOf(choice)) => choice.items.iter_mut().for_each(deny_unknown_fields),
+        RefOr::T(Schema::Object(object)) if !object.properties.is_empty() => {
+            object.additional_properties = Some(Box::new(AdditionalProperties::FreeForm(false)));
+            object.properties.values_mut().for_each(deny_unknown_fields);
+        }
+        _ => {}
+    }
 }
 
 fn parameter(name: &str, place: ParameterIn, description: &str, values: ObjectBuilder) -> ParameterBuilder {
