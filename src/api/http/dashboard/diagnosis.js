@@ -1,6 +1,6 @@
 // Turns the members' reports into sentences about the state of the cluster. It does not touch the page.
 
-import { counted, listed } from "./dom.js";
+import { counted, listed, sum } from "./dom.js";
 
 /** @import { Cluster, Member } from "./api.js" */
 /** @typedef {{tone: "good" | "warn" | "bad", title: string, lines: string[]}} Finding */
@@ -115,7 +115,8 @@ function repairs({ members }, isRecovering) {
   const phase = Math.max(0, ...statuses.map((status) => status.counters.layout_phase ?? 0));
   const waiting = undelivered(members);
   if (phase > 0) {
-    const lines = [`Partitions are moving to their new owners: phase ${phase} of ${PHASES.length}, ${PHASES[phase - 1]}.`];
+    const left = sum(statuses.map((status) => status.counters.layout_partitions_left ?? 0));
+    const lines = [`Partitions are moving to their new owners: phase ${phase} of ${PHASES.length}, ${PHASES[phase - 1]}, with ${counted(left, "transfer")} left.`];
     return [{ tone: "warn", title: "The layout is changing", lines }];
   }
   const isSyncing = statuses.some((status) => status.sync.under_way + status.unheard + status.hints > 0);

@@ -10,7 +10,7 @@ const OPINION_TONES = /** @type {const} */ ({ "up": "good", "no link": "warn", "
 /** @param {Cluster} cluster */
 export function showLiveness({ members }) {
   const rows = members.map((from, at) => [
-    html("span", {}, nodeLabel(from.name, at), muted(" sees")),
+    html("span", {}, nodeLabel(from.name, at), members.length <= 3 && muted(" sees")),
     ...members.map((to) => {
       const state = opinion(from, to);
       return from === to ? muted(from.status ? "itself" : "no report") : badge(OPINION_TONES[state], state);

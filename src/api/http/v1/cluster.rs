@@ -3,7 +3,6 @@
 //! The node fetches `/status` from the other members' HTTP ports. That does not depend on the links between nodes, so
 //! the result shows both sides of a partition as long as those ports can be reached.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -24,7 +23,7 @@ use super::relay;
 use crate::api::http::admin::status_json;
 use crate::data::id::Partition;
 use crate::host::clock;
-use crate::ring::layout::{Layout, Member};
+use crate::ring::layout::Member;
 
 /// The time that each member gets to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -46,6 +45,7 @@ pub(super) struct Cluster {
     partitions: u16,
     /// True if this node serves the routes for data.
     data_api: bool,
+    /// The members of the layout, and then those that are joining or leaving.
     members: Vec<MemberReport>,
     /// With `ring=yes`: for each partition, its owners as indices into `members`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,7 +74,8 @@ pub(super) struct SurveyCache(Mutex<Option<Survey>>);
 
 struct Survey {
     finished_us: u64,
-    layout: Arc<Layout>,
+    /// The revision of the cluster record that listed the members.
+    epoch: u64,
     members: Vec<MemberReport>,
 }
 
@@ -83,16 +84,16 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let view = api.node.view();
     let layout = &view.layout;
     let mut latest = api.survey.0.lock().await;
-    let is_fresh = |survey: &Survey| survey.layout == *layout && clock::mono_us() < survey.finished_us + REUSE_US;
+    let is_fresh = |survey: &Survey| survey.epoch == view.epoch() && clock::mono_us() < survey.finished_us + REUSE_US;
     let members = match latest.as_ref().filter(|survey| is_fresh(survey)) {
         Some(survey) => survey.members.clone(),
         None => {
             let mut reports = Vec::new();
-            for (at, member) in layout.members.iter().enumerate() {
+            for (at, member) in view.members().enumerate() {
                 reports.push(report(call, member, at < ASKED_MAX));
             }
             let members = join_all(reports).await;
-            *latest = Some(Survey { finished_us: clock::mono_us(), layout: layout.clone(), members: members.clone() });
+            *latest = Some(Survey { finished_us: clock::mono_us(), epoch: view.epoch(), members: members.clone() });
             members
         }
     };

@@ -35,7 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Returns the member to which the request must be passed on, or `None` if this node serves it.
 pub(super) fn target(call: &Call) -> Result<Option<Member>, Problem> {
     let Some(name) = call.query.text(&VIA).filter(|name| name != call.api.node.name()) else { return Ok(None) };
-    match call.api.node.view().layout.members.iter().find(|member| member.name == name) {
+    match call.api.node.view().members().find(|member| member.name == name) {
         Some(member) => Ok(Some(member.clone())),
         None => Err(Problem::unprocessable(format!("via: '{name}' is not a member of the cluster"))),
     }
