@@ -92,7 +92,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::OldScoresIndexed, Aim::SortedSets, 0),
     (InjectedBug::UnitsNotAwaited, Aim::Units, 0),
     (InjectedBug::LostHoldsUsed, Aim::Units, 0),
-    (InjectedBug::ExpiryInsideUnits, Aim::Units, 0),
+    (InjectedBug::ExpiryInsideUnits, Aim::Units, 9),
     (InjectedBug::DiscardReusesDots, Aim::Moves, 41),
     (InjectedBug::HintLeaseIgnored, Aim::Backups, 0),
     (InjectedBug::RestoreResumesIncarnation, Aim::Backups, 0),
