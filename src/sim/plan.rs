@@ -6,7 +6,7 @@ use super::random::Random;
 use super::typed_load;
 
 /// The kinds of key in a run with transactions and scripts.
-const UNIT_KINDS: &[u8] = b"qqncdtsrhix";
+const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
 
 /// The kinds of fault that the simulator can inject. A plan may use only some of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
