@@ -28,18 +28,20 @@ PICKS = {"SPOP": "SMEMBERS", "SRANDMEMBER": "SMEMBERS", "HRANDFIELD": "HGETALL",
 TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
 NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "FLUSHDB", "FLUSHALL"}
-# The allowed differences: the commands, and patterns for the replies of Redis and of Tidewater.
-KNOWN: list[tuple[str, str, str]] = [
-    ("SETRANGE", "exceeds maximum allowed size", "limits.value_size_max"),
+BAD_OPTION = "syntax error|value is not an integer|invalid expire time"
+# The allowed differences: the commands, and a pattern for the replies of Redis and of Tidewater on two lines.
+KNOWN = [
+    ("SETRANGE", r"-'ERR string exceeds maximum allowed size.*\n-'ERR .*limits.value_size_max.*"),
+    ("EVAL EVAL_RO EVALSHA EVALSHA_RO", r"(-.*), on @user_script:\d+\.(.)\n\1\2"),
+    ("EVAL EVAL_RO EVALSHA EVALSHA_RO", r":-9223372036854775808\n:9223372036854775807"),
+    ("SSCAN HSCAN ZSCAN GETEX", rf"(\*\[\]|.None|-'WRONGTYPE .*)\n-.ERR ({BAD_OPTION}).*"),
+    ("SSCAN HSCAN ZSCAN", r"-'WRONGTYPE .*\n\*\[\]"),
+    ("ZRANK ZREVRANK", r"-.ERR wrong number of arguments .*\n-'ERR syntax error'"),
 ]
 
 
 class Difference(Exception):
     """The two servers have given different replies."""
-
-
-class Diverged(Exception):
-    """An allowed difference has left the servers with different data, so the sequence cannot continue."""
 
 
 def sort_elements(reply: Reply, width: int) -> Reply:
@@ -140,12 +142,9 @@ class Sequence:
     def check(self, words: list[str], expected: Reply, actual: Reply) -> None:
         if agree(words, expected, actual):
             return
-        for names, of_redis, of_tidewater in KNOWN:
-            matches = re.search(of_redis, repr(expected)) and re.search(of_tidewater, repr(actual))
-            if matches and words[0] in names.split():
-                if expected.is_error and actual.is_error:
-                    return
-                raise Diverged
+        for names, pattern in KNOWN:
+            if words[0] in names.split() and re.fullmatch(pattern, f"{expected}\n{actual}"):
+                return
         raise Difference(f"{words}\n    Redis:     {expected}\n    Tidewater: {actual}")
 
     def both(self, words: list[str]) -> Reply:
@@ -208,7 +207,9 @@ class Sequence:
         readers["zset"] = ["ZRANGE", "0", "-1", "WITHSCORES"]
         for db in sorted(set(grammar.WORDS["db"])):
             self.both(["SELECT", db])
-            for key in sorted(leaves(self.both(["KEYS", "*"]))):
+            for key in [*grammar.ANY_KEY, *grammar.WORDS["hll"], "lex"]:
+                if not self.both(["EXISTS", key]).value:
+                    continue
                 name, *rest = ["PFCOUNT"] if key in grammar.WORDS["hll"] else readers[self.both(["TYPE", key]).value]
                 self.both([name, key, *rest])
                 self.both(["PTTL", key])
@@ -221,7 +222,7 @@ def check_coverage(port: int) -> Iterator[str]:
     for name in sorted(offered - grammar.GENERATED - grammar.NOT_COMPARED):
         yield f"{name} has no template in grammar.py"
     with_notes = set(re.findall(r"^\| `(\w+)` \|[^|]+\| \S.* \|$", MANUAL.read_text(), re.MULTILINE))
-    for name in sorted({name for names, _, _ in KNOWN for name in names.split()} - with_notes):
+    for name in sorted({name for names, _ in KNOWN for name in names.split()} - with_notes):
         yield f"{name} differs from Redis, but its row in {MANUAL.name} has no note"
 
 
@@ -229,12 +230,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tidewater", type=Path, help="the tidewater program")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--seeds", type=int, default=100, help="the number of seeds")
-    parser.add_argument("--length", type=int, default=500, help="the number of steps of each seed")
+    parser.add_argument("--seeds", type=int, default=50, help="the number of seeds")
+    parser.add_argument("--length", type=int, default=1000, help="the number of steps of each seed")
     parser.add_argument("--history", type=int, default=10, help="the number of commands to print before a difference")
     options = parser.parse_args()
     sent: Counter[str] = Counter()
-    diverged = 0
     with servers.redis_server() as redis_port, servers.tidewater_dev(options.tidewater) as ports:
         failures = list(check_coverage(ports[0]))
         print(*failures, sep="\n", end="\n" if failures else "")
@@ -242,16 +242,11 @@ def main() -> int:
             with contextlib.closing(Sequence(seed, (redis_port, ports[seed % len(ports)]), sent)) as sequence:
                 try:
                     sequence.run(options.length)
-                except Diverged:
-                    diverged += 1
                 except Difference as difference:
                     before = "".join(f"  {words}\n" for words in sequence.history[-1 - options.history : -1])
                     failures.append(f"seed {seed}:\n{before}  {difference}")
                     print(failures[-1], flush=True)
-    print(
-        f"{options.seeds} seeds, {sent.total()} commands of {len(sent)} kinds, {len(failures)} failures; "
-        f"{diverged} seeds ended early at a difference that the manual lists"
-    )
+    print(f"{options.seeds} seeds, {sent.total()} commands of {len(sent)} kinds, {len(failures)} failures")
     return 1 if failures else 0
 
 

@@ -227,7 +227,7 @@ impl Cluster {
         }
         let output = self.redis_cli(number, arguments, &input);
         let output = output.strip_prefix("OK\n").filter(|_| !preamble.is_empty()).unwrap_or(&output);
-        let mut answers: Vec<String> = output.split("\"----\"\n").map(|text| text.trim_end().to_owned()).collect();
+        let mut answers: Vec<String> = output.split("\"----\"\n").map(without_duration).collect();
         assert_eq!(answers.pop().as_deref(), Some(""), "the last answer is an echo:\n{output}");
         assert_eq!(answers.len(), table.len(), "{output}");
         answers
@@ -248,6 +248,13 @@ impl Drop for Cluster {
             self.local.poll();
         }
     }
+}
+
+/// Returns the output of one command without the line, such as `(0.63s)`, that redis-cli adds if the command was slow.
+fn without_duration(output: &str) -> String {
+    let is_duration =
+        |line: &str| line.strip_prefix('(').and_then(|line| line.strip_suffix("s)")?.parse::<f64>().ok()).is_some();
+    output.lines().filter(|line| !is_duration(line)).collect::<Vec<_>>().join("\n").trim_end().to_owned()
 }
 
 #[track_caller]

@@ -37,6 +37,12 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("spop srandmember", "[Not uniform](#collections) in large sets."),
     ("scan keys dbsize", "Covers [the whole cluster](#counting-keys)."),
     ("scan", "An unknown `TYPE` is an error."),
+    ("sscan hscan zscan getex", "Invalid options are an error even if the key is missing or has another type."),
+    (
+        "sscan hscan zscan",
+        "May return nothing instead of `WRONGTYPE` if the key's first page holds only deleted entries.",
+    ),
+    ("zrank zrevrank", "Accepts `WITHSCORE`, as Redis 7.2 does."),
     ("randomkey", "Not uniform."),
     ("object", "Only `ENCODING` and `REFCOUNT`, with one fixed answer per type."),
     ("select", "[Databases 1 to 15](#databases) need cluster version 6."),
@@ -53,6 +59,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("acl", "See [Access control](access-control.md)."),
     ("exec", "[Isolated only on one key](transactions-and-scripts.md)."),
     ("eval evalsha eval_ro evalsha_ro", "[At most one key](transactions-and-scripts.md)."),
+    ("eval evalsha eval_ro evalsha_ro", "Errors of calls name no line. Numbers beyond 64 bits are clamped."),
 ];
 
 fn tables() -> String {
