@@ -34,6 +34,7 @@ async fn both_sides_of_a_partition_merge() {
     within(LONGEST, async {
         let cluster = Cluster::start_with_faults(3).await;
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
+        until("the node answers", WAIT_MAX, async || one.line("EXISTS board").await == ":0").await;
         let refused = one.line("ZADD board 1 a").await;
         assert!(refused.starts_with("-ERR") && refused.contains("tidewater upgrade finalize"), "{refused}");
         let client = finalize(&cluster).await;

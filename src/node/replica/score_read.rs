@@ -50,14 +50,17 @@ impl Replica {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let mut found = Found::default();
+        let changed: BTreeSet<Bytes> = pending(turn, &prefix).into_keys().map(|(_, field)| field).collect();
+        // Members that the current batch has changed may have left the window, so the scan lists as many more.
+        let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
+        let mut found = Found { unsure: changed, ..Found::default() };
         let section = sorted_section(&prefix, window.reverse);
         let (mut from, to) = (section.clone(), upper_bound(&section));
         while let Some(first) = first_key(turn, &from, &to)? {
             let life = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
             let generation = [&section[..], &life[..]].concat();
             if !window.expired.contains(&Generation(u64::from_be_bytes(*life))) {
-                found.scan(turn, &generation, window)?;
+                found.scan(turn, &generation, &wider)?;
             }
             from = upper_bound(&generation);
         }
@@ -66,8 +69,7 @@ impl Replica {
             found.unsure.insert(sorted::field(&at[unsorted.len()..]));
             true
         })?;
-        let Found { mut positions, mut unsure, ends } = found;
-        unsure.extend(pending(turn, &prefix).into_keys().map(|(_, field)| field));
+        let Found { mut positions, unsure, ends } = found;
         if !unsure.is_empty() {
             positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
         }
