@@ -40,6 +40,8 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("indicatif", &["admin/progress.rs"]),
     ("mlua", &["api/resp/lua"]),
     ("object_store", &["host/backup/target.rs", "host/backup/s3.rs"]),
+    ("opentelemetry_proto", &["host/telemetry/export.rs"]),
+    ("prost", &["host/telemetry/export.rs"]),
     ("quick_cache", &["node/replica"]),
     ("quinn", &["net"]),
     ("quinn_proto", &["net"]),

@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod database;
+pub(super) mod doctor;
 pub mod faults;
 pub mod keys;
 pub(super) mod layout;
@@ -357,6 +358,7 @@ pub(super) fn command() -> Command {
         .about(about)
         .long_about(None);
     let command = database::add_flags(command);
+    let command = command.subcommand(doctor::command());
     command
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("dev", |dev| backup::DevRestore::add_flags(start::Resize::add_flags(dev)))

@@ -1,4 +1,4 @@
-//! A node's log: text lines on standard error, written by a dedicated thread.
+//! A node's log: lines of text or JSON on standard error, written by a dedicated thread.
 //!
 //! A write blocks for as long as the reader is stalled (a paused terminal, a hung program), and no other thread may
 //! wait for that. So lines go through a bounded queue; when it is full they are dropped and counted.
@@ -8,12 +8,17 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, fmt, reload};
 
 use super::CliError;
+use crate::config::LogFormat;
+use crate::host::clock;
+use crate::host::telemetry::log_filter;
 
 /// Capacity of the queue, in lines.
 const LINES_MAX: usize = 8_192;
@@ -24,42 +29,55 @@ const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 pub struct Log {
     lines: NonBlocking,
     writer: WorkerGuard,
+    format: LogFormat,
 }
 
 impl Log {
     /// Installs the logger and a panic hook. `RUST_LOG` overrides `filter`.
     pub fn start(filter: &str) -> Result<Self, CliError> {
-        let filter = match std::env::var("RUST_LOG") {
-            Ok(text) if !text.is_empty() => EnvFilter::try_new(&text).map_err(|error| {
-                CliError::usage(format!("environment variable RUST_LOG: '{text}' is not a valid filter: {error}"))
-            })?,
-            _ => EnvFilter::try_new(filter).map_err(|error| CliError::usage(format!("log.filter: {error}")))?,
+        Self::start_as(filter, LogFormat::Text)
+    }
+
+    /// Like [`Log::start`], with a choice of format.
+    pub(super) fn start_as(configured: &str, format: LogFormat) -> Result<Self, CliError> {
+        let text = effective_filter(configured);
+        let filter = EnvFilter::try_new(&text).map_err(|error| match text == configured {
+            true => CliError::usage(format!("log.filter: {error}")),
+            false => CliError::usage(format!("environment variable RUST_LOG: '{text}' is not a valid filter: {error}")),
+        })?;
+        let (filter, filter_handle) = reload::Layer::new(filter);
+        let (lines, writer) = queue(io::stderr(), format);
+        // The subscriber would write its internal errors directly to standard error, which can block.
+        let output = fmt::layer().with_writer(lines.clone()).log_internal_errors(false);
+        let log = tracing_subscriber::registry().with(filter);
+        let started = match format {
+            LogFormat::Text => log.with(output.with_ansi(io::stderr().is_terminal())).try_init(),
+            LogFormat::Json => log.with(output.json().flatten_event(true)).try_init(),
         };
-        let (lines, writer) = queue(io::stderr());
-        let log = tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_writer(lines.clone())
-            .with_ansi(io::stderr().is_terminal())
-            // The subscriber would write its internal errors directly to standard error, which can block.
-            .log_internal_errors(false);
-        log.try_init().map_err(|error| CliError::failed(format!("cannot start the log: {error}")))?;
-        // So would the default panic hook, and a panicking lane must reach the code that ends the process.
+        started.map_err(|error| CliError::failed(format!("cannot start the log: {error}")))?;
+        let apply = move |text: &str| {
+            // A client can send this text, so it is not compiled as a regular expression.
+            let filter = EnvFilter::builder().with_regex(false).parse(text).map_err(|error| error.to_string())?;
+            filter_handle.reload(filter).map_err(|error| error.to_string())
+        };
+        log_filter::install(text, Box::new(apply));
+        // The default panic hook can block too, and a panicking lane must reach the code that ends the process.
         let panic_lines = lines.clone();
         std::panic::set_hook(Box::new(move |panic| {
             let trace = Backtrace::capture();
-            let trace = if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
+            let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
             // Bypasses the filter. The write cannot fail: the queue accepts the line or counts it as dropped.
-            let _ = panic_lines.clone().write_all(format!("{panic}\n{trace}").as_bytes());
+            let _ = panic_lines.clone().write_all(raw_line(format, "ERROR", &format!("{panic}{trace}")).as_bytes());
         }));
-        Ok(Self { lines, writer })
+        Ok(Self { lines, writer, format })
     }
 
     /// Logs the error, if the node ended with one, waits briefly for the queue to drain, and returns the exit code.
     pub fn end(self, ended: Result<ExitCode, CliError>) -> ExitCode {
-        let Self { mut lines, writer } = self;
+        let Self { mut lines, writer, format } = self;
         let code = ended.unwrap_or_else(|error| {
             // The write cannot fail: the queue accepts the line or counts it as dropped.
-            let _ = lines.write_all(format!("tidewater: {error}\n").as_bytes());
+            let _ = lines.write_all(raw_line(format, "ERROR", &format!("tidewater: {error}")).as_bytes());
             ExitCode::from(error.exit_code())
         });
         let (written, wait) = mpsc::channel::<()>();
@@ -73,10 +91,26 @@ impl Log {
     }
 }
 
+/// Returns the filter that applies: that of `RUST_LOG` if the variable is set, and otherwise the configured one.
+pub(super) fn effective_filter(configured: &str) -> String {
+    std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty()).unwrap_or_else(|| configured.to_owned())
+}
+
+/// Formats a line that does not pass through the subscriber, so that a JSON log contains nothing but JSON.
+fn raw_line(format: LogFormat, level: &str, message: &str) -> String {
+    if format == LogFormat::Text {
+        return format!("{message}\n");
+    }
+    let now = UNIX_EPOCH + Duration::from_millis(clock::machine_wall_ms());
+    let timestamp = humantime::format_rfc3339_micros(now).to_string();
+    let line = serde_json::json!({ "timestamp": timestamp, "level": level, "message": message, "target": "tidewater" });
+    format!("{line}\n")
+}
+
 /// Creates the line queue and starts the thread that writes it to `out`.
-fn queue(out: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
+fn queue(out: impl Write + Send + 'static, format: LogFormat) -> (NonBlocking, WorkerGuard) {
     let dropped = Arc::new(OnceLock::new());
-    let out = Counted { out, dropped: dropped.clone(), reported: 0 };
+    let out = Counted { out, dropped: dropped.clone(), reported: 0, format };
     let (lines, writer) = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).thread_name("log").finish(out);
     dropped.get_or_init(|| lines.error_counter());
     (lines, writer)
@@ -87,6 +121,7 @@ struct Counted<W> {
     out: W,
     dropped: Arc<OnceLock<ErrorCounter>>,
     reported: usize,
+    format: LogFormat,
 }
 
 impl<W: Write> Write for Counted<W> {
@@ -98,11 +133,9 @@ impl<W: Write> Write for Counted<W> {
     fn flush(&mut self) -> io::Result<()> {
         let dropped = self.dropped.get().map_or(0, ErrorCounter::dropped_lines);
         if dropped > self.reported {
-            writeln!(
-                self.out,
-                "{} log lines were dropped because standard error was not being read",
-                dropped - self.reported
-            )?;
+            let count = dropped - self.reported;
+            let message = format!("{count} log lines were dropped because standard error was not being read");
+            self.out.write_all(raw_line(self.format, "WARN", &message).as_bytes())?;
             self.reported = dropped;
         }
         self.out.flush()
@@ -114,9 +147,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_panic_message_is_one_json_line() {
+        let line = raw_line(LogFormat::Json, "ERROR", "panicked at \"here\":\nthere");
+        let parsed: serde_json::Value = serde_json::from_str(&line).unwrap();
+        assert_eq!((line.lines().count(), &parsed["message"]), (1, &"panicked at \"here\":\nthere".into()));
+    }
+
+    #[test]
     fn logging_never_blocks_and_dropped_lines_are_reported() {
         let (read, write) = io::pipe().unwrap();
-        let (mut lines, writer) = queue(write);
+        let (mut lines, writer) = queue(write, LogFormat::Text);
         let line = [&[b'.'; 1_023][..], b"\n"].concat();
         // More than the pipe and the queue can hold together.
         for _ in 0..2 * LINES_MAX {

@@ -16,6 +16,7 @@ pub mod config;
 pub mod connect;
 pub mod demo;
 pub mod dev;
+mod doctor;
 pub mod explain;
 pub mod export;
 pub mod faults;
@@ -61,12 +62,11 @@ pub fn print(text: &str) -> Result<(), CliError> {
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
     let matches = args::command().get_matches();
-    let result = match matches.subcommand_name().is_some_and(ClusterVerb::has_subcommand) {
-        true => wait(layout::run(parsed(&matches))),
-        false if matches.subcommand_name().is_some_and(BackupVerb::has_subcommand) => {
-            wait(backup::run(parsed(&matches)))
-        }
-        false => run(parsed::<Cli>(&matches).verb, &matches),
+    let result = match matches.subcommand() {
+        Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),
+        Some((name, _)) if BackupVerb::has_subcommand(name) => wait(backup::run(parsed(&matches))),
+        Some(("doctor", args)) => wait(doctor::run(parsed(args))),
+        _ => run(parsed::<Cli>(&matches).verb, &matches),
     };
     match result {
         Ok(code) => code,

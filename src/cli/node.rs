@@ -1,5 +1,7 @@
-//! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates.
+//! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates
+//! and its log filter.
 
+mod log_reload;
 mod probe;
 mod reload;
 mod systemd;
@@ -27,6 +29,7 @@ use super::config::usage_error;
 use super::log::Log;
 use super::process::ReadyFile;
 use super::{CliError, print};
+use log_reload::SettingsSource;
 
 /// Length of the TCP accept queue.
 const BACKLOG: u32 = 1_024;
@@ -65,16 +68,17 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     if args.probe {
         return super::runtime(1)?.block_on(probe::run(&loaded.config));
     }
-    let log = Log::start(&loaded.config.log.filter)?;
-    Ok(log.end(run_to_the_end(loaded, extra)))
+    let log = Log::start_as(&loaded.config.log.filter, extra.log_format)?;
+    let source = SettingsSource { file: args.config, environment, overrides: args.overrides };
+    Ok(log.end(run_to_the_end(loaded, extra, source)))
 }
 
-fn run_to_the_end(loaded: Loaded, extra: ExtraSettings) -> Result<ExitCode, CliError> {
+fn run_to_the_end(loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
     let runtime = super::runtime(loaded.config.thread_count())?;
-    let result = runtime.block_on(serve(loaded.config, extra));
+    let result = runtime.block_on(serve(loaded.config, extra, source));
     // Any remaining work is a write stuck in the storage engine, and no task is waiting for it.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WAIT);
     result
@@ -92,11 +96,12 @@ fn covers(hosts: &[String], address: &str) -> bool {
 }
 
 /// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
-async fn serve(config: NodeConfig, extra: ExtraSettings) -> Result<ExitCode, CliError> {
+async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
     // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up, unless the
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
+    tokio::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
     let mut stop = pin!(async {

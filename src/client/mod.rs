@@ -38,6 +38,7 @@
 
 mod answer;
 mod calls;
+mod direct;
 mod error;
 mod link;
 mod namespaces;

@@ -6,6 +6,7 @@ mod http;
 pub mod kinds;
 pub mod reader;
 mod syntax;
+mod telemetry;
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,7 @@ use kinds::{
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
+pub(crate) use telemetry::LogFormat;
 
 /// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -53,6 +55,7 @@ pub(crate) struct ExtraSettings {
     /// `resp.cluster_port_offset`: the distance from the RESP port to the port for cluster clients, or 0 for none.
     pub resp_cluster_port_offset: u16,
     pub resp_units: UnitSettings,
+    pub log_format: LogFormat,
     pub host: HostSettings,
     pub http: ApiSettings,
 }
@@ -189,6 +192,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");
     config.log = LogConfig { filter: reader.or(&log, "filter", filter, config.log.filter) };
+    telemetry::read(reader, root, &log, extra);
     is_complete.then_some(config)
 }
 

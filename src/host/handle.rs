@@ -1,6 +1,7 @@
 //! The entry point through which frontends submit requests to a node.
 
 mod http;
+mod machine;
 mod namespaces;
 pub(crate) mod relay;
 mod status;
@@ -20,6 +21,7 @@ use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
+use crate::host::telemetry::{NativeObservation, Telemetry, scoped_reply};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::shard::ShardStatus;
@@ -30,6 +32,8 @@ use crate::wire::message::{PeerMessage, Refusal};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::status::KeyStatus;
 use crate::wire::unit::Envelope;
+
+pub(crate) use machine::MachineStats;
 
 /// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
 /// retried on another node.
@@ -74,6 +78,7 @@ struct Inner {
     shared: Arc<LaneShared>,
     control: Arc<ControlPort>,
     access: Access,
+    telemetry: Arc<Telemetry>,
     requests_max: usize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
@@ -94,7 +99,7 @@ impl Handle {
         lanes: Vec<LaneSender>,
         control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
-        access: Access,
+        (access, telemetry): (Access, Arc<Telemetry>),
         (requests_max, waiting_bytes_max): (usize, usize),
     ) -> Self {
         let view = Arc::new(control.snapshot().view.with_up(me, true));
@@ -109,6 +114,7 @@ impl Handle {
             shared,
             control,
             access,
+            telemetry,
             requests_max,
             waiting_bytes_max,
             starting: AtomicBool::new(true),
@@ -145,7 +151,8 @@ impl Handle {
     async fn submit_from(&self, request: Request, hung_up: Arc<HungUp>, sole: bool) -> Response {
         let mutation = !request.op.is_read();
         let (answer, awaited) = oneshot::channel();
-        self.enter_with(request, Box::new(Awaited { answer, hung_up }), sole);
+        let reply = scoped_reply(&request, Awaited { answer, hung_up });
+        self.enter_with(request, reply, sole);
         match awaited.await {
             Ok(response) => response,
             Err(_) => self.lost(mutation),
@@ -201,7 +208,9 @@ impl Handle {
         let expired = self.deduct_transit(&mut request, link.transit_delay_us(ticket));
         let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
         let now_us = clock::mono_us();
-        let reply = ReplyTo::Native { link, ticket, under_way: lane.requests.begin(now_us) };
+        let mut under_way = lane.requests.begin(now_us);
+        under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, now_us));
+        let reply = ReplyTo::Native { link, ticket, under_way };
         let reply = match request.op {
             Op::Delete => {
                 let (handle, request) = (self.clone(), Box::new(request.clone()));
@@ -340,6 +349,10 @@ impl Handle {
         &self.inner.access
     }
 
+    pub(crate) fn telemetry(&self) -> &Arc<Telemetry> {
+        &self.inner.telemetry
+    }
+
     /// The current layout and the members this node believes to be up.
     pub fn view(&self) -> Arc<View> {
         self.inner.view.read().expect("no code panics while holding the view").clone()
@@ -348,6 +361,7 @@ impl Handle {
     /// Publishes a new view without waiting for any lane, so that a lane blocked on its disk cannot delay the others.
     pub(super) fn set_view(&self, view: Arc<View>) {
         *self.inner.view.write().expect("no code panics while holding the view") = view.clone();
+        self.inner.telemetry.set_view(view.clone());
         let takes_requests = view.takes_requests(self.inner.me);
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
         for lane in &self.inner.lanes {

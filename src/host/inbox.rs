@@ -16,6 +16,7 @@ use crate::ring::view::View;
 use crate::wire::control::HandoverMessage;
 use crate::wire::message::PeerMessage;
 use crate::wire::status::KeyStatus;
+use crate::wire::trace::TracedTicket;
 
 /// The most inputs that may wait for a lane. Control notifications are exempt.
 const QUEUE_MAX: usize = 64 << 10;
@@ -66,6 +67,8 @@ pub(super) struct Attachment {
     /// The epoch of the sending shard.
     pub epoch: u64,
     pub handover: Option<Box<HandoverMessage>>,
+    /// The messages that belong to sampled traces.
+    pub traced: Option<Arc<[TracedTicket]>>,
 }
 
 /// An input in the channel.

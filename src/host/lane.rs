@@ -9,6 +9,7 @@
 //! ones.
 
 mod admit;
+mod observer;
 mod outbound;
 
 use std::collections::HashMap;
@@ -31,6 +32,7 @@ use crate::host::control::ControlPort;
 use crate::host::inbox::{Attachment, Inbox, LaneInput, LaneSender, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::shared::LaneShared;
+use crate::host::telemetry::{BatchTime, Telemetry};
 use crate::node::conditions::NodeCondition;
 use crate::node::io::{Input, Outbox, Traffic};
 use crate::node::replica::Turn;
@@ -38,8 +40,10 @@ use crate::node::shard::Shard;
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
 use crate::wire::message::{PeerMessage, Refusal};
+use crate::wire::trace::TracedTicket;
 
 use admit::{Admission, EXPIRED, RunningRequest};
+use observer::{Cause, Observer};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. The first input of a batch waits
 /// for the last, and other tasks on the thread wait for the whole batch.
@@ -124,6 +128,7 @@ struct Incoming {
     messages: std::vec::IntoIter<PeerMessage>,
     /// The monotonic time at which they entered the inbox.
     arrived_us: u64,
+    traced: Option<Arc<[TracedTicket]>>,
 }
 
 /// The task state of one lane: its shard, its inbox and the clients that await a response.
@@ -133,6 +138,8 @@ pub struct Lane {
     shared: Arc<LaneShared>,
     /// `None` if the lane runs outside a [`Host`](super::Host).
     control: Option<Arc<ControlPort>>,
+    /// `None` if the lane runs outside a [`Host`](super::Host).
+    observer: Option<Observer>,
     inputs: Inbox,
     timer: Timer,
     admission: Admission,
@@ -161,6 +168,7 @@ impl Lane {
             shard,
             shared,
             control: None,
+            observer: None,
             inputs,
             timer: Timer::new(),
             admission: Admission::new(sender.requests.clone()),
@@ -180,6 +188,11 @@ impl Lane {
     /// Makes the lane report its progress, and peers in other epochs, to the control task.
     pub(super) fn reporting_to(self, control: Arc<ControlPort>) -> Self {
         Self { control: Some(control), ..self }
+    }
+
+    /// Makes the lane time, sample and trace its requests.
+    pub(super) fn observed_by(self, telemetry: Arc<Telemetry>) -> Self {
+        Self { observer: Some(Observer::new(telemetry)), ..self }
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first
@@ -236,7 +249,9 @@ impl Lane {
     /// Runs one batch. Returns true if the lane was asked to stop.
     async fn run_batch(&mut self, first: Option<LaneInput>) -> bool {
         let PreparedBatch { batch, mut out, unhandled, stop } = self.prepare_batch(first);
-        self.admission.record_batch(clock::mono_us() - self.began_us);
+        let prepared_us = clock::mono_us();
+        self.admission.record_batch(prepared_us - self.began_us);
+        let has_commit = out.sync || batch.as_ref().is_ok_and(|batch| !batch.is_empty());
         if self.failed.is_none() {
             let shared = self.shared.clone();
             let sync_since_us = out.sync.then(clock::mono_us);
@@ -271,6 +286,10 @@ impl Lane {
                 self.shared.amnesia.store(true, Ordering::Relaxed);
                 self.shard.reincarnate(crate::data::id::Incarnation(clock::random_u64()));
             }
+        }
+        if let Some(observer) = &mut self.observer {
+            let committed_us = if has_commit { clock::mono_us() } else { prepared_us };
+            observer.record_batch(BatchTime { began_us: self.began_us, prepared_us, committed_us });
         }
         self.flush_outbox(out);
         stop
@@ -362,6 +381,8 @@ impl Lane {
         let (from, waited_us) = (incoming.from, now.mono_us.saturating_sub(incoming.arrived_us));
         while let Some(message) = incoming.messages.next() {
             self.taken += 1;
+            let (traced, times) = (incoming.traced.as_deref(), (incoming.arrived_us, now.mono_us));
+            let trace = self.observer.as_mut().and_then(|it| it.receive(from, &message.body, traced, times, out));
             if let Some(cause) = &self.failed {
                 let refusal = Refusal::StoreFailed { cause: cause.clone() };
                 refuse_message(&self.shared.name, refusal, from, message, out);
@@ -371,6 +392,7 @@ impl Lane {
                 self.refuse_peer(from, message, DISK_LOW, out);
             } else {
                 let result = self.admit_peer(now, from, message, waited_us, turn, out);
+                self.attribute_sends(trace, out);
                 if result.is_err() {
                     // The next batch refuses the remaining messages, so their sender need not wait for a timeout.
                     self.rest = Some(incoming);
@@ -383,6 +405,16 @@ impl Lane {
             }
         }
         Ok(())
+    }
+
+    /// Assigns the messages that the shard has just queued to the traced request that caused them, if there is one.
+    #[inline]
+    fn attribute_sends(&mut self, cause: Option<Cause>, out: &Outbox) {
+        if let Some(cause) = cause
+            && let Some(observer) = &mut self.observer
+        {
+            observer.attribute(cause, out);
+        }
     }
 
     /// Has the control task exchange records with a peer whose message the shard did not admit.
@@ -436,7 +468,7 @@ impl Lane {
                 self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
             }
             LaneInput::Messages { from, messages, .. } => {
-                let Attachment { epoch, handover } = self.inputs.take_attachment();
+                let Attachment { epoch, handover, traced } = self.inputs.take_attachment();
                 match handover {
                     Some(message) if self.shard.admits(from, epoch, None) => {
                         self.shard.handle_handover(now, from, *message, turn, out)?;
@@ -445,7 +477,7 @@ impl Lane {
                     None => {}
                 }
                 let arrived_us = self.inputs.last_arrived_us();
-                let incoming = Incoming { from, epoch, messages: messages.into_iter(), arrived_us };
+                let incoming = Incoming { from, epoch, messages: messages.into_iter(), arrived_us, traced };
                 self.handle_messages(now, incoming, turn, out)
             }
             LaneInput::View(view) => {

@@ -34,6 +34,7 @@ pub mod reply;
 pub mod request_metrics;
 pub mod shared;
 pub mod stall_detector;
+pub(crate) mod telemetry;
 
 #[doc(hidden)]
 pub mod attention {
@@ -103,6 +104,7 @@ use peers::{Peers, PeersOptions};
 use quic_dispatch::QuicDispatcher;
 use shared::{DiskUsage, LaneShared, TrafficCounts};
 use stall_detector::StallDetector;
+use telemetry::Telemetry;
 
 /// How long a starting node waits for its peers' clock readings before it serves requests. Peers reject timestamps from
 /// a clock that runs ahead, and since timestamps never decrease they would reject this node's later writes too.
@@ -231,6 +233,8 @@ impl Host {
         let (timekeeper, mut settled) = Timekeeper::start(Clocks::new(peer_count + 1, config.clock_ahead_max_ms));
         let (port, control_inputs) = ControlPort::new(config, &state, lane_count.into());
         let view = Arc::new(port.snapshot().view.with_up(me, true));
+        let telemetry = Telemetry::start(&settings.telemetry, &config.cluster, &config.name, view.clone())
+            .map_err(HostError::Config)?;
         let mut senders = Vec::new();
         let mut lanes = Vec::new();
         for lane in 0..lane_count {
@@ -241,7 +245,7 @@ impl Host {
             drop(turn);
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
-            lanes.push(lane.reporting_to(port.clone()));
+            lanes.push(lane.reporting_to(port.clone()).observed_by(telemetry.clone()));
         }
         // This must follow the shards' startup reads. The node then runs without serving data, so it can report why.
         if let Some(cause) = store.stop_if_marked_damaged() {
@@ -250,7 +254,7 @@ impl Host {
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
         let limits = (requests_max, waiting_bytes_max);
-        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), access, limits);
+        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), (access, telemetry), limits);
         let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
@@ -331,6 +335,7 @@ impl Host {
         if tokio::time::timeout(wait, ended).await.is_err() {
             tracing::warn!("a lane is blocked on its disk; shutting down without it");
         }
+        handle.telemetry().flush().await;
         drop(tokio::task::spawn_blocking(move || disk_monitor.stop()).await);
         endpoint.close(CloseCode::Shutdown, "the node is shutting down", 500).await;
         let resumable = !shared.amnesia.load(Ordering::Relaxed) && shared.store.fenced().is_none();

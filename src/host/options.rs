@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::host::backup::BackupSettings;
+use crate::host::telemetry::TelemetrySettings;
 use crate::net::fingerprint::Fingerprint;
 use crate::net::options::NetOptions;
 use crate::node::membership::{SwimOptions, SwimOptionsError};
@@ -85,6 +86,7 @@ pub(crate) struct HostSettings {
     pub join: Vec<String>,
     /// `quic.stream_window`: the flow-control window of each stream.
     pub stream_window_bytes: u64,
+    pub telemetry: TelemetrySettings,
     pub backup: BackupSettings,
     /// `acl.restore_default`: this node ignores the stored changes to the user `default`.
     pub restores_default_user: bool,
@@ -95,6 +97,7 @@ impl Default for HostSettings {
         Self {
             restores_default_user: false,
             join: Vec::new(),
+            telemetry: TelemetrySettings::default(),
             backup: BackupSettings::default(),
             stream_window_bytes: NetOptions::default().stream_window_bytes.into(),
         }

@@ -326,6 +326,11 @@ impl Peers {
         self.0.peer(node).and_then(|peer| peer.current()).map_or(0, |link| link.waiting(class).0)
     }
 
+    /// QUIC's counters for the link to `node`, if there is one.
+    pub(super) fn path(&self, node: NodeId) -> Option<link::PathCounts> {
+        Some(self.0.peer(node)?.current()?.path())
+    }
+
     /// The smoothed round-trip time to the most distant connected member; 0 without links.
     pub(super) fn longest_round_trip_us(&self) -> u64 {
         let peers = self.0.peers.read().expect("no code panics under the lock");

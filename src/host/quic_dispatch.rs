@@ -24,6 +24,7 @@ use crate::wire::codec;
 use crate::wire::frame::Class;
 use crate::wire::message::PeerMessage;
 use crate::wire::peer_frame::PeerFrame;
+use crate::wire::trace::TracedTicket;
 
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
@@ -81,7 +82,22 @@ impl QuicDispatcher {
     /// Delivers and empties the parcels, whose messages were all sent in `epoch`.
     fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel]) {
         for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
-            self.deliver(handle, lane, from, std::mem::take(parcel), Attachment { epoch, handover: None });
+            self.deliver(handle, lane, from, std::mem::take(parcel), Attachment { epoch, ..Attachment::default() });
+        }
+    }
+
+    /// Delivers the messages of one traced frame. Each lane gets the frame's whole list of traced tickets.
+    fn deliver_traced(
+        &self,
+        handle: &Handle,
+        from: NodeId,
+        epoch: u64,
+        by_lane: &mut [Parcel],
+        traced: Arc<[TracedTicket]>,
+    ) {
+        for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
+            let attachment = Attachment { epoch, handover: None, traced: Some(traced.clone()) };
+            self.deliver(handle, lane, from, std::mem::take(parcel), attachment);
         }
     }
 
@@ -179,10 +195,24 @@ impl Inbound for QuicDispatcher {
                         if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
                     Parcel::sort(messages, frame.len(), &mut by_lane);
                 }
+                Ok(PeerFrame::Traced { epoch, messages, traced }) => {
+                    // The messages of earlier frames must reach the lanes first.
+                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane);
+                    let messages =
+                        if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
+                    Parcel::sort(messages, frame.len(), &mut by_lane);
+                    self.deliver_traced(&handle, from, epoch, &mut by_lane, traced.into());
+                }
                 Ok(PeerFrame::Handover { epoch, message }) => {
                     let lane = &lanes[message.partition.0 as usize % lanes.len()];
                     let parcel = Parcel { messages: Vec::new(), bytes: frame.len() + MESSAGE_BYTES };
-                    self.deliver(&handle, lane, from, parcel, Attachment { epoch, handover: Some(message) });
+                    self.deliver(
+                        &handle,
+                        lane,
+                        from,
+                        parcel,
+                        Attachment { epoch, handover: Some(message), traced: None },
+                    );
                 }
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::handle::Handle;
 use super::request_metrics::InFlight;
+use super::telemetry::Phases;
 use super::{clock, paged_delete};
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::net::link::{Link, SendError};
@@ -15,6 +16,7 @@ use crate::node::coordinator::AWAITED_US;
 use crate::wire::client::ServerMessage;
 use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
+use crate::wire::trace::TraceContext;
 
 /// The largest frame size that can be configured. Larger replies are replaced by an error without being encoded.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -39,6 +41,16 @@ pub trait Answered: Send {
     fn owns_op_id(&self) -> bool {
         false
     }
+
+    /// Returns the span on whose behalf the request runs, if its command is sampled for tracing.
+    #[doc(hidden)]
+    fn trace(&self) -> Option<TraceContext> {
+        None
+    }
+
+    /// Receives the timing of a request that may be slow, just before its response.
+    #[doc(hidden)]
+    fn record_phases(&mut self, _: Phases) {}
 }
 
 pub type Reply = Box<dyn Answered>;
@@ -150,7 +162,10 @@ impl ReplyTo {
                 under_way.end(&response.result, now_us);
                 reply.answer(response);
             }
-            ReplyTo::Native { link, ticket, under_way } => {
+            ReplyTo::Native { link, ticket, mut under_way } => {
+                if let Some(observation) = &mut under_way.native {
+                    observation.finish(&response, &link, now_us);
+                }
                 under_way.end(&response.result, now_us);
                 let is_too_large = response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX);
                 let response = if is_too_large { response.too_large(ANSWER_BYTES_MAX as u64) } else { response };
@@ -218,6 +233,37 @@ impl ReplyTo {
     /// The bytes of earlier replies that wait to be sent to a native (QUIC) client; 0 for other clients.
     pub(super) fn unread_bytes(&self) -> usize {
         if let ReplyTo::Native { link, .. } = self { link.waiting(Class::Foreground).0 } else { 0 }
+    }
+
+    /// The monotonic time at which the request reached this node's handle.
+    #[inline]
+    pub(super) fn arrived_us(&self) -> u64 {
+        match self {
+            ReplyTo::Door { under_way, .. } | ReplyTo::Native { under_way, .. } => under_way.since_us,
+            ReplyTo::Delete { reply, .. } => reply.arrived_us(),
+        }
+    }
+
+    /// See [`Answered::trace`].
+    pub(super) fn trace(&self) -> Option<TraceContext> {
+        match self {
+            ReplyTo::Door { reply, .. } => reply.trace(),
+            ReplyTo::Native { under_way, .. } => under_way.native.as_ref()?.trace(),
+            ReplyTo::Delete { reply, .. } => reply.trace(),
+        }
+    }
+
+    /// See [`Answered::record_phases`].
+    pub(super) fn record_phases(&mut self, phases: Phases) {
+        match self {
+            ReplyTo::Door { reply, .. } => reply.record_phases(phases),
+            ReplyTo::Native { under_way, .. } => {
+                if let Some(observation) = &mut under_way.native {
+                    observation.phases = phases;
+                }
+            }
+            ReplyTo::Delete { reply, .. } => reply.record_phases(phases),
+        }
     }
 
     /// The monotonic time at which the client stops waiting.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::data::op::{Reply, RequestError, WORDS};
 use crate::host::admission::INITIAL_LIMIT;
+use crate::host::telemetry::NativeObservation;
 use crate::wire::status::{RequestStatus, TOOK_US};
 
 /// The request counters of one lane (the task that runs one shard).
@@ -29,7 +30,7 @@ impl RequestMetrics {
     /// Counts a request that arrived at the monotonic time `since_us` as in flight until the returned guard is dropped.
     pub fn begin(self: &Arc<Self>, since_us: u64) -> InFlight {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        InFlight { requests: self.clone(), since_us }
+        InFlight { requests: self.clone(), since_us, native: None }
     }
 
     pub fn under_way(&self) -> usize {
@@ -90,7 +91,9 @@ impl RequestMetrics {
 /// Counts a request as in flight until it is dropped.
 pub struct InFlight {
     requests: Arc<RequestMetrics>,
-    since_us: u64,
+    pub(super) since_us: u64,
+    /// Set for the request of a native client, which has no frontend to observe it.
+    pub(super) native: Option<Box<NativeObservation>>,
 }
 
 impl InFlight {

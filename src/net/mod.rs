@@ -31,6 +31,7 @@ pub mod fault;
 #[doc(hidden)]
 pub mod fingerprint;
 mod handshake_limit;
+pub(crate) mod http_post;
 #[doc(hidden)]
 pub mod link;
 #[doc(hidden)]

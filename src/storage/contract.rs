@@ -277,6 +277,12 @@ pub trait Storage {
     fn spare_bytes(&self) -> u64 {
         0
     }
+
+    /// Returns the engine's write stalls and compaction backlog, if it has such things. It may wait for a lock.
+    #[doc(hidden)]
+    fn engine_stats(&self) -> Option<super::EngineStats> {
+        None
+    }
 }
 
 macro_rules! forward_storage {
@@ -326,6 +332,9 @@ macro_rules! forward_storage {
             }
             fn spare_bytes(&self) -> u64 {
                 (**self).spare_bytes()
+            }
+            fn engine_stats(&self) -> Option<super::EngineStats> {
+                (**self).engine_stats()
             }
         }
     )+};

@@ -24,6 +24,7 @@
 
 mod contract;
 mod damage;
+mod engine_stats;
 mod fail_stop;
 pub mod folder;
 mod memory;
@@ -38,6 +39,8 @@ pub mod wipe;
 
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, survives_restart};
+#[doc(hidden)]
+pub use engine_stats::EngineStats;
 pub use fail_stop::FailStop;
 #[doc(hidden)]
 pub use fail_stop::FailStop as Fenced;

@@ -35,6 +35,7 @@ use rocksdb::{
 };
 
 use super::contract::{Batch, Op, Space, Storage, StoreError, prefix_end};
+use super::engine_stats::EngineStats;
 use super::sparse_cache::{self, SparseCache};
 use super::torn_log::cut_torn_logs;
 
@@ -109,6 +110,9 @@ pub struct RocksStore {
     last_bytes: AtomicUsize,
     /// Incremented when a blocking commit finishes, or sees the store's files change size while it waits.
     progress: AtomicU64,
+    /// The number of commits that RocksDB has made wait, and their total wait in microseconds.
+    stalls: AtomicU64,
+    stalled_us: AtomicU64,
     /// True while there is a compaction backlog, which turns off compaction pacing.
     backlog: Arc<AtomicBool>,
 }
@@ -156,6 +160,8 @@ impl RocksStore {
             throttled_writer: Mutex::new(()),
             last_bytes: AtomicUsize::new(0),
             progress: AtomicU64::new(0),
+            stalls: AtomicU64::new(0),
+            stalled_us: AtomicU64::new(0),
             backlog,
         })
     }
@@ -306,8 +312,10 @@ impl Storage for RocksStore {
         writing.set_no_slowdown(true);
         // RocksDB computes a write's delay from the size of the previous write.
         let bytes = self.last_bytes.load(Ordering::Relaxed).max(batch.bytes()) as u64;
-        let (mut slept, mut size_bytes) = (Duration::ZERO, 0);
+        let (mut slept, mut size_bytes, mut has_stalled) = (Duration::ZERO, 0, false);
         let mut sleep = |time: Duration| {
+            self.stalls.fetch_add(u64::from(!std::mem::replace(&mut has_stalled, true)), Ordering::Relaxed);
+            self.stalled_us.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
             std::thread::sleep(time);
             slept += time;
             if slept >= GROWTH_POLL {
@@ -393,6 +401,21 @@ impl Storage for RocksStore {
 
     fn progress(&self) -> u64 {
         self.progress.load(Ordering::Relaxed)
+    }
+
+    fn engine_stats(&self) -> Option<EngineStats> {
+        let of_spaces = |name: &PropName| {
+            Space::ALL.map(|space| self.db.property_int_value_cf(self.family(space), name).ok().flatten().unwrap_or(0))
+        };
+        Some(EngineStats {
+            stalls: self.stalls.load(Ordering::Relaxed),
+            stalled_us: self.stalled_us.load(Ordering::Relaxed),
+            is_stalled: self.property(ACTUAL_DELAYED_WRITE_RATE).ok()? + self.property(IS_WRITE_STOPPED).ok()? > 0,
+            compaction_debt_bytes: of_spaces(ESTIMATE_PENDING_COMPACTION_BYTES).into_iter().sum(),
+            compactions: self.property(rocksdb::properties::NUM_RUNNING_COMPACTIONS).ok()?,
+            level0_tables: of_spaces(&num_files_at_level(0)).into_iter().max().unwrap_or(0),
+            write_buffer_bytes: of_spaces(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES).into_iter().sum(),
+        })
     }
 
     /// Returns the total size of the store's files, including the write-ahead log.

@@ -91,6 +91,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("scrub_rows_unseen_total", "rows found by scrubs that were missing from the causal context"),
     ("silent_asked_total", "requests sent to owners that were marked unresponsive"),
     ("silent_passed_over_total", "times an unresponsive owner was skipped"),
+    ("slow_commands_total", "commands that took longer than the threshold of the slow log"),
     ("stamped_again_total", "writes re-timestamped to follow a newer write"),
     ("stand_in_coordinated_total", "writes coordinated by this node as a fallback node"),
     ("stand_ins_asked_total", "requests sent to fallback nodes to store a hint"),
@@ -107,6 +108,10 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("timeouts_total", "requests that timed out before enough replicas answered"),
     ("unit_leases_expired_total", "transactions and scripts that lost their key because their node went silent"),
     ("units_total", "transactions and scripts that took a key at this node"),
+    ("trace_spans_dropped_total", "spans lost because the collector was unreachable or too slow"),
+    ("trace_spans_exported_total", "spans accepted by the collector"),
+    ("udp_receive_buffer_bytes", "size of the UDP receive buffer that the kernel granted"),
+    ("udp_send_buffer_bytes", "size of the UDP send buffer that the kernel granted"),
     (WALL_CLOCK, "this machine's wall clock, in Unix milliseconds"),
     ("writes_total", "write requests received from clients"),
 ];

@@ -22,6 +22,7 @@ pub mod packed_log;
 pub(crate) mod peer_frame;
 pub(crate) mod relay;
 pub mod status;
+pub(crate) mod trace;
 pub(crate) mod transit;
 pub(crate) mod typed;
 pub(crate) mod unit;

@@ -10,6 +10,7 @@ use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
 use super::message::PeerMessage;
 use super::relay::RelayMessage;
+use super::trace::TracedTicket;
 use super::users::UsersMessage;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
@@ -27,6 +28,12 @@ pub(crate) enum PeerFrame {
     Control(ControlMessage),
     Relay(RelayMessage),
     Users(UsersMessage),
+    /// Like `Data`, when some of the messages belong to sampled traces.
+    Traced {
+        epoch: u64,
+        messages: Vec<PeerMessage>,
+        traced: Vec<TracedTicket>,
+    },
 }
 
 impl PeerFrame {
@@ -49,7 +56,9 @@ impl PeerFrame {
     /// Returns true if the frame carries a page of rows, log entries or operation IDs.
     pub(crate) fn is_bulk(&self) -> bool {
         match self {
-            Self::Data { messages, .. } => messages.iter().any(|message| message.body.is_page()),
+            Self::Data { messages, .. } | Self::Traced { messages, .. } => {
+                messages.iter().any(|message| message.body.is_page())
+            }
             Self::Handover { message, .. } => {
                 matches!(&message.body, HandoverBody::State(state) if !state.operations.is_empty())
             }

@@ -1,7 +1,9 @@
-//! `/metrics`: the node's status in the Prometheus text format, version 0.0.4.
+//! `/metrics`: the node's status and telemetry in the Prometheus text format, version 0.0.4.
 //!
 //! The text is written directly. A metrics registry would only be filled from the status at each scrape and then
 //! printed.
+
+mod telemetry;
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -13,16 +15,22 @@ use axum::response::Response;
 use super::{AppState, response};
 use crate::api::backend::Backend;
 use crate::wire::counters::meaning;
-use crate::wire::status::{NodeStatus, PeerStatus, RequestStatus, TOOK_US};
+use crate::wire::status::{CERTIFICATE_DAYS, NodeStatus, PeerStatus, RequestStatus, TIME, TOOK_US, WALL_CLOCK};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn metrics<B: Backend>(State(state): State<AppState<B>>) -> Response {
-    response::page(StatusCode::OK, PROMETHEUS, text(&state.node.status().await))
+    let mut page = status_page(&state.node.status().await);
+    if let Some(node) = state.node.as_handle() {
+        telemetry::commands(&mut page, node.telemetry());
+        telemetry::hot_keys(&mut page, node.telemetry());
+        telemetry::machine(&mut page, &node.machine_stats().await);
+    }
+    response::page(StatusCode::OK, PROMETHEUS, page.text)
 }
 
 /// Renders `status` as metric families, each with its help text and type.
-pub fn text(status: &NodeStatus) -> String {
+fn status_page(status: &NodeStatus) -> Page {
     let mut page = Page::default();
     let (node, incarnation) = (status.node.to_string(), status.incarnation.to_string());
     let about =
@@ -92,7 +100,27 @@ pub fn text(status: &NodeStatus) -> String {
         let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
         page.family(name, kind, &sentence(meaning(name).unwrap_or(name))).sample(&[], count);
     }
-    page.text
+    base_units(&mut page, status);
+    page
+}
+
+/// Repeats in seconds the released gauges that use other units, as Prometheus's naming rules ask.
+fn base_units(page: &mut Page, status: &NodeStatus) {
+    let from_ms: fn(f64) -> f64 = |ms| ms / 1e3;
+    for (released, name, help, convert) in [
+        (WALL_CLOCK, "wall_clock_seconds", "This machine's wall clock, as Unix time.", from_ms),
+        (TIME, "time_seconds", "Cluster time as agreed by a majority of members, as Unix time.", from_ms),
+        (
+            CERTIFICATE_DAYS,
+            "certificate_left_seconds",
+            "Time until the node's certificate expires, in whole days.",
+            |days| days * 86_400.0,
+        ),
+    ] {
+        if let Some(value) = status.counters.get(released) {
+            page.gauge(name, help, convert(*value as f64));
+        }
+    }
 }
 
 fn requests(page: &mut Page, requests: &RequestStatus) {
@@ -103,15 +131,7 @@ fn requests(page: &mut Page, requests: &RequestStatus) {
         answers.sample(&[("answer", word)], count);
     }
     let help = "Duration of requests that completed or timed out.";
-    let mut took = page.family("request_duration_seconds", Kind::Histogram, help);
-    let mut sum = 0;
-    let bounds = TOOK_US.iter().map(|bound_us| seconds(*bound_us).to_string()).chain(["+Inf".to_owned()]);
-    for (bound, count) in bounds.zip(&requests.took) {
-        sum += count;
-        took.part("_bucket", &[("le", &bound)], sum);
-    }
-    took.part("_sum", &[], seconds(requests.took_us));
-    took.part("_count", &[], sum);
+    page.family("request_duration_seconds", Kind::Histogram, help).histogram(&[], &requests.took, requests.took_us);
 }
 
 /// Capitalizes the first letter and appends a full stop.
@@ -152,7 +172,11 @@ struct Family<'a> {
 impl Page {
     fn family(&mut self, name: &str, kind: Kind, help: &str) -> Family<'_> {
         let known = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let mut name = format!("tidewater_{}", name.replace(|letter| !known(letter), "_"));
+        self.standard_family(format!("tidewater_{}", name.replace(|letter| !known(letter), "_")), kind, help)
+    }
+
+    /// Starts a family whose name does not get the `tidewater_` prefix.
+    fn standard_family(&mut self, mut name: String, kind: Kind, help: &str) -> Family<'_> {
         while !self.names.insert(name.clone()) {
             name.push('_');
         }
@@ -184,6 +208,18 @@ impl Family<'_> {
         self.part("", labels, value);
     }
 
+    /// Writes a latency histogram. `counts` has a non-cumulative count for each bound in [`TOOK_US`], then the overflow.
+    fn histogram(&mut self, labels: &[(&str, &str)], counts: &[u64], sum_us: u64) {
+        let mut total = 0;
+        let bounds = TOOK_US.iter().map(|bound_us| seconds(*bound_us).to_string()).chain(["+Inf".to_owned()]);
+        for (bound, count) in bounds.zip(counts) {
+            total += count;
+            self.part("_bucket", &[labels, &[("le", bound.as_str())]].concat(), total);
+        }
+        self.part("_sum", labels, seconds(sum_us));
+        self.part("_count", labels, total);
+    }
+
     /// Writes a sample whose name is the family's name plus the suffix `end`, as histograms need.
     fn part(&mut self, end: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<_> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
@@ -201,4 +237,9 @@ fn escape(value: &str) -> String {
 
 fn print(text: &mut String, what: std::fmt::Arguments) {
     text.write_fmt(what).expect("writing into a string does not fail");
+}
+
+#[cfg(test)]
+pub fn text(status: &NodeStatus) -> String {
+    status_page(status).text
 }

@@ -43,6 +43,7 @@ use crate::api::resp::failover::{self, ClusterClient};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::mailbox::{Delivered, IDLE_CAPACITY, Mailbox, PendingReply};
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
+use crate::api::resp::observer::Observer;
 use crate::api::resp::parser::Parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pubsub::Subscriber;
@@ -57,6 +58,7 @@ use crate::data::consistency::Receipt;
 use crate::data::op::{Key, Op, RequestError, Response};
 use crate::host::clock;
 use crate::host::reply::{HungUp, reply_bytes};
+use crate::host::telemetry::{Phases, Scope, in_scope};
 
 use jobs::{Extra, Job};
 use pacing::Pacing;
@@ -107,6 +109,7 @@ struct RequestTag {
     style: ReplyStyle,
     /// A copy of a read with a possibly large result, so that it can be repeated if memory is short.
     read: Option<(Key, Op, RequestOptions)>,
+    phases: Phases,
 }
 
 struct Work {
@@ -115,6 +118,8 @@ struct Work {
     style: ReplyStyle,
     /// If set, this runs in place of the plan.
     job: Option<Job>,
+    /// If set, the command runs as a future in this telemetry scope.
+    scope: Option<Arc<Scope>>,
 }
 
 /// The result of a command together with how to send its reply.
@@ -168,6 +173,7 @@ struct Connection<S> {
     /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
     overflow: Option<u64>,
     cluster_client: ClusterClient,
+    observer: Observer,
     /// `None` until the connection first changes its subscriptions.
     subscriber: Option<Subscriber>,
     recent_writes: RecentWrites,
@@ -188,6 +194,7 @@ where
     let read_ahead = ReadAhead::new(server.clone(), client.clone());
     let cluster_client = ClusterClient::new(client.since_ms);
     let backpressure = Backpressure::new(Account::new(server.memory.clone()), server.tick);
+    let observer = Observer::new(backend.as_handle().map(|node| node.telemetry()), client.clone());
     let mut session = Session::new(client, &server.options);
     access::start(&mut session, &server, || backend.access());
     let mut connection = Connection {
@@ -217,6 +224,7 @@ where
         deferred: BTreeMap::new(),
         overflow: None,
         cluster_client,
+        observer,
         subscriber: None,
         recent_writes: RecentWrites::default(),
         transaction: Transaction::default(),
@@ -237,7 +245,7 @@ where
     let (mut registered, mut stopped) = (false, false);
     let hung_up = Arc::<HungUp>::default();
     let mut in_flight = InFlight {
-        mailbox: Mailbox::new(hung_up.clone()),
+        mailbox: Mailbox::with_timing(hung_up.clone(), |tag: &mut RequestTag, phases| tag.phases = phases),
         futures: FuturesUnordered::new(),
         value_bytes_max: connection.server.options.value_size_max,
         memory: connection.server.memory.clone(),
@@ -291,6 +299,7 @@ where
             if let Poll::Ready(alive) = connection.poll_backpressure(context) {
                 return Poll::Ready(alive);
             }
+            connection.observer.tick();
             let mut progress = connection.poll_awaited(context).is_ready();
             in_flight.mailbox.take(context, &mut delivered);
             for response in delivered.drain(..) {
@@ -300,7 +309,7 @@ where
             while !in_flight.futures.is_empty()
                 && let Poll::Ready(Some(finished)) = in_flight.futures.poll_next_unpin(context)
             {
-                connection.finish(finished, &mut started);
+                connection.finish(finished, Phases::default(), &mut started);
                 progress = true;
             }
             // Reading the clock has a cost, and the time is needed only while commands are in flight.
@@ -385,13 +394,13 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
             self.answered_us = clock::mono_us();
         }
         let backend = self.backend;
-        let Work { plan, terms, style, job } = work;
+        let Work { plan, terms, style, job, scope } = work;
         match plan {
-            Plan::One(key, op, shape) if job.is_none() && !paged_read::is_whole(&op) => {
+            Plan::One(key, op, shape) if job.is_none() && scope.is_none() && !paged_read::is_whole(&op) => {
                 let mutation = !op.is_read();
                 let read = matches!(op, Op::Get | Op::HashGet { .. }).then(|| (key.clone(), op.clone(), terms));
-                let reply =
-                    self.mailbox.send(PendingReply { ticket, shape, style: RequestTag { style, read }, mutation });
+                let tag = RequestTag { style, read, phases: Phases::default() };
+                let reply = self.mailbox.send(PendingReply { ticket, shape, style: tag, mutation });
                 if mutation && terms.op_id.is_none() && self.hung_up.has_given_up() {
                     let result = Err(RequestError::given_up());
                     return reply.answer(Response { result, receipt: Receipt::default() });
@@ -409,7 +418,7 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
                     };
                     Finished { done, style }
                 };
-                self.futures.push(Box::pin(done));
+                self.futures.push(Box::pin(in_scope(scope, done)));
             }
         }
     }
@@ -448,6 +457,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Starts the complete commands in the buffer until a limit is reached.
     fn dispatch<B: Backend>(&mut self, backend: &B, started: &mut Vec<(u64, Work)>) {
+        self.observer.tick();
         self.blocked = false;
         let (mut count, mut window, mut is_paced) = (0, None, false);
         let is_overflowing = !self.session.closing && self.reject_overflow();
@@ -605,7 +615,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;
-                started.extend(self.queue.push_work(Work { plan, terms, style, job }, touched));
+                let is_single = job.is_none() && matches!(&plan, Plan::One(_, op, _) if !paged_read::is_whole(op));
+                let scope = self.observer.enqueue(self.next_ticket(), !is_single);
+                started.extend(self.queue.push_work(Work { plan, terms, style, job, scope }, touched));
             }
         }
     }
@@ -622,8 +634,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Poll::Ready(())
     }
 
+    /// Returns the ticket that the next queued command gets.
+    fn next_ticket(&self) -> u64 {
+        self.queue.first_ticket() + self.queue.len() as u64
+    }
+
     /// Queues a reply that needed no request.
     fn answer(&mut self, frame: Frame, mut style: ReplyStyle) {
+        self.observer.answer(&frame);
         let bytes = frame.weight();
         let (frame, bytes) = self.limit_reply(frame, bytes, true);
         style.queue_bytes = bytes;
@@ -633,7 +651,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Handles the response to a single-request command.
     fn receive<B: Backend>(&mut self, delivered: Delivered<RequestTag>, backend: &B, started: &mut Vec<(u64, Work)>) {
-        let (PendingReply { ticket, shape, style: RequestTag { style, read }, mutation }, response) = delivered;
+        let (PendingReply { ticket, shape, style: RequestTag { style, read, phases }, mutation }, response) = delivered;
         let response = response.unwrap_or_else(|| backend.lost(mutation));
         let bytes = response.result.as_ref().map_or(0, reply_bytes);
         if let Some((key, op, terms)) = read
@@ -642,11 +660,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         {
             // The command stays unfinished, so later writes to its key still wait for it.
             self.reply_estimate = self.reply_estimate.max(bytes);
-            self.deferred.insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style, job: None });
+            self.deferred
+                .insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style, job: None, scope: None });
             return;
         }
         let done = Done { ticket, frame: shape.frame(response.result), receipt: Some((response.receipt, 1)), mutation };
-        self.finish(Finished { done, style }, started);
+        self.finish(Finished { done, style }, phases, started);
     }
 
     /// Returns a deferred read if its reply is the next to send and the client has read the earlier ones.
@@ -658,7 +677,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Records a finished command and appends the commands that it unblocks to `started`.
-    fn finish(&mut self, finished: Finished, started: &mut Vec<(u64, Work)>) {
+    fn finish(&mut self, finished: Finished, phases: Phases, started: &mut Vec<(u64, Work)>) {
+        self.observer.finish(&finished.done, phases);
         let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
         self.pacing.record_response();
         let weight = frame.weight();

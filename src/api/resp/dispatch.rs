@@ -11,6 +11,7 @@ use crate::api::resp::namespace;
 use crate::api::resp::parser::{self, Oversize};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::session::{Call, NodeInfo, Server, Session};
+use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
 
 /// A command's execution plan and the options for its requests.
@@ -20,6 +21,7 @@ pub struct Prepared {
 }
 
 /// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
+#[derive(Clone)]
 pub struct Resolved {
     command: &'static Command,
     place: usize,
@@ -59,6 +61,12 @@ impl Resolved {
     pub(super) fn terms(&self) -> RequestOptions {
         self.terms
     }
+
+    /// Returns the command's position in the table, all its arguments, the number of those that belong to prefixes, and
+    /// its consistency.
+    pub(super) fn into_parts(self) -> (usize, Vec<Bytes>, usize, Consistency) {
+        (self.place, self.arguments, self.offset, self.terms.consistency)
+    }
 }
 
 /// Looks up a command and checks its arity and authentication. `TW.WITH` and `TW.ID` prefixes become request options.
@@ -95,7 +103,17 @@ pub fn prepare(
     server: &Server,
     facts: &dyn NodeInfo,
 ) -> Result<Prepared, Refusal> {
-    let Resolved { command, place, arguments, offset, terms, oversize } = resolved;
+    plan(&resolved, session, server, facts)
+}
+
+/// Like [`prepare`], but leaves the command with the caller.
+pub(super) fn plan(
+    resolved: &Resolved,
+    session: &mut Session,
+    server: &Server,
+    facts: &dyn NodeInfo,
+) -> Result<Prepared, Refusal> {
+    let Resolved { command, place, ref arguments, offset, terms, oversize } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {

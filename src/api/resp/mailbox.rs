@@ -9,6 +9,7 @@ use futures_util::task::AtomicWaker;
 use crate::api::resp::plan::Shape;
 use crate::data::op::Response;
 use crate::host::reply::{Answered, HungUp, Reply};
+use crate::host::telemetry::Phases;
 
 /// Capacity that an idle connection keeps in its response vectors.
 pub const IDLE_CAPACITY: usize = 64;
@@ -36,6 +37,8 @@ struct Inner<S> {
     delivered: Mutex<Vec<Delivered<S>>>,
     waker: AtomicWaker,
     hung_up: Arc<HungUp>,
+    /// Stores the timing of a request in the data that travels with it.
+    record_phases: fn(&mut S, Phases),
 }
 
 impl<S> Inner<S> {
@@ -70,6 +73,12 @@ impl<S: Send> Answered for ReplyHandle<S> {
     fn owns_op_id(&self) -> bool {
         true
     }
+
+    fn record_phases(&mut self, phases: Phases) {
+        if let Some(pending) = &mut self.pending {
+            (self.inner.record_phases)(&mut pending.style, phases);
+        }
+    }
 }
 
 impl<S> Drop for ReplyHandle<S> {
@@ -84,7 +93,12 @@ impl<S: Send + 'static> Mailbox<S> {
     /// Creates an empty mailbox. `hung_up` records the client's disconnect, so that the node can see it for each
     /// request in flight.
     pub fn new(hung_up: Arc<HungUp>) -> Self {
-        let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up };
+        Self::with_timing(hung_up, |_, _| {})
+    }
+
+    /// Like [`Mailbox::new`]. `record_phases` receives the timing of each request that may be slow.
+    pub(super) fn with_timing(hung_up: Arc<HungUp>, record_phases: fn(&mut S, Phases)) -> Self {
+        let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up, record_phases };
         Self { inner: Arc::new(inner), awaited: 0 }
     }
 

@@ -32,6 +32,7 @@ mod lua;
 pub mod mailbox;
 mod memory;
 mod namespace;
+mod observer;
 pub mod paged_read;
 pub mod parser;
 mod placement;

@@ -42,7 +42,7 @@ impl ClusterStatus {
 
     /// Returns one warning for each node whose clock is skewed relative to the median clock. The warning also says
     /// whether the node has switched to its peers' time.
-    pub(super) fn clock_notes(&self) -> Vec<String> {
+    pub(in crate::cli) fn clock_notes(&self) -> Vec<String> {
         let read = self.nodes.iter().filter_map(|(member, status)| {
             let read = |name| status.as_ref().ok().and_then(|status| status.counters.get(name).copied());
             let is_corrected =

@@ -20,6 +20,7 @@ use crate::wire::control::{Ballot, ControlBody, ControlMessage, HandoverBody, Ha
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Publication, RelayMessage};
+use crate::wire::trace::{TraceContext, TracedTicket};
 use crate::wire::users::UsersMessage;
 
 const GOLDEN: &str = include_str!("../../../tests/compat/version-6/encodings.txt");
@@ -152,6 +153,12 @@ fn users_encodings() -> [(&'static str, Bytes); 4] {
     ]
 }
 
+fn traced_frame() -> PeerFrame {
+    let traced = vec![TracedTicket { ticket: 7, parent: TraceContext { trace_id: [1; 16], span_id: [2; 8] } }];
+    let messages = vec![PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } }];
+    PeerFrame::Traced { epoch: 9, messages, traced }
+}
+
 fn stored_state() -> Bytes {
     let (store, state) =
         (MemoryStore::new(), ControlState { record: record(), vote: vote(), may_vote: true, is_retired: false });
@@ -174,6 +181,7 @@ fn version_6_keeps_its_encodings() {
     encoded.extend(relay_frames().map(|(name, frame)| (name, frame.encode())));
     encoded.extend(users_encodings());
     encoded.extend(crate::wire::backup::samples::encodings());
+    encoded.push(("traced", traced_frame().encode()));
     let mut actual = String::new();
     for (name, bytes) in encoded {
         let _ = writeln!(actual, "{name} {bytes:x}");

@@ -79,6 +79,8 @@ enum LargeRead {
 /// A client request that the shard is running.
 pub(super) struct RunningRequest {
     pub(super) reply: ReplyTo,
+    /// The monotonic time at which the batch that started the request began.
+    pub(super) started_us: u64,
     /// The request's place under the shard's concurrency limit. `None` for a read with a large expected reply, which is
     /// limited by reply bytes instead.
     slot: Option<Slot>,
@@ -261,8 +263,11 @@ impl Lane {
         let waits_for_key = Envelope::is_in(&request.op) && !Envelope::continues_unit(&request.op);
         let slot = (!is_large && !waits_for_key).then(|| self.admission.limit.acquire(now.mono_us));
         let (ticket, sole) = (self.ticket(), reply.is_sole());
-        self.replies.insert(ticket, RunningRequest { reply, slot, read });
-        self.run_input(now, Input::Request { ticket, request, sole }, read, turn, out)
+        let trace = self.observer.as_mut().and_then(|it| it.start_client(ticket, &request, &reply, now.mono_us, out));
+        self.replies.insert(ticket, RunningRequest { reply, started_us: now.mono_us, slot, read });
+        self.run_input(now, Input::Request { ticket, request, sole }, read, turn, out)?;
+        self.attribute_sends(trace, out);
+        Ok(())
     }
 
     /// Hands a peer's message to the shard. The message is instead refused if it expired during the `waited_us` that it

@@ -35,9 +35,13 @@ struct Frame {
 
 impl Lane {
     pub(super) fn flush_outbox(&mut self, out: Outbox) {
+        let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&out));
         let mut frames = self.pack(out.sends);
         while let Some(frame) = frames.pop_front() {
             self.send_frame(frame, &mut frames);
+        }
+        if let Some((observer, answered)) = self.observer.as_mut().zip(answered) {
+            observer.finish_peers(&answered);
         }
         for (to, message) in self.shard.take_handover_sends() {
             let frame = PeerFrame::Handover { epoch: self.shard.epoch(), message: Box::new(message) };
@@ -47,7 +51,10 @@ impl Lane {
         }
         let now_us = if out.replies.is_empty() { 0 } else { clock::mono_us() };
         for (ticket, response) in out.replies {
-            if let Some(running) = self.replies.remove(&ticket) {
+            if let Some(mut running) = self.replies.remove(&ticket) {
+                if let Some(observer) = &mut self.observer {
+                    observer.finish_client(ticket, &mut running.reply, &response, running.started_us, now_us);
+                }
                 self.admission.finish(running, &response, self.began_us).answer(response, now_us);
             }
         }
@@ -108,8 +115,14 @@ impl Lane {
     /// Sends one frame. If it is too large, its replacements are added to `retries`.
     fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
         let Frame { to, route, messages, .. } = frame;
-        let data = PeerFrame::Data { epoch: self.shard.epoch(), messages };
-        let (Err(error), PeerFrame::Data { mut messages, .. }) = (self.send_on(to, route, &data), data) else { return };
+        let (epoch, traced) = (self.shard.epoch(), self.observer.as_mut().and_then(|it| it.send(to, &messages)));
+        // A node of the first release would drop a frame that carries trace contexts.
+        let data = match traced.filter(|_| self.shared.peers.control_link(to).is_some()) {
+            Some(traced) => PeerFrame::Traced { epoch, messages, traced },
+            None => PeerFrame::Data { epoch, messages },
+        };
+        let Err(error) = self.send_on(to, route, &data) else { return };
+        let (PeerFrame::Data { mut messages, .. } | PeerFrame::Traced { mut messages, .. }) = data else { return };
         if let peers::SendError::Unframeable(FrameError::TooLarge { max, .. }) = error {
             let alone = |message| Frame { to, route, messages: vec![message], bytes: 0 };
             if messages.len() > 1 {

@@ -16,6 +16,7 @@ pub mod info;
 pub mod keys;
 #[cfg(test)]
 mod manual;
+mod observability;
 mod pubsub;
 pub mod refused;
 pub mod scan;
@@ -187,6 +188,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         scan::COMMANDS,
         server::COMMANDS,
         info::COMMANDS,
+        observability::COMMANDS,
         client::COMMANDS,
         acl::COMMANDS,
         cluster::COMMANDS,

@@ -35,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
     plain("time", 1, LOADING | STALE | FAST, "server", "Get the node's time", time),
     plain("lolwut", -1, READ | FAST, "server", "Show the version", lolwut),
     plain("command", -1, LOADING | STALE, "server", "Describe the commands", command),
-    plain("config", -2, LOADING | STALE, "server", "Read settings", config),
+    plain("config", -2, LOADING | STALE, "server", "Read settings, and change those of the logs", config),
 ];
 
 const FREE: super::Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
@@ -353,7 +353,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let options = &call.server.options;
             // The settings that redis-benchmark, monitoring tools and client libraries query. Those that do not apply
             // to Tidewater report Redis's value for "disabled".
-            let settings = [
+            let mut settings = vec![
                 ("appendonly", "no".to_string()),
                 ("cluster-enabled", "yes".to_string()),
                 ("databases", super::databases::count(call.server).to_string()),
@@ -366,6 +366,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 ("save", String::new()),
                 ("timeout", "0".to_string()),
             ];
+            settings.extend(super::observability::settings(call));
             let mut matcher = Matcher::default();
             let mut wanted = BTreeSet::new();
             for pattern in &call.arguments[2..] {
@@ -379,15 +380,19 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let matching = settings.into_iter().filter(|(name, _)| wanted.contains(name));
             now(Frame::map(matching.map(|(name, value)| (name, Frame::text(value))).collect()))
         }
+        "SET" if super::observability::is_settable(&call.arguments[2..]) => super::observability::set(call),
         "SET" | "REWRITE" => {
             Err("ERR CONFIG SET is not supported: settings are in the node's configuration file; change it \
-                                  and restart the node"
+                                  and restart the node (except slowlog-log-slower-than, slowlog-max-len and log-filter)"
                 .into())
         }
         "RESETSTAT" => {
             Err("ERR CONFIG RESETSTAT is not supported: counters only grow; compare two readings of INFO".into())
         }
-        "HELP" => now(Frame::Array(vec![Frame::Simple("CONFIG GET <pattern>")])),
+        "HELP" => now(Frame::Array(vec![
+            Frame::Simple("CONFIG GET <pattern>"),
+            Frame::Simple("CONFIG SET slowlog-log-slower-than|slowlog-max-len|log-filter <value>"),
+        ])),
         _ => Err(unknown_subcommand(call)),
     }
 }

@@ -1,5 +1,7 @@
 //! The `TW.*` commands: consistency per connection or command, receipts, siblings, operation IDs and flags.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use super::{
@@ -14,6 +16,7 @@ use crate::data::extended::is_reserved_context;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply};
 use crate::ring::layout::Layout;
+use crate::wire::trace::TraceParent;
 
 /// Maximum timeout that a client can set, in milliseconds.
 const TIMEOUT_MAX_MS: i64 = 600_000;
@@ -55,14 +58,16 @@ const HELP: &[&str] = &[
     "TW.CONSISTENCY [READ level] [WRITE level] [DURABLE level|none] [ZONES n] [OWNERS yes|no] [TIMEOUT ms]",
     "    Sets the connection's consistency; without arguments, shows it.",
     "    level: any (writes only), one, two, three, quorum, all, local-quorum, each-quorum or a number.",
-    "TW.WITH <the same options> -- <command>",
-    "    Sets the consistency of one command.",
+    "TW.WITH <the same options> [TRACEPARENT context] -- <command>",
+    "    Sets the consistency of one command, and the W3C trace context that it belongs to.",
     "TW.ID <UUIDv7> -- <command>",
     "    Applies the command once, however often it is sent with this operation ID.",
     "TW.RECEIPT",
     "    Shows which nodes acknowledged this connection's last command, were missing or were repaired.",
     "TW.WHERE key",
     "    Shows a key's slot, partition, owners and fallback nodes (stand-in).",
+    "TW.HOTKEYS",
+    "    Lists the keys that this node's clients request most often.",
     "TW.GET key",
     "    Returns all concurrent values (siblings) and their causal context.",
     "TW.PUT key value [CONTEXT context]",
@@ -149,7 +154,7 @@ pub fn unwrap(
     let given = &arguments[1..dashes];
     if name == "tw.with" {
         let mut timeout_ms = terms.timeout_us / 1_000;
-        options(given, &mut terms.consistency, &mut timeout_ms, facts)?;
+        options(&without_traceparent(given)?, &mut terms.consistency, &mut timeout_ms, facts)?;
         terms.timeout_us = timeout_ms.saturating_mul(1_000);
     } else {
         let [id] = given else { return Err("ERR TW.ID takes one operation id before --".into()) };
@@ -159,6 +164,22 @@ pub fn unwrap(
         terms.op_id = Some(parse_op_id(id)?);
     }
     Ok(Some(dashes + 1))
+}
+
+/// Returns the options of `TW.WITH` without `TRACEPARENT`, which it validates. [`traceparent`] reads that option.
+fn without_traceparent(given: &[Bytes]) -> Result<Cow<'_, [Bytes]>, Refusal> {
+    let Some(pair) = given.chunks(2).position(|pair| is(&pair[0], "TRACEPARENT")) else { return Ok(given.into()) };
+    match &given[2 * pair..] {
+        [_, context, rest @ ..] if TraceParent::parse(context).is_some() => {
+            Ok([&given[..2 * pair], rest].concat().into())
+        }
+        _ => Err("ERR TRACEPARENT needs a W3C trace context: 00-<32 hex digits>-<16 hex digits>-01".into()),
+    }
+}
+
+/// Returns the trace context in the valid `TW.WITH` and `TW.ID` prefixes of a command, if they have one.
+pub(in crate::api::resp) fn traceparent(prefixes: &[Bytes]) -> Option<TraceParent> {
+    TraceParent::parse(&prefixes.windows(2).find(|pair| is(&pair[0], "TRACEPARENT"))?[1])
 }
 
 /// The command table's placeholder handler for `TW.WITH` and `TW.ID`. [`unwrap`] removes these prefix commands before

@@ -50,12 +50,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let is_special = change.is_some() || matches!(name, "wait" | "flushdb" | "flushall" | "info");
         let arguments = (is_special && !self.session.in_transaction).then(|| resolved.arguments().to_vec());
         if let Some(reply) = self.reply_while_subscribed(&resolved) {
-            return (Ok(Prepared { plan: Plan::Now(reply), terms: resolved.terms() }), Extra::None);
+            let terms = resolved.terms();
+            self.observer.begin(resolved);
+            return (Ok(Prepared { plan: Plan::Now(reply), terms }), Extra::None);
         }
         if self.transaction.handles(&resolved, &self.session) {
+            self.observer.begin(resolved.clone());
             return self.prepare_unit(resolved, bytes, backend);
         }
-        let prepared = dispatch::prepare(resolved, &mut self.session, &self.server, backend);
+        let prepared = dispatch::plan(&resolved, &mut self.session, &self.server, backend);
+        self.observer.begin(resolved);
         let (Ok(Prepared { plan, terms }), Some(arguments)) = (&prepared, arguments) else {
             return (prepared, Extra::None);
         };

@@ -54,7 +54,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.queue_bytes += style.queue_bytes;
         let (touched, backend, server) = (unit.touched(), backend.clone(), self.server.clone());
         let job: Job = Box::new(move |ticket, _, budget| Box::pin(unit.start(backend, server, ticket, budget)));
-        let work = Work { plan: Plan::Now(Frame::Null), terms, style, job: Some(job) };
+        let scope = self.observer.enqueue(self.next_ticket(), true);
+        let work = Work { plan: Plan::Now(Frame::Null), terms, style, job: Some(job), scope };
         started.extend(self.queue.push_work(work, touched));
     }
 }

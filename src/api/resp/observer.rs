@@ -1,0 +1,226 @@
+//! Reports the commands of one connection to the node's telemetry: metrics, the slow log and traces.
+//!
+//! A command is timed from its dispatch to its result, so its time includes waiting for earlier commands on the same
+//! key. The commands of one read, and the results of one wake-up, share a reading of the clock.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+
+use super::commands::{self, Command, tidewater};
+use super::dispatch::Resolved;
+use super::execute::Done;
+use super::frame::Frame;
+use super::mailbox::IDLE_CAPACITY;
+use super::session::Client;
+use crate::data::consistency::{Consistency, Receipt};
+use crate::host::clock;
+use crate::host::telemetry::{
+    Access, CommandName, Completed, Details, Frontend, Phases, Scope, Span, Telemetry, shorten_arguments,
+};
+
+/// The telemetry entry of each command, in the order of the command table.
+static NAMES: LazyLock<Vec<&'static CommandName>> =
+    LazyLock::new(|| commands::all().iter().map(|command| CommandName::of(Frontend::Resp, command.name)).collect());
+/// The entry for input that was rejected before it was recognized as a valid, permitted command.
+static REJECTED: LazyLock<&'static CommandName> = LazyLock::new(|| CommandName::of(Frontend::Resp, "rejected"));
+
+/// A command that has no result yet.
+struct Running {
+    /// The command's position in the command table.
+    place: usize,
+    /// The arguments, of which the first `offset` belong to `TW.WITH` and `TW.ID`.
+    arguments: Vec<Bytes>,
+    offset: usize,
+    consistency: Consistency,
+    began_us: u64,
+    span: Option<Box<Span>>,
+    scope: Option<Arc<Scope>>,
+}
+
+pub(super) struct Observer {
+    /// `None` if the backend records nothing.
+    telemetry: Option<Arc<Telemetry>>,
+    client: Arc<Client>,
+    /// The command that is being dispatched.
+    current: Option<Running>,
+    /// The queued commands by ticket, starting at `first_ticket`. Those that have a result are `None`.
+    queued: VecDeque<Option<Running>>,
+    first_ticket: u64,
+    /// The shared reading of the monotonic clock, or 0 if the clock must be read again.
+    now_us: u64,
+}
+
+impl Observer {
+    pub(super) fn new(telemetry: Option<&Arc<Telemetry>>, client: Arc<Client>) -> Self {
+        Self {
+            telemetry: telemetry.cloned(),
+            client,
+            current: None,
+            queued: VecDeque::new(),
+            first_ticket: 0,
+            now_us: 0,
+        }
+    }
+
+    /// Marks the shared reading of the clock as outdated. The connection calls this whenever it resumes.
+    #[inline]
+    pub(super) fn tick(&mut self) {
+        self.now_us = 0;
+    }
+
+    #[inline]
+    fn now_us(&mut self) -> u64 {
+        if self.now_us == 0 {
+            self.now_us = clock::mono_us();
+        }
+        self.now_us
+    }
+
+    /// Starts observing a command. A call to [`Observer::answer`] or [`Observer::enqueue`] must follow.
+    #[inline]
+    pub(super) fn begin(&mut self, resolved: Resolved) {
+        let began_us = self.now_us();
+        let Some(telemetry) = &self.telemetry else { return };
+        let (place, arguments, offset, consistency) = resolved.into_parts();
+        let span = match telemetry.is_tracing() {
+            true => telemetry.sample(NAMES[place], || tidewater::traceparent(&arguments[..offset]), began_us),
+            false => None,
+        };
+        self.current = Some(Running { place, arguments, offset, consistency, began_us, span, scope: None });
+    }
+
+    /// Records a reply that needed no request: to the current command, or else to input that was rejected.
+    pub(super) fn answer(&mut self, frame: &Frame) {
+        if let Some(running) = self.current.take() {
+            let ended_us = running.began_us;
+            return self.record(running, frame, None, Phases::default(), ended_us);
+        }
+        let (command, now_us) = (*REJECTED, self.now_us());
+        let Some(telemetry) = &self.telemetry else { return };
+        let completed = Completed {
+            command,
+            access: None,
+            error: error_code(frame),
+            receipt: None,
+            began_us: now_us,
+            ended_us: now_us,
+            phases: Phases::default(),
+            span: None,
+        };
+        // Rejected input may be anything, including a mistyped `AUTH`, so none of it is kept.
+        telemetry.record(completed, || self.details(vec![Bytes::from_static(b"(rejected)")], None));
+    }
+
+    /// Notes that the current command is queued under `ticket`. Returns the scope in which the command must run, if it
+    /// is sampled or if it `runs_as_future`.
+    #[inline]
+    pub(super) fn enqueue(&mut self, ticket: u64, runs_as_future: bool) -> Option<Arc<Scope>> {
+        let mut running = self.current.take()?;
+        if runs_as_future || running.span.is_some() {
+            running.scope = Some(Scope::new(running.span.as_ref().map(|span| span.context())));
+        }
+        let scope = running.scope.clone();
+        if self.queued.is_empty() {
+            self.first_ticket = ticket;
+        }
+        // Commands that were answered at once have taken the tickets in between.
+        while self.first_ticket + (self.queued.len() as u64) < ticket {
+            self.queued.push_back(None);
+        }
+        self.queued.push_back(Some(running));
+        scope
+    }
+
+    /// Records the result of a queued command. `phases` is the timing of its request, unless it ran in a scope.
+    #[inline]
+    pub(super) fn finish(&mut self, done: &Done, mut phases: Phases) {
+        let slot = done.ticket.checked_sub(self.first_ticket).and_then(|at| self.queued.get_mut(at as usize));
+        let Some(running) = slot.and_then(Option::take) else { return };
+        while let Some(None) = self.queued.front() {
+            self.queued.pop_front();
+            self.first_ticket += 1;
+        }
+        if self.queued.is_empty() && self.queued.capacity() > IDLE_CAPACITY {
+            self.queued = VecDeque::new();
+        }
+        if let Some(scope) = &running.scope {
+            // A future can run for long within one wake-up.
+            self.tick();
+            phases = scope.phases();
+        }
+        let (ended_us, receipt) = (self.now_us(), done.receipt.as_ref().map(|(receipt, _)| (receipt, done.mutation)));
+        self.record(running, &done.frame, receipt, phases, ended_us);
+    }
+
+    /// Reports a command. `receipt` comes with a flag that is true if the command wrote.
+    #[inline]
+    fn record(
+        &self,
+        running: Running,
+        frame: &Frame,
+        receipt: Option<(&Receipt, bool)>,
+        phases: Phases,
+        ended_us: u64,
+    ) {
+        let Some(telemetry) = &self.telemetry else { return };
+        let Running { place, arguments, offset, consistency, began_us, span, .. } = running;
+        let completed = Completed {
+            command: NAMES[place],
+            access: receipt.map(|(_, is_write)| Access::new(&consistency, is_write)),
+            error: error_code(frame),
+            receipt: receipt.map(|(receipt, _)| receipt),
+            began_us,
+            ended_us,
+            phases,
+            span,
+        };
+        telemetry.record(completed, || {
+            let (shown, key) = disclose(commands::all()[place], &arguments[offset..]);
+            self.details(shown, key)
+        });
+    }
+
+    fn details(&self, arguments: Vec<Bytes>, key: Option<Bytes>) -> Details {
+        Details { arguments, key, client: self.client.peer.clone(), client_name: self.client.texts().name }
+    }
+}
+
+#[inline]
+fn error_code(frame: &Frame) -> Option<&str> {
+    if let Frame::Error(text) = frame { text.split(' ').next() } else { None }
+}
+
+/// Returns the arguments that the slow log may keep, and the first key.
+///
+/// Only a command that has keys at fixed positions is shown in full. Any other command may carry a password (`AUTH`,
+/// `HELLO`, `ACL SETUSER`, `CONFIG SET`), so a command that is added later is redacted by default.
+fn disclose(command: &Command, arguments: &[Bytes]) -> (Vec<Bytes>, Option<Bytes>) {
+    let first_key = usize::try_from(command.keys.0).ok().filter(|at| *at > 0 && !command.has(commands::ADMIN));
+    if let Some(at) = first_key {
+        return (shorten_arguments(arguments), arguments.get(at).cloned());
+    }
+    let redacted = (arguments.len() > 1).then_some(Bytes::from_static(b"(redacted)"));
+    (shorten_arguments(&arguments[..1]).into_iter().chain(redacted).collect(), None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disclosed(line: &'static str) -> (Vec<Bytes>, Option<Bytes>) {
+        let arguments: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+        disclose(commands::find(&arguments[0]).unwrap().1, &arguments)
+    }
+
+    #[test]
+    fn only_commands_on_keys_keep_their_arguments() {
+        assert_eq!(disclosed("SET k v"), (vec!["SET".into(), "k".into(), "v".into()], Some("k".into())));
+        assert_eq!(disclosed("PING"), (vec!["PING".into()], None));
+        for line in ["AUTH secret", "HELLO 3 AUTH default secret", "CONFIG SET requirepass secret"] {
+            let (arguments, key) = disclosed(line);
+            assert_eq!((&arguments[1..], key), (&[Bytes::from("(redacted)")][..], None), "{line}");
+        }
+    }
+}

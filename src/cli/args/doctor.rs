@@ -1,0 +1,37 @@
+//! Arguments of `tidewater doctor`.
+
+use clap::{Args, Command};
+
+use super::ConnectArgs;
+
+const HELP: &str = "\
+The checks cover each node's ports as seen from this machine, the links between all nodes, clocks,
+certificates, disks, UDP buffers, versions and replication. Unless --read-only is given, a key that
+starts with `tidewater:doctor:` is written, read and deleted through every node.
+
+Examples:
+  tidewater doctor
+  tidewater doctor --read-only --output json
+
+Exit codes:
+  0  no check failed; there may be warnings
+  1  a check failed
+  2  invalid arguments or certificates; nothing was checked";
+
+// `tidewater doctor`. A doc comment would replace the help text below.
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct DoctorArgs {
+    /// Only read through each node, and write nothing
+    #[arg(long)]
+    pub read_only: bool,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
+
+pub(super) fn command() -> Command {
+    DoctorArgs::augment_args(Command::new("doctor"))
+        .about("Check a cluster and say what to do about each finding")
+        .long_about(None)
+        .after_help(HELP)
+        .display_order(2)
+}

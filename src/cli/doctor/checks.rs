@@ -1,0 +1,260 @@
+//! Evaluates what the probes found. The module does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::probe::Probed;
+use super::{Check, Finding};
+use crate::admin::ClusterStatus;
+use crate::cli::faults::format;
+use crate::cli::render::{bytes, counted, duration};
+use crate::cli::status::held_by;
+use crate::net::options::NetOptions;
+use crate::wire::status::{
+    CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
+    LANES_SILENT, NodeStatus,
+};
+
+/// A disk gets a warning when its free space is below this multiple of the required minimum.
+const DISK_WARNING_FACTOR: u64 = 4;
+/// Blocked garbage collection gets a warning after this long.
+const GC_WARNING_MS: u64 = 600_000;
+/// A node gets a warning when it lacks more writes than this. Under load every node lacks the latest few.
+const BEHIND_WARNING: u64 = 10_000;
+
+/// Runs every check. `own_certificate_days` is the validity of the certificate with which the command connects.
+pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
+    let cluster = &probed.cluster;
+    vec![
+        reachability(probed),
+        links(cluster),
+        clocks(cluster),
+        certificates(cluster, own_certificate_days),
+        disks(cluster),
+        udp_buffers(cluster),
+        versions(cluster),
+        replication(cluster),
+        requests(probed),
+    ]
+}
+
+/// The only check that can be made when no seed node answers.
+pub(super) fn no_connection(error: &str) -> Check {
+    let advice = "Check that the nodes run, that --connect names their QUIC addresses, that UDP reaches them from this \
+                  machine, and that --tls-dir holds a certificate of their cluster.";
+    Check { name: "reachability", passed: String::new(), findings: vec![Finding::failure(error.to_owned(), advice)] }
+}
+
+fn statuses(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    cluster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok())
+}
+
+fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
+    status.counters.get(name).copied()
+}
+
+fn reachability(probed: &Probed) -> Check {
+    let mut findings = Vec::new();
+    for (member, status) in &probed.cluster.nodes {
+        let Err(why) = status else { continue };
+        let (name, address) = (&member.name, &member.quic);
+        let peers = statuses(&probed.cluster).flat_map(|status| &status.peers);
+        let is_seen = peers.filter(|peer| peer.node == member.id).any(|peer| peer.up && peer.connected);
+        let advice = match is_seen {
+            true => format!("Other nodes still see {name}, so open UDP to {address} from this machine."),
+            false => format!(
+                "No node sees {name} either. Start it and read its log; if it is lost for good, replace or evict it."
+            ),
+        };
+        findings.push(Finding::failure(format!("{name} does not answer at {address}: {why}"), advice));
+    }
+    for node in &probed.nodes {
+        let advice = "If clients or Prometheus run here, check the firewall, the node's `listen` setting and its \
+                      address in the layout.";
+        findings
+            .extend(node.closed_ports.iter().map(|port| Finding::warning(format!("{}'s {port}", node.name), advice)));
+    }
+    let passed = format!("{} answered on the QUIC, Redis and HTTP ports", counted(probed.nodes.len() as u64, "node"));
+    Check { name: "reachability", passed, findings }
+}
+
+/// Checks each direction between the nodes that run. A node that does not answer is reported once, as unreachable.
+fn links(cluster: &ClusterStatus) -> Check {
+    let mut findings = Vec::new();
+    for status in statuses(cluster) {
+        let running = status.peers.iter().filter(|peer| statuses(cluster).any(|other| other.node == peer.node));
+        let cut_off: Vec<String> = running
+            .filter(|peer| !(peer.up && peer.connected))
+            .map(|peer| format!("{} ({})", peer.name, peer.quic))
+            .collect();
+        if !cut_off.is_empty() {
+            let advice = "These nodes run, so check the network and the firewalls between them: UDP must pass both \
+                          ways. Their logs say why a link failed.";
+            findings.push(Finding::failure(format!("{} cannot reach {}", status.name, cut_off.join(", ")), advice));
+        }
+    }
+    for status in statuses(cluster) {
+        for line in status.faults.iter().flat_map(format::lines) {
+            let problem = format!("{} {line}: injected fault", status.name);
+            findings.push(Finding::warning(problem, "Run `tidewater faults heal`."));
+        }
+    }
+    Check { name: "links", passed: "each node that answers reaches all the others".into(), findings }
+}
+
+fn clocks(cluster: &ClusterStatus) -> Check {
+    let advice = "Run NTP on every machine. Writes are refused when clocks differ by more than `clock_ahead_max`.";
+    let findings = cluster.clock_notes().into_iter().map(|note| Finding::warning(note, advice)).collect();
+    Check { name: "clocks", passed: "the clocks agree".into(), findings }
+}
+
+fn certificates(cluster: &ClusterStatus, own_days: i64) -> Check {
+    const RENEW_NODE: &str = "Renew it with `tidewater tls issue --force`, install it, and send the node SIGHUP.";
+    let of_nodes = statuses(cluster).filter_map(|status| {
+        Some((format!("{}'s certificate", status.name), counter(status, CERTIFICATE_DAYS)?, RENEW_NODE))
+    });
+    let renew_own = "Renew it with `tidewater tls issue --force`.";
+    let own = ("the certificate in --tls-dir".to_owned(), u64::try_from(own_days).unwrap_or(0), renew_own);
+    let all: Vec<_> = of_nodes.chain([own]).collect();
+    let finding = |(whose, days, advice): &(String, u64, &str)| match *days {
+        0 => Some(Finding::failure(format!("{whose} has expired or expires today"), *advice)),
+        1..CERTIFICATE_DAYS_TOLD => {
+            Some(Finding::warning(format!("{whose} expires in {}", counted(*days, "day")), *advice))
+        }
+        _ => None,
+    };
+    let least = all.iter().map(|(_, days, _)| *days).min().unwrap_or(0);
+    let passed = format!("all are valid for at least {}", counted(least, "day"));
+    Check { name: "certificates", passed, findings: all.iter().filter_map(finding).collect() }
+}
+
+fn disks(cluster: &ClusterStatus) -> Check {
+    const ADD_SPACE: &str = "Add disk space or delete keys.";
+    let mut findings = Vec::new();
+    for status in statuses(cluster) {
+        let (name, read) = (&status.name, |name| counter(status, name).unwrap_or(0));
+        let (free, needed) = (bytes(read(DISK_FREE)), bytes(read(DISK_NEEDED)));
+        if let Some(cause) = &status.fenced {
+            let advice = "The node's /health says whether a restart helps. If not, empty its data directory and start \
+                          it; it copies its data from the other nodes.";
+            findings.push(Finding::failure(format!("{name} serves no data: {cause}"), advice));
+        } else if read(LANES_SILENT) > 0 {
+            let problem = format!("{name} has {} not responding", counted(read(LANES_SILENT), "lane"));
+            findings.push(Finding::failure(problem, "Check whether its disk hangs or its CPUs are saturated."));
+        }
+        if read(DISK_LOW) > 0 {
+            let problem = format!("{name} refuses writes: it has {free} free and needs {needed}");
+            findings.push(Finding::failure(problem, ADD_SPACE));
+        } else if read(DISK_FREE) < read(DISK_NEEDED).saturating_mul(DISK_WARNING_FACTOR) {
+            let problem = format!("{name} has {free} free and refuses writes below {needed}");
+            findings.push(Finding::warning(problem, ADD_SPACE));
+        }
+    }
+    let least = statuses(cluster).filter_map(|status| counter(status, DISK_FREE)).min().unwrap_or(0);
+    Check { name: "disks", passed: format!("every store works and has at least {} free", bytes(least)), findings }
+}
+
+fn udp_buffers(cluster: &ClusterStatus) -> Check {
+    let wanted = NetOptions::default().socket_buffer_bytes as u64;
+    let granted = |status: &NodeStatus| {
+        Some(counter(status, "udp_receive_buffer_bytes")?.min(counter(status, "udp_send_buffer_bytes")?))
+    };
+    let advice = format!(
+        "Run `sysctl -w net.core.rmem_max={wanted} net.core.wmem_max={wanted}` on the machine, keep it in \
+         /etc/sysctl.d, and restart the node."
+    );
+    let finding = |status: &NodeStatus| {
+        let granted = bytes(granted(status).filter(|granted| *granted < wanted)?);
+        let problem = format!("{} got {granted} instead of {}, so bursts can lose packets", status.name, bytes(wanted));
+        Some(Finding::warning(problem, &advice))
+    };
+    // Nodes of the first release do not report their buffers.
+    let reporting = statuses(cluster).filter_map(granted).count() as u64;
+    let passed = format!("{} reported the full {}", counted(reporting, "node"), bytes(wanted));
+    Check { name: "udp-buffers", passed, findings: statuses(cluster).filter_map(finding).collect() }
+}
+
+fn versions(cluster: &ClusterStatus) -> Check {
+    // Nodes of the first release report neither figure.
+    let version = |status, name| counter(status, name).unwrap_or(crate::ring::record::FIRST_VERSION.into());
+    let mut programs: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for status in statuses(cluster) {
+        let program = format!("{} (protocol {})", status.version, version(status, CLUSTER_VERSION_MAX));
+        programs.entry(program).or_default().push(&status.name);
+    }
+    let described: Vec<_> =
+        programs.iter().map(|(program, names)| format!("{program} on {}", names.join(", "))).collect();
+    let active = statuses(cluster).map(|status| version(status, CLUSTER_VERSION)).max();
+    let possible = statuses(cluster).map(|status| version(status, CLUSTER_VERSION_MAX)).min();
+    let mut findings = Vec::new();
+    if programs.len() > 1 {
+        let problem = format!("the nodes run different releases: {}", described.join("; "));
+        findings.push(Finding::warning(problem, "Finish the rolling upgrade, one node at a time."));
+    } else if let Some((active, possible)) = active.zip(possible).filter(|(active, possible)| active < possible) {
+        let problem = format!("the cluster has version {active}, but its nodes support {possible}");
+        findings
+            .push(Finding::warning(problem, "Run `tidewater upgrade finalize` once you no longer need to roll back."));
+    }
+    for (name, other) in cluster.layout_mismatches() {
+        let problem = format!("{name} has a different layout from {other}, so they do not replicate");
+        findings
+            .push(Finding::failure(problem, "Give all nodes the same [layout] and restart those that you changed."));
+    }
+    Check { name: "versions", passed: described.join("; "), findings }
+}
+
+fn replication(cluster: &ClusterStatus) -> Check {
+    const WATCH: &str = "This ends by itself while all nodes are up; follow it with `tidewater status`.";
+    let mut findings = Vec::new();
+    let peers = statuses(cluster).flat_map(|status| &status.peers);
+    let fenced: BTreeMap<_, _> =
+        peers.filter_map(|peer| Some((&peer.name, peer.absence.filter(|away| away.fenced)?))).collect();
+    for name in fenced.keys() {
+        let problem = format!("{name} was down for longer than `horizon` and is fenced");
+        findings.push(Finding::failure(problem, "Start it with an empty data directory, or evict it."));
+    }
+    for status in statuses(cluster) {
+        let name = &status.name;
+        for (owner, hints) in status.hints_for.iter().filter(|(_, hints)| **hints > 0) {
+            findings.push(Finding::warning(format!("{name} keeps {} for {owner}", counted(*hints, "hint")), WATCH));
+        }
+        if status.behind > BEHIND_WARNING {
+            findings.push(Finding::warning(format!("{name} lacks {}", counted(status.behind, "write")), WATCH));
+        }
+        if status.sync.under_way > 0 {
+            let partitions = counted(status.sync.under_way + status.sync.waiting, "partition");
+            findings.push(Finding::warning(format!("{name} is copying {partitions}"), WATCH));
+        }
+        if let Some(held) = status.held.as_ref().filter(|held| held.for_ms > GC_WARNING_MS) {
+            let advice = "Bring the named nodes back; until then deleted keys keep using disk space.";
+            findings.push(Finding::warning(format!("{name} {}", held_by(held)), advice));
+        }
+        if status.scrub.findings > 0 {
+            let problem = format!("{name}'s last scrub found {}", counted(status.scrub.findings, "difference"));
+            findings.push(Finding::warning(problem, "Read its log, check the disks, and run `tidewater scrub` again."));
+        }
+    }
+    Check { name: "replication", passed: "no node keeps hints or is far behind".into(), findings }
+}
+
+fn requests(probed: &Probed) -> Check {
+    let (mut findings, mut slowest) = (Vec::new(), Duration::ZERO);
+    for node in &probed.nodes {
+        match &node.requests {
+            Err(why) => {
+                let advice =
+                    "Resolve the findings above first. If there are none, read the node's log and its SLOWLOG.";
+                findings.push(Finding::failure(format!("through {}, {why}", node.name), advice));
+            }
+            Ok(served) if served.is_degraded => {
+                let problem =
+                    format!("through {}, a quorum needed fallback nodes, so reads may miss writes", node.name);
+                findings.push(Finding::warning(problem, "Bring the missing owners back, or let them catch up."));
+            }
+            Ok(served) => slowest = slowest.max(served.slowest),
+        }
+    }
+    let what = if probed.is_read_only { "a read" } else { "a write, a read and a delete" };
+    let passed = format!("{what} at quorum succeeded through each node that answers (slowest: {})", duration(slowest));
+    Check { name: "requests", passed, findings }
+}

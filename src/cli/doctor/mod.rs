@@ -1,0 +1,124 @@
+//! `tidewater doctor`: checks a cluster from outside and says what to do about each finding.
+//!
+//! `probe` does all the I/O, and `checks` turns its results into findings.
+
+mod checks;
+mod probe;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Write;
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use super::args::Output;
+use super::args::doctor::DoctorArgs;
+use super::{CliError, EXIT_FAILED, connect, print, render};
+use crate::data::consistency::Consistency;
+use crate::net::entropy;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Severity {
+    /// The cluster works, but something needs attention.
+    Warning,
+    /// Part of the cluster does not work.
+    Failure,
+}
+
+/// One problem and its remedy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Finding {
+    severity: Severity,
+    problem: String,
+    advice: String,
+}
+
+impl Finding {
+    fn warning(problem: String, advice: impl Into<String>) -> Self {
+        Self { severity: Severity::Warning, problem, advice: advice.into() }
+    }
+
+    fn failure(problem: String, advice: impl Into<String>) -> Self {
+        Self { severity: Severity::Failure, problem, advice: advice.into() }
+    }
+}
+
+/// The result of one check.
+#[derive(Debug)]
+struct Check {
+    name: &'static str,
+    /// What the check established if it has no findings.
+    passed: String,
+    findings: Vec<Finding>,
+}
+
+impl Check {
+    fn severity(&self) -> Option<Severity> {
+        self.findings.iter().map(|finding| finding.severity).max()
+    }
+}
+
+pub(super) async fn run(args: DoctorArgs) -> Result<ExitCode, CliError> {
+    let own_certificate_days = connect::identity(&args.connect.tls_dir)?.days_left(entropy::wall_ms());
+    let checks = match connect::connect(&args.connect, Consistency::default()).await {
+        Ok(client) => {
+            let probed = probe::cluster(&client, &args).await;
+            client.close();
+            checks::all(&probed, own_certificate_days)
+        }
+        Err(CliError::Client { error }) => vec![checks::no_connection(&error.to_string())],
+        Err(error) => return Err(error),
+    };
+    match args.connect.output {
+        Output::Text => print(&text(&checks))?,
+        Output::Json => print(&format!("{}\n", to_json(&checks)))?,
+    }
+    Ok(if count(&checks, Severity::Failure) == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+fn count(checks: &[Check], severity: Severity) -> u64 {
+    checks.iter().flat_map(|check| &check.findings).filter(|finding| finding.severity == severity).count() as u64
+}
+
+fn status_word(severity: Option<Severity>) -> &'static str {
+    match severity {
+        None => "ok",
+        Some(Severity::Warning) => "warn",
+        Some(Severity::Failure) => "fail",
+    }
+}
+
+fn text(checks: &[Check]) -> String {
+    let mut text = String::new();
+    let mut line = |status: &str, name: &str, what: &str| {
+        let _ = writeln!(text, "{status:<4}  {name:<12}  {what}");
+    };
+    for check in checks {
+        if check.findings.is_empty() {
+            line(status_word(None), check.name, &check.passed);
+        }
+        for (at, finding) in check.findings.iter().enumerate() {
+            line(status_word(Some(finding.severity)), check.name, &finding.problem);
+            // Consecutive findings with one remedy share it.
+            if check.findings.get(at + 1).is_none_or(|next| next.advice != finding.advice) {
+                line("", "", &format!("-> {}", finding.advice));
+            }
+        }
+    }
+    let failures = render::counted(count(checks, Severity::Failure), "failure");
+    format!("{text}\n{failures}, {}\n", render::counted(count(checks, Severity::Warning), "warning"))
+}
+
+fn to_json(checks: &[Check]) -> Value {
+    let finding = |finding: &Finding| json!({ "status": status_word(Some(finding.severity)), "problem": finding.problem, "advice": finding.advice });
+    let check = |check: &Check| {
+        let findings: Vec<Value> = check.findings.iter().map(finding).collect();
+        json!({ "check": check.name, "status": status_word(check.severity()), "findings": findings })
+    };
+    json!({
+        "failures": count(checks, Severity::Failure),
+        "warnings": count(checks, Severity::Warning),
+        "checks": checks.iter().map(check).collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,114 @@
+//! Contacts every member: for its status, at its TCP ports, and with a test request.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::admin::ClusterStatus;
+use crate::cli::args::doctor::DoctorArgs;
+use crate::client::Client;
+use crate::data::op::{Condition, Key, Op, Reply, SetExpiry};
+use crate::net::entropy;
+use crate::ring::layout::Member;
+
+/// Everything that the checks evaluate.
+pub(super) struct Probed {
+    pub cluster: ClusterStatus,
+    /// The probes of the members that reported their status.
+    pub nodes: Vec<NodeProbe>,
+    pub is_read_only: bool,
+}
+
+pub(super) struct NodeProbe {
+    pub name: String,
+    /// A description of each advertised TCP port that accepted no connection.
+    pub closed_ports: Vec<String>,
+    /// The outcome of the test requests, or what went wrong.
+    pub requests: Result<Served, String>,
+}
+
+/// The outcome of successful test requests.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Served {
+    pub slowest: Duration,
+    /// True if a quorum needed fallback nodes.
+    pub is_degraded: bool,
+}
+
+pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Probed {
+    let cluster = ClusterStatus::poll(client, args.connect.timeout).await;
+    let answering = cluster.nodes.iter().filter(|(_, status)| status.is_ok());
+    let nodes = join_all(answering.map(|(member, _)| node(client, member, args))).await;
+    Probed { cluster, nodes, is_read_only: args.read_only }
+}
+
+async fn node(client: &Client, member: &Member, args: &DoctorArgs) -> NodeProbe {
+    let wait = args.connect.timeout;
+    let (resp, http, requests) = tokio::join!(
+        closed_port("Redis", &member.resp, wait),
+        closed_port("HTTP", &member.http, wait),
+        requests(client, member, args.read_only)
+    );
+    NodeProbe { name: member.name.clone(), closed_ports: resp.into_iter().chain(http).collect(), requests }
+}
+
+async fn closed_port(protocol: &str, address: &str, wait: Duration) -> Option<String> {
+    let why = match timeout(wait, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => return None,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "timed out".to_owned(),
+    };
+    Some(format!("{protocol} port {address} accepts no connection from this machine: {why}"))
+}
+
+/// Writes, reads and deletes a new key through `member`, or only reads it.
+async fn requests(client: &Client, member: &Member, is_read_only: bool) -> Result<Served, String> {
+    let name = format!("tidewater:doctor:{}", hex::encode(entropy::random_bytes::<8>()));
+    let mut test = Test { client, member, key: Key::new(name.clone()), served: Served::default() };
+    if is_read_only {
+        test.step("a read", Op::Get).await?;
+        return Ok(test.served);
+    }
+    let checked = test.write_and_read().await;
+    // A write that failed may still have been applied.
+    let deleted = test.step("a delete", Op::Delete).await;
+    match (checked, deleted) {
+        (Ok(()), Ok(_)) => Ok(test.served),
+        (Err(why), Ok(_)) => Err(why),
+        (Err(why), Err(_)) | (Ok(()), Err(why)) => Err(format!("{why} (the key {name} may remain)")),
+    }
+}
+
+/// The test requests of one member.
+struct Test<'a> {
+    client: &'a Client,
+    member: &'a Member,
+    key: Key,
+    served: Served,
+}
+
+impl Test<'_> {
+    async fn write_and_read(&mut self) -> Result<(), String> {
+        let value = Bytes::from(self.member.name.clone());
+        let set = Op::Set { value: value.clone(), expiry: SetExpiry::Never, condition: Condition::Always, old: false };
+        self.step("a write", set).await?;
+        let read = self.step("a read", Op::Get).await?;
+        // A degraded quorum is allowed to miss the write, and is reported for itself.
+        if read == Reply::Value(Some(value)) || self.served.is_degraded {
+            return Ok(());
+        }
+        Err("a read did not return the value that was just written".to_owned())
+    }
+
+    async fn step(&mut self, what: &str, op: Op) -> Result<Reply, String> {
+        let began = entropy::instant();
+        let response = self.client.request_at(self.member.id, self.key.clone(), op).await;
+        let response = response.map_err(|error| format!("{what} got no answer: {error}"))?;
+        self.served.slowest = self.served.slowest.max(began.elapsed());
+        self.served.is_degraded |= response.receipt.is_degraded();
+        response.result.map_err(|error| format!("{what} failed with {}: {error}", error.word()))
+    }
+}

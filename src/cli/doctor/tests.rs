@@ -1,0 +1,88 @@
+//! Tests of the findings for states that are hard to produce in a real cluster.
+
+use super::probe::{NodeProbe, Probed, Served};
+use super::*;
+use crate::admin::ClusterStatus;
+use crate::ring::record::tests::layout;
+use crate::wire::status::{
+    CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
+};
+
+/// Returns a healthy cluster of the nodes `a` and `b`, after `change` has been applied to the status of `a`.
+fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
+    let members = layout(1, &["a", "b"]).members;
+    let status = |name: &str| {
+        let mut status = NodeStatus::sample(name);
+        let counters = [
+            (CERTIFICATE_DAYS, 400),
+            (DISK_FREE, 1 << 40),
+            (DISK_NEEDED, 1 << 30),
+            (CLUSTER_VERSION, 6),
+            (CLUSTER_VERSION_MAX, 6),
+            ("udp_receive_buffer_bytes", 4 << 20),
+            ("udp_send_buffer_bytes", 4 << 20),
+        ];
+        status.counters = counters.map(|(name, value)| (name.to_owned(), value)).into();
+        let others = members.iter().filter(|member| member.name != name).map(|member| PeerStatus {
+            node: member.id,
+            name: member.name.clone(),
+            zone: member.zone.clone(),
+            quic: member.quic.clone(),
+            up: true,
+            connected: true,
+            absence: None,
+        });
+        status.peers = others.collect();
+        if name == "a" {
+            change(&mut status);
+        }
+        status
+    };
+    let nodes = members.iter().map(|member| (member.clone(), Ok(status(&member.name)))).collect();
+    let probe = |name: &str| NodeProbe { name: name.into(), closed_ports: Vec::new(), requests: Ok(Served::default()) };
+    let cluster = ClusterStatus { layout: 1, nodes, clocks: Default::default() };
+    Probed { cluster, nodes: vec![probe("a"), probe("b")], is_read_only: false }
+}
+
+fn with_counter(name: &str, value: u64) -> Probed {
+    probed(|status| drop(status.counters.insert(name.to_owned(), value)))
+}
+
+#[test]
+fn a_healthy_cluster_has_no_findings() {
+    let checks = checks::all(&probed(|_| {}), 400);
+    assert!(text(&checks).ends_with("\n\n0 failures, 0 warnings\n"), "{}", text(&checks));
+    assert_eq!(to_json(&checks)["checks"][0], json!({ "check": "reachability", "status": "ok", "findings": [] }));
+}
+
+#[test]
+fn each_problem_gets_one_finding_with_its_remedy() {
+    let mut firewalled = probed(|_| {});
+    firewalled.cluster.nodes[1].1 = Err("timed out".into());
+    let unfinalized = {
+        let mut probed = probed(|_| {});
+        for status in probed.cluster.nodes.iter_mut().filter_map(|(_, status)| status.as_mut().ok()) {
+            status.counters.insert(CLUSTER_VERSION.into(), 5);
+        }
+        probed
+    };
+    for (probed, line, remedy) in [
+        (firewalled, "fail  reachability  b does not answer", "open UDP"),
+        (probed(|a| a.peers[0].connected = false), "fail  links         a cannot reach b", "UDP must pass both ways"),
+        (with_counter(CERTIFICATE_DAYS, 9), "warn  certificates  a's certificate expires in 9 days", "SIGHUP"),
+        (with_counter(CERTIFICATE_DAYS, 0), "fail  certificates  a's certificate has expired", "tls issue"),
+        (with_counter(DISK_FREE, 2 << 30), "warn  disks         a has 2", "Add disk space"),
+        (with_counter(DISK_LOW, 1), "fail  disks         a refuses writes", "Add disk space"),
+        (probed(|a| a.fenced = Some("I/O error".into())), "fail  disks         a serves no data: I/O", "/health"),
+        (with_counter("udp_send_buffer_bytes", 212_992), "warn  udp-buffers   a got 208", "wmem_max=4194304"),
+        (with_counter(CLUSTER_VERSION_MAX, 5), "warn  versions      the nodes run different", "rolling upgrade"),
+        (unfinalized, "warn  versions      the cluster has version 5", "upgrade finalize"),
+        (probed(|a| a.scrub.findings = 2), "warn  replication   a's last scrub found 2", "tidewater scrub"),
+    ] {
+        let checks = checks::all(&probed, 400);
+        let text = text(&checks);
+        assert_eq!(checks.iter().map(|check| check.findings.len()).sum::<usize>(), 1, "{text}");
+        let mut lines = text.lines().skip_while(|printed| !printed.starts_with(line));
+        assert!(lines.nth(1).is_some_and(|advice| advice.contains(remedy)), "wanted {line} and {remedy} in\n{text}");
+    }
+}

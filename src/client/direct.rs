@@ -1,0 +1,25 @@
+//! Sends a request to one chosen node, for diagnosis.
+
+use super::{Client, ClientError, calls};
+use crate::data::id::NodeId;
+use crate::data::op::{Key, Op, Request, Response};
+use crate::wire::client::{ClientMessage, ServerMessage};
+
+impl Client {
+    /// Sends one request to `node` and returns that node's response. It is never retried or sent to another node.
+    pub(crate) async fn request_at(&self, node: NodeId, key: Key, op: Op) -> Result<Response, ClientError> {
+        let timeout = self.settings.timeout;
+        let request = Request {
+            consistency: self.settings.consistency,
+            // The node gives up first, so that its error, which names the missing replicas, arrives in time.
+            timeout_us: u64::try_from(timeout.as_micros() * 3 / 4).unwrap_or(u64::MAX),
+            op_id: (!op.is_read()).then(|| self.next_op_id()),
+            ..Request::new(key, op)
+        };
+        let message = |ticket| ClientMessage::Request { ticket, request: request.clone() };
+        match self.calls.ask_node_times(node, message, 1, timeout).await? {
+            ServerMessage::Response { response, .. } => Ok(response),
+            other => Err(calls::unexpected("a response", &other)),
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! A lane's part in telemetry: it samples keys, times slow requests, and records the spans of traced requests.
+//!
+//! The shard knows nothing of traces, so the lane works out which outgoing messages belong to a traced request:
+//! 1. The shard queued the message for the request's key while it handled that request or a reply to it.
+//! 2. The message has the ticket of such a message, as a hedged read or a write to a fallback node does.
+//! 3. The message has the request's operation ID.
+//!
+//! Each such message gets a span on this node that ends with the reply, and carries that span's context to the peer.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::data::id::{NodeId, OpId};
+use crate::data::op::{Key, Request, RequestError, Response};
+use crate::host::clock;
+use crate::host::reply::ReplyTo;
+use crate::host::telemetry::{BatchHistory, BatchTime, Span, SpanKind, Telemetry, op_name};
+use crate::node::io::{Outbox, RequestTicket};
+use crate::wire::message::{Body, PeerMessage, Refusal, Role, Rows, Ticket};
+use crate::wire::trace::{TraceContext, TracedTicket};
+
+/// The most requests, and the most messages to peers, that one lane traces at a time.
+const OPEN_MAX: usize = 1_024;
+/// A span that is still open after this long is ended as unanswered.
+const CALL_US_MAX: u64 = 10_000_000;
+const SERVED_US_MAX: u64 = 60_000_000;
+const SWEEP_US: u64 = 1_000_000;
+/// A request that takes less than the slow log's threshold divided by this is not timed in detail. If its command is
+/// slow anyway, nearly all of the time was spent in the frontend.
+const TIMED_DIVISOR: u64 = 8;
+
+/// Identifies a request that this lane serves.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Origin {
+    Client(RequestTicket),
+    Peer(NodeId, Ticket),
+}
+
+/// A traced request that this lane serves, as its coordinator or as a replica.
+struct Served {
+    span: Span,
+    /// The monotonic time at which the request's first batch began.
+    started_us: u64,
+    key: Key,
+    op_id: Option<OpId>,
+}
+
+/// A traced message that awaits a peer's reply.
+struct Call {
+    span: Span,
+    origin: Origin,
+}
+
+/// The traced request on whose behalf the shard handles an input, and the length of the outbox before that input.
+#[derive(Clone, Copy)]
+pub(super) struct Cause {
+    origin: Origin,
+    sends: usize,
+}
+
+pub(super) struct Observer {
+    telemetry: Arc<Telemetry>,
+    batches: BatchHistory,
+    served: HashMap<Origin, Served>,
+    /// The request that each ticket of this lane's coordinator belongs to.
+    tickets: HashMap<Ticket, Origin>,
+    /// The coordinated request that has each operation ID.
+    op_ids: HashMap<OpId, Origin>,
+    calls: HashMap<(NodeId, Ticket), Call>,
+    sweep_us: u64,
+}
+
+impl Observer {
+    pub(super) fn new(telemetry: Arc<Telemetry>) -> Self {
+        Self {
+            telemetry,
+            batches: BatchHistory::default(),
+            served: HashMap::new(),
+            tickets: HashMap::new(),
+            op_ids: HashMap::new(),
+            calls: HashMap::new(),
+            sweep_us: 0,
+        }
+    }
+
+    /// Observes a client's request that the batch begun at `batch_us` is about to start. If the result is `Some`, the
+    /// caller passes it to [`Observer::attribute`] after the shard has handled the request.
+    #[inline]
+    pub(super) fn start_client(
+        &mut self,
+        ticket: RequestTicket,
+        request: &Request,
+        reply: &ReplyTo,
+        batch_us: u64,
+        out: &Outbox,
+    ) -> Option<Cause> {
+        self.telemetry.sample_key(ticket, &request.key, batch_us);
+        if !self.telemetry.is_tracing() {
+            return None;
+        }
+        let span = Span::start("coordinate".into(), SpanKind::Internal, Some(reply.trace()?), reply.arrived_us());
+        self.coordinate(Origin::Client(ticket), span, request, batch_us, out)
+    }
+
+    /// Observes the response to a client's request, whose first batch began at `started_us`.
+    #[inline]
+    pub(super) fn finish_client(
+        &mut self,
+        ticket: RequestTicket,
+        reply: &mut ReplyTo,
+        response: &Response,
+        started_us: u64,
+        now_us: u64,
+    ) {
+        let arrived_us = reply.arrived_us();
+        if now_us.saturating_sub(arrived_us) >= self.telemetry.slow_log().threshold_us() / TIMED_DIVISOR {
+            reply.record_phases(self.batches.phases(arrived_us, started_us, now_us));
+        }
+        if !self.served.is_empty() {
+            self.end_served(Origin::Client(ticket), Outcome::Response(response), now_us);
+        }
+    }
+
+    /// Observes a peer's message before the shard handles it. `traced` came in the message's frame, which arrived at
+    /// `arrived_us`. The result is as for [`Observer::start_client`].
+    #[inline]
+    pub(super) fn receive(
+        &mut self,
+        from: NodeId,
+        body: &Body,
+        traced: Option<&[TracedTicket]>,
+        (arrived_us, batch_us): (u64, u64),
+        out: &Outbox,
+    ) -> Option<Cause> {
+        if traced.is_none() && self.calls.is_empty() {
+            return None;
+        }
+        if let Some((ticket, outcome)) = Outcome::of(body) {
+            let Call { span, origin } = self.calls.remove(&(from, ticket))?;
+            self.telemetry.export(span, outcome.error(), arrived_us);
+            return Some(Cause { origin, sends: out.sends.len() });
+        }
+        let asked = Asked::of(body).filter(|_| self.telemetry.is_tracing())?;
+        let parent = traced?.iter().find(|traced| traced.ticket == asked.ticket)?.parent;
+        let origin = Origin::Peer(from, asked.ticket);
+        let mut span = Span::start(asked.served_as.into(), SpanKind::Server, Some(parent), arrived_us);
+        if let Body::Forward { request, .. } = body {
+            return self.coordinate(origin, span, request, batch_us, out);
+        }
+        if let Body::Replicate { role: Role::StandInFor(owner), .. } = body {
+            span.set("tidewater.hint_for", self.telemetry.view().name_of(*owner));
+        }
+        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.clone(), op_id: None });
+        None
+    }
+
+    fn coordinate(
+        &mut self,
+        origin: Origin,
+        mut span: Span,
+        request: &Request,
+        batch_us: u64,
+        out: &Outbox,
+    ) -> Option<Cause> {
+        span.set("tidewater.operation", op_name(&request.op));
+        span.set("tidewater.partition", u64::from(self.telemetry.view().partition_of(&request.key.bytes).0));
+        self.telemetry.describe_key(&mut span, &request.key.bytes);
+        let served = Served { span, started_us: batch_us, key: request.key.clone(), op_id: request.op_id };
+        self.serve(origin, served).then_some(Cause { origin, sends: out.sends.len() })
+    }
+
+    /// Opens the span of a request. Returns false if too many are open.
+    fn serve(&mut self, origin: Origin, served: Served) -> bool {
+        if self.served.len() >= OPEN_MAX {
+            self.telemetry.count_dropped_span();
+            return false;
+        }
+        self.op_ids.extend(served.op_id.map(|op_id| (op_id, origin)));
+        self.served.insert(origin, served);
+        true
+    }
+
+    /// Assigns to a traced request the messages that the shard has queued for it since `cause` was taken.
+    pub(super) fn attribute(&mut self, cause: Cause, out: &Outbox) {
+        let Some(served) = self.served.get(&cause.origin) else { return };
+        for asked in out.sends.iter().skip(cause.sends).filter_map(|(_, _, message)| Asked::of(&message.body)) {
+            // Finishing one write can start the next one that waits for the same key.
+            if *asked.key == served.key && asked.op_id.is_none_or(|op_id| Some(op_id) == served.op_id) {
+                self.tickets.insert(asked.ticket, cause.origin);
+            }
+        }
+    }
+
+    /// Observes the messages of a frame for `to`, and returns the trace contexts that the frame should carry.
+    #[inline]
+    pub(super) fn send(&mut self, to: NodeId, messages: &[PeerMessage]) -> Option<Vec<TracedTicket>> {
+        if self.served.is_empty() { None } else { Some(self.trace_frame(to, messages)).filter(|it| !it.is_empty()) }
+    }
+
+    fn trace_frame(&mut self, to: NodeId, messages: &[PeerMessage]) -> Vec<TracedTicket> {
+        let now_us = clock::mono_us();
+        let mut traced = Vec::new();
+        for message in messages {
+            if let Some(asked) = Asked::of(&message.body)
+                && let Some(parent) = self.call(to, &asked, now_us)
+            {
+                traced.push(TracedTicket { ticket: asked.ticket, parent });
+            }
+        }
+        traced
+    }
+
+    /// Opens the span of a message to `to` if the message belongs to a traced request, and returns its context.
+    fn call(&mut self, to: NodeId, asked: &Asked<'_>, now_us: u64) -> Option<TraceContext> {
+        if let Some(call) = self.calls.get(&(to, asked.ticket)) {
+            return Some(call.span.context());
+        }
+        let origin = *self.tickets.get(&asked.ticket).or_else(|| self.op_ids.get(&asked.op_id?))?;
+        let parent = self.served.get(&origin)?.span.context();
+        if self.calls.len() >= OPEN_MAX {
+            self.telemetry.count_dropped_span();
+            return None;
+        }
+        let view = self.telemetry.view();
+        let mut span = Span::start(asked.sent_as.into(), SpanKind::Client, Some(parent), now_us);
+        span.set("tidewater.peer", view.name_of(to));
+        let context = span.context();
+        self.calls.insert((to, asked.ticket), Call { span, origin });
+        Some(context)
+    }
+
+    /// Returns the peers' traced requests that `out` answers. The caller passes them to [`Observer::finish_peers`]
+    /// after it has sent the batch's frames, because a forwarded request may send its writes in that same batch.
+    #[inline]
+    pub(super) fn answered_peers(&self, out: &Outbox) -> Option<Vec<(NodeId, Body)>> {
+        if self.served.is_empty() {
+            return None;
+        }
+        let is_traced = |to: NodeId, body: &Body| {
+            Outcome::of(body).is_some_and(|(ticket, _)| self.served.contains_key(&Origin::Peer(to, ticket)))
+        };
+        let answers = out.sends.iter().filter(|(to, _, message)| is_traced(*to, &message.body));
+        Some(answers.map(|(to, _, message)| (*to, message.body.clone())).collect())
+    }
+
+    pub(super) fn finish_peers(&mut self, answers: &[(NodeId, Body)]) {
+        for (to, body) in answers {
+            if let Some((ticket, outcome)) = Outcome::of(body) {
+                self.end_served(Origin::Peer(*to, ticket), outcome, clock::mono_us());
+            }
+        }
+    }
+
+    fn end_served(&mut self, origin: Origin, outcome: Outcome<'_>, now_us: u64) {
+        let Some(Served { mut span, started_us, op_id, .. }) = self.served.remove(&origin) else { return };
+        if let Some(op_id) = op_id {
+            self.op_ids.remove(&op_id);
+        }
+        self.tickets.retain(|_, owner| *owner != origin);
+        span.set_phases(self.batches.phases(span.start_us(), started_us, now_us));
+        match outcome {
+            Outcome::Response(response) => span.set_receipt(&response.receipt, &self.telemetry.view()),
+            Outcome::Stored { fsynced } => span.set("tidewater.fsynced", fsynced),
+            Outcome::Read { rows } => span.set("tidewater.rows", rows),
+            Outcome::Failed(_) => {}
+        }
+        self.telemetry.export(span, outcome.error(), now_us);
+    }
+
+    /// Records the timing of a batch, before its output is sent.
+    #[inline]
+    pub(super) fn record_batch(&mut self, time: BatchTime) {
+        self.batches.record(time);
+        if !(self.served.is_empty() && self.calls.is_empty()) && time.began_us >= self.sweep_us {
+            self.sweep(time.committed_us);
+        }
+    }
+
+    /// Ends the spans of messages and requests that were never answered.
+    fn sweep(&mut self, now_us: u64) {
+        const NO_REPLY: &str = "NOREPLY";
+        self.sweep_us = now_us + SWEEP_US;
+        for (_, call) in self.calls.extract_if(|_, call| call.span.start_us() + CALL_US_MAX <= now_us) {
+            self.telemetry.export(call.span, Some(NO_REPLY), now_us);
+        }
+        let lost = self.served.iter().filter(|(_, served)| served.started_us + SERVED_US_MAX <= now_us);
+        for origin in lost.map(|(origin, _)| *origin).collect::<Vec<_>>() {
+            self.end_served(origin, Outcome::Failed(NO_REPLY), now_us);
+        }
+    }
+}
+
+/// A coordinator's message to a peer on behalf of a client.
+struct Asked<'a> {
+    ticket: Ticket,
+    key: &'a Key,
+    op_id: Option<OpId>,
+    /// The names of the sender's span and of the receiver's.
+    sent_as: &'static str,
+    served_as: &'static str,
+}
+
+impl<'a> Asked<'a> {
+    fn of(body: &'a Body) -> Option<Self> {
+        let (ticket, key, op_id, sent_as, served_as) = match body {
+            // A hinted handoff has the operation ID of the original write, but no client waits for it.
+            Body::Replicate { role: Role::OwnerOfHint, .. } => return None,
+            Body::Replicate { ticket, delta, .. } => (ticket, &delta.key, delta.op_id, "replicate", "replica write"),
+            Body::Repair { ticket: Some(ticket), key, .. } => (ticket, key, None, "replicate", "replica write"),
+            Body::Read { ticket, key, op_id, .. } => (ticket, key, *op_id, "read", "replica read"),
+            Body::Forward { ticket, request } => (ticket, &request.key, request.op_id, "forward", "coordinate"),
+            _ => return None,
+        };
+        Some(Self { ticket: *ticket, key, op_id, sent_as, served_as })
+    }
+}
+
+/// How a traced request ended.
+#[derive(Clone, Copy)]
+enum Outcome<'a> {
+    Response(&'a Response),
+    Stored { fsynced: bool },
+    Read { rows: &'static str },
+    Failed(&'static str),
+}
+
+impl<'a> Outcome<'a> {
+    /// Returns the ticket and outcome if `body` is the reply to an [`Asked`] message.
+    fn of(body: &'a Body) -> Option<(Ticket, Self)> {
+        Some(match body {
+            Body::ForwardReply { ticket, response } => (*ticket, Self::Response(response)),
+            Body::ReplicateAck { ticket, result: Ok(kept) } => (*ticket, Self::Stored { fsynced: kept.fsynced }),
+            Body::ReadReply { ticket, result: Ok(reading) } => {
+                let rows = match reading.rows {
+                    Rows::Same => "digest matches",
+                    Rows::Held { .. } => "sent",
+                    Rows::Hinted { .. } => "hints sent",
+                };
+                (*ticket, Self::Read { rows })
+            }
+            Body::ReplicateAck { ticket, result: Err(refusal) } | Body::ReadReply { ticket, result: Err(refusal) } => {
+                (*ticket, Self::Failed(refusal_code(refusal)))
+            }
+            _ => return None,
+        })
+    }
+
+    fn error(self) -> Option<&'static str> {
+        match self {
+            Self::Response(response) => response.result.as_ref().err().map(RequestError::word),
+            Self::Failed(code) => Some(code),
+            Self::Stored { .. } | Self::Read { .. } => None,
+        }
+    }
+}
+
+fn refusal_code(refusal: &Refusal) -> &'static str {
+    match refusal {
+        Refusal::NotOwner { .. } => "NOTOWNER",
+        Refusal::ClockAhead { .. } => "CLOCKAHEAD",
+        Refusal::HintsFull => "HINTSFULL",
+        Refusal::Syncing => "SYNCING",
+        Refusal::Ended(_) => "EXPIRED",
+        Refusal::StoreFailed { .. } => "STOREFAILED",
+        Refusal::Busy { .. } => "OVERLOADED",
+        Refusal::TooLarge { .. } => "TOOLARGE",
+    }
+}

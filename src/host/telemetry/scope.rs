@@ -1,0 +1,118 @@
+//! Connects a command with the requests that its future submits, however deep in the frontend that happens.
+//!
+//! The frontend runs the future [in a scope](in_scope). Each request that the future awaits takes the trace context
+//! from the scope and reports its timing back to it.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use super::{Access, Phases, lock};
+use crate::data::consistency::Receipt;
+use crate::data::op::{Request, Response};
+use crate::host::reply::{Answered, Awaited, Reply};
+use crate::wire::trace::TraceContext;
+
+tokio::task_local! {
+    static CURRENT: Option<Arc<Scope>>;
+}
+
+/// The link between one command and its requests.
+pub(crate) struct Scope {
+    /// The command's span, if it is sampled.
+    trace: Option<TraceContext>,
+    slowest: Mutex<Phases>,
+    /// Collected only for a frontend that does not track these facts itself.
+    summary: Option<Mutex<Summary>>,
+}
+
+/// What the requests of a command asked for and achieved.
+#[derive(Default)]
+pub(super) struct Summary {
+    /// The key of the first request.
+    pub key: Option<Bytes>,
+    /// The level of the first write, or else of the first read.
+    pub access: Option<Access>,
+    /// The weakest receipt.
+    pub receipt: Option<Receipt>,
+    /// The error code of the latest request that failed.
+    pub error: Option<&'static str>,
+}
+
+impl Scope {
+    pub(crate) fn new(trace: Option<TraceContext>) -> Arc<Self> {
+        Arc::new(Self { trace, slowest: Mutex::default(), summary: None })
+    }
+
+    pub(super) fn summarizing(trace: Option<TraceContext>) -> Arc<Self> {
+        Arc::new(Self { trace, slowest: Mutex::default(), summary: Some(Mutex::default()) })
+    }
+
+    /// The timing of the slowest request so far.
+    pub(crate) fn phases(&self) -> Phases {
+        *lock(&self.slowest)
+    }
+
+    pub(super) fn take_summary(&self) -> Summary {
+        self.summary.as_ref().map(|summary| std::mem::take(&mut *lock(summary))).unwrap_or_default()
+    }
+}
+
+/// Runs `future` so that the requests that it awaits belong to `scope`.
+pub(crate) fn in_scope<F: Future>(scope: Option<Arc<Scope>>, future: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(scope, future)
+}
+
+/// Returns the reply handle for `request`, joined to the calling future's scope if it has one.
+pub(in crate::host) fn scoped_reply(request: &Request, awaited: Awaited) -> Reply {
+    let Ok(Some(scope)) = CURRENT.try_with(Clone::clone) else { return Box::new(awaited) };
+    if let Some(summary) = &scope.summary {
+        let (mut summary, is_write) = (lock(summary), !request.op.is_read());
+        summary.key.get_or_insert_with(|| request.key.bytes.clone());
+        if summary.access.is_none_or(|access| is_write && !access.is_write) {
+            summary.access = Some(Access::new(&request.consistency, is_write));
+        }
+    }
+    Box::new(ScopedReply { awaited, scope })
+}
+
+struct ScopedReply {
+    awaited: Awaited,
+    scope: Arc<Scope>,
+}
+
+impl Answered for ScopedReply {
+    fn answer(self: Box<Self>, response: Response) {
+        if let Some(summary) = &self.scope.summary {
+            let (mut summary, receipt) = (lock(summary), response.receipt.clone());
+            summary.receipt = Some(match summary.receipt.take() {
+                Some(earlier) => earlier.weaker(receipt),
+                None => receipt,
+            });
+            if let Err(error) = &response.result {
+                summary.error = Some(error.word());
+            }
+        }
+        // The caller may have stopped waiting.
+        drop(self.awaited.answer.send(response));
+    }
+
+    fn hung_up_us(&self) -> Option<u64> {
+        self.awaited.hung_up_us()
+    }
+
+    fn is_gone(&self) -> bool {
+        self.awaited.is_gone()
+    }
+
+    fn trace(&self) -> Option<TraceContext> {
+        self.scope.trace
+    }
+
+    fn record_phases(&mut self, phases: Phases) {
+        let mut slowest = lock(&self.scope.slowest);
+        if phases.total_us() > slowest.total_us() {
+            *slowest = phases;
+        }
+    }
+}
