@@ -9,6 +9,7 @@
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
 //!  commands   the subcommands of the command line
 //!  access     users and their rights over RESP and QUIC, their replication, the audit log
+//!  traces     spans as a collector receives them; `observability` has logs and metrics, and `doctor` that subcommand
 //!  transfer   import and export
 //!  faults     `tidewater faults`, with fault injection enabled and disabled
 //! ```
@@ -21,6 +22,7 @@ mod bad_input;
 mod commands;
 mod damage;
 mod databases;
+mod doctor;
 mod faults;
 mod harness;
 mod http_api;
@@ -30,9 +32,11 @@ mod late_requests;
 mod layout;
 mod ledger;
 mod manual;
+mod observability;
 mod operations;
 mod outage;
 mod overload;
 mod resize;
 mod sorted_sets;
+mod traces;
 mod transfer;

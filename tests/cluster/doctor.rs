@@ -1,0 +1,56 @@
+//! Tests of `tidewater doctor` on a healthy, a partitioned and a stopped cluster.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::harness::within;
+use crate::observability::start_with;
+
+/// Returns the problems that the check `name` reported as failures.
+fn failures(report: &Value, name: &str) -> Vec<String> {
+    let check = report["checks"].as_array().unwrap().iter().find(|check| check["check"] == name).unwrap();
+    let failed = check["findings"].as_array().unwrap().iter().filter(|finding| finding["status"] == "fail");
+    failed.map(|finding| finding["problem"].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
+    within(Duration::from_secs(150), async {
+        let mut cluster = start_with(3, "").await;
+        cluster.operate("doctor --read-only").await.expect(0);
+        assert_eq!(cluster.metric(1, "writes_total").await, 0);
+        let healthy = cluster.operate("doctor").await.expect(0).out;
+        for line in ["ok    reachability  3 nodes", "ok    links", "ok    requests      a write, a read and a delete"] {
+            assert!(healthy.contains(line), "no {line:?} in\n{healthy}");
+        }
+        for number in 1..=3 {
+            assert!(cluster.metric(number, "writes_total").await >= 2, "n{number} got the test writes");
+        }
+        assert_eq!(cluster.resp(1).await.line("DBSIZE").await, ":0");
+
+        cluster.operate("faults cut n1 n2,n3 --for 100s").await.expect(0);
+        cluster.until_seen_up(1, &[]).await;
+        cluster.until_seen_up(2, &["n3"]).await;
+        cluster.until_seen_up(3, &["n2"]).await;
+        let report = cluster.operate("doctor --output json").await.expect(1).json();
+        let links: Vec<String> = failures(&report, "links").iter().map(|problem| problem[..18].to_owned()).collect();
+        assert_eq!(links, ["n1 cannot reach n2", "n2 cannot reach n1", "n3 cannot reach n1"], "{report:#}");
+        let requests = failures(&report, "requests");
+        assert!(matches!(&requests[..], [only] if only.starts_with("through n1, a write failed")), "{report:#}");
+        assert!(failures(&report, "reachability").is_empty(), "{report:#}");
+
+        cluster.kill(1).await;
+        let dead = cluster.operate("doctor").await.expect(1).out;
+        assert!(dead.contains("fail  reachability  n1 does not answer") && dead.contains("No node sees n1"), "{dead}");
+
+        cluster.kill(2).await;
+        cluster.kill(3).await;
+        let stopped = cluster.run(["doctor", "--timeout", "500ms"]).await.expect(1).out;
+        assert!(
+            stopped.starts_with("fail  reachability") && stopped.contains("-> Check that the nodes run"),
+            "{stopped}"
+        );
+    })
+    .await;
+}
