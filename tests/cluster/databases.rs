@@ -13,7 +13,7 @@ const LONGEST: Duration = Duration::from_secs(180);
 async fn export_and_import_keep_each_key_in_its_database() {
     within(LONGEST, async {
         let cluster = Cluster::start_resizable(1, false).await;
-        told(&run(&cluster, "put k three --db 3").await.expect(1).err, &["tidewater upgrade finalize"]);
+        told(&run(&cluster, "put k three --db 3").await.expect(2).err, &["tidewater upgrade finalize"]);
         run(&cluster, "get k --db 16").await.expect(2);
         cluster.operate("upgrade finalize").await.expect(0);
         for line in ["put k zero", "put k three --db 3", "sadd k member --db 15", "siblings put c x --db 3"] {

@@ -49,6 +49,15 @@ fn rename_and_copy_keep_the_type_and_the_expiry() {
 }
 
 #[test]
+fn a_command_that_removes_its_source_refuses_an_operation_id() {
+    let cluster = Cluster::shared();
+    for command in ["RENAME a b", "MOVE a 1", "FLUSHDB"] {
+        let reply = cluster.resp(1).line(&format!("TW.ID {} -- {command}", ::tidewater::Client::new_op_id()));
+        assert!(reply.contains("cannot have an operation ID"), "{reply}");
+    }
+}
+
+#[test]
 fn smove_and_setrange() {
     Cluster::shared().check_table(&[
         ("SETRANGE %s 5 \"\"", "(integer) 0"),

@@ -56,7 +56,20 @@ struct Transfer {
     step_bytes_max: usize,
 }
 
+/// Refuses `TW.ID` for a command that removes its source. A retry would skip the writes to the destination as duplicates,
+/// and then remove whatever had been written to the source in the meantime.
+fn check_no_op_id(call: &Call<'_>) -> Result<(), Refusal> {
+    if call.is_named {
+        let name = call.name.to_ascii_uppercase();
+        return Err(
+            format!("ERR {name} cannot have an operation ID: a retry could lose newer writes to the key").into()
+        );
+    }
+    Ok(())
+}
+
 fn rename(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    check_no_op_id(call)?;
     let replaces = call.name == "rename";
     let transfer = Transfer::new(call, &call.arguments[2], call.session.client.namespace());
     let done = if replaces { Frame::OK } else { Frame::Integer(1) };
@@ -79,6 +92,7 @@ fn copy(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn move_key(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    check_no_op_id(call)?;
     let namespace = databases::parse(call.server, &call.arguments[2])?;
     Transfer::new(call, &call.arguments[1], namespace).plan_distinct()
 }

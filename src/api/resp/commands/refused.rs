@@ -99,7 +99,7 @@ pub(super) const REFUSED: &[(&[&str], &str)] = &[
         "there is no master and nothing to promote: every owner of a key accepts writes",
     ),
     (
-        &["SHUTDOWN", "DEBUG", "SLOWLOG", "LATENCY", "MODULE", "RESTORE-ASKING"],
+        &["SHUTDOWN", "DEBUG", "LATENCY", "MODULE", "RESTORE-ASKING"],
         "the node is run from its command line and its configuration: see `tidewater --help`",
     ),
 ];
