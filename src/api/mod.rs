@@ -3,7 +3,7 @@
 //! ```text
 //!  Redis clients    --TCP or TLS--> resp --\
 //!                                           >-- Backend trait --> host::Handle --> lanes
-//!  probes, scrapers --HTTP--------> http --/
+//!  curl, browsers   --HTTP--------> http --/
 //! ```
 //!
 //! A frontend relies on the backend to answer every request by its deadline. It holds no data and no cache, so the

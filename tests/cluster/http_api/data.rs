@@ -69,6 +69,9 @@ async fn a_request_that_would_be_misread_is_refused_and_counted() {
         assert!(answer.text().contains(cause), "{}", answer.text());
     }
     assert_eq!(answers(&cluster, "ERR").await, cases.len() as u64);
+    let metrics = http.get("/metrics").await.text();
+    let is_refusal = |line: &str| line.contains("PUT /v1/kv/{key}") && line.contains("\"ERR\"");
+    assert!(metrics.lines().any(is_refusal), "{metrics}");
     let expired = http.idempotent(86_400_000).send("PUT /v1/kv/k", "lost").await;
     assert_eq!((expired.problem().as_str(), &expired.json()["outcome"]), ("422 OPIDEXPIRED", &json!("unknown")));
     assert_eq!(answers(&cluster, "OPIDEXPIRED").await, 1);

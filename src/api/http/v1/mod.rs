@@ -39,24 +39,28 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, on};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
+use super::connection::Connection;
 use super::response;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
+use crate::host::telemetry::HttpObservation;
 use crate::net::tls::Identity;
 use call::Call;
 pub(super) use login::protect_status;
 use problem::Problem;
 use routes::{Handler, ROUTES, Route};
 
-/// An upper bound on the time from the head of a request to its response.
+const TRACEPARENT: &str = "traceparent";
+
+/// An upper bound on the time from the head of a request to its response: the body, the timeout, and a delayed login.
 pub(super) const REQUEST_TIME_MAX: Duration =
-    Duration::from_secs(body::RECEIVE_TIME_MAX.as_secs() + query::TIMEOUT_MAX_MS / 1_000 + 5);
+    Duration::from_secs(body::RECEIVE_TIME_MAX.as_secs() + query::TIMEOUT_MAX_MS / 1_000 + 10);
 
 /// The settings of the `[http]` section that concern the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,7 +131,28 @@ async fn wrong_method(method: Method) -> Response {
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "ERR", detail).into_response()
 }
 
+/// Serves a request, and records it in the traces, the slow log and the metrics by command.
 async fn respond(api: Arc<Api>, route: &'static Route, request: Request) -> Response {
+    // The dashboard polls these routes, which would bury the clients' requests.
+    if matches!(route.handler, Handler::Cluster | Handler::Replica) {
+        return answer(api, route, request).await;
+    }
+    let (head, body) = request.into_parts();
+    let traceparent = head.headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
+    let client = Connection::of(&head).peer.to_string();
+    let observation = HttpObservation::begin(api.node.telemetry(), &route.name(), traceparent, client);
+    let mut response = observation.run(Box::pin(answer(api, route, Request::from_parts(head, body)))).await;
+    // The member that ran a relayed request has recorded it.
+    if response.extensions().get::<relay::Relayed>().is_none() {
+        if let Some(id) = observation.trace_id().and_then(|id| HeaderValue::try_from(id).ok()) {
+            response.headers_mut().insert("tidewater-trace-id", id);
+        }
+        observation.finish(response.status().as_u16());
+    }
+    response
+}
+
+async fn answer(api: Arc<Api>, route: &'static Route, request: Request) -> Response {
     match run(api.clone(), route, request).await {
         Ok(response) => response,
         Err(problem) => {

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::call::{Call, IDEMPOTENCY_KEY};
 use super::problem::Problem;
 use super::query::VIA;
-use super::{Api, body};
+use super::{Api, TRACEPARENT, body};
 use crate::data::op::RequestError;
 use crate::net::tls::Identity;
 use crate::ring::layout::Member;
@@ -31,6 +31,10 @@ const ADDRESSEE: &str = "tidewater-for";
 /// The extra time for the member's response, so that the client gets the member's own timeout error and receipt.
 const GRACE: Duration = Duration::from_millis(500);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
+
+/// Marks a response that another member produced.
+#[derive(Clone, Copy)]
+pub(super) struct Relayed;
 
 /// Returns the member to which the request must be passed on, or `None` if this node serves it.
 pub(super) fn target(call: &Call) -> Result<Option<Member>, Problem> {
@@ -71,6 +75,7 @@ pub(super) async fn forward(call: &Call, member: &Member) -> Result<Response, Pr
         for name in [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING] {
             head.headers.remove(name);
         }
+        head.extensions.insert(Relayed);
         Ok::<_, RequestError>(Response::from_parts(head, Body::from(call.charge.hold(received))))
     };
     let timed_out = || RequestError::Timeout { needed: 0, got: 0, missing: vec![member.name.clone()], mutation };
@@ -85,7 +90,7 @@ fn relayed(call: &Call, member: &Member) -> Result<Request<Body>, Problem> {
         .method(call.route.verb.method())
         .uri(format!("{}?{}", call.head.uri.path(), query.join("&")))
         .header(ADDRESSEE, &member.name);
-    for name in [AUTHORIZATION.as_str(), IDEMPOTENCY_KEY, "traceparent"] {
+    for name in [AUTHORIZATION.as_str(), IDEMPOTENCY_KEY, TRACEPARENT] {
         if let Some(value) = call.head.headers.get(name) {
             request = request.header(name, value);
         }
