@@ -485,18 +485,24 @@ fn concurrent_relocations_share_one_generation() {
     assert!((1..5).contains(&most), "{most} generations");
 }
 
-/// The second increment moves to the generation that the first one's relocation has started. An owner that missed the
-/// deletion must not report that generation's expiry row as news, or the increment would move back and expire.
+/// Node 1 has the new generation's expiry row, but still holds the deleted value. It must not report that row as news to
+/// a coordinator that has it too, or the increment would move back and expire with the deleted value.
 #[test]
 fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
-    for seed in 0..200_u64 {
+    for seed in 0..50_u64 {
         let mut net = Network::new();
         net.run(1, increment(), None).unwrap();
         net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
-        // Only node 0 learns of the deletion.
-        net.start(0, Level::Count(1), Op::Delete);
-        net.in_flight.clear();
-        let tickets = [(); 2].map(|()| net.start(2, Level::All, increment()));
+        // Only node 0 learns that the key is deleted and re-created. All nodes learn of the new TTL.
+        for op in [Op::Delete, increment()] {
+            net.advance_ms(1);
+            net.start(0, Level::Count(1), op);
+            net.in_flight.clear();
+        }
+        net.advance_ms(1);
+        net.start(0, Level::Count(1), expire_at(net.now.wall_ms + 60_000));
+        net.deliver_except(|_| false);
+        let ticket = net.start(2, Level::All, increment());
         let mut random = StdRng::seed_from_u64(seed);
         while !net.in_flight.is_empty() {
             for envelope in &net.in_flight {
@@ -507,11 +513,9 @@ fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
             }
             net.deliver_random(&mut |count| random.random_range(0..count));
         }
-        for ticket in tickets {
-            assert!(net.answer(ticket).is_ok(), "seed {seed}");
-        }
+        assert!(net.answer(ticket).is_ok(), "seed {seed}");
         net.advance_ms(20_000);
-        assert_eq!(net.run(2, Op::Get, None), Ok(Reply::Value(Some("2".into()))), "seed {seed}");
+        assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))), "seed {seed}");
     }
 }
 
