@@ -7,10 +7,11 @@ and the command's row in the manual's command table has a note. `make test-diffe
 import argparse
 import contextlib
 import hashlib
+import math
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from random import Random
 
@@ -28,6 +29,10 @@ PICKS = {"SPOP": "SMEMBERS", "SRANDMEMBER": "SMEMBERS", "HRANDFIELD": "HGETALL",
 TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
 NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "FLUSHDB", "FLUSHALL"}
+# Redis checks these commands more strictly than Tidewater when it queues them in a transaction.
+CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK"}
+# The commands whose results Redis rounds to binary floats.
+ROUNDED = {"INCRBYFLOAT", "HINCRBYFLOAT"}
 BAD_OPTION = "syntax error|value is not an integer|invalid expire time"
 # The allowed differences: the commands, and a pattern for the replies of Redis and of Tidewater on two lines.
 KNOWN = [
@@ -36,12 +41,17 @@ KNOWN = [
     ("EVAL EVAL_RO EVALSHA EVALSHA_RO", r":-9223372036854775808\n:9223372036854775807"),
     ("SSCAN HSCAN ZSCAN GETEX", rf"(\*\[\]|.None|-'WRONGTYPE .*)\n-.ERR ({BAD_OPTION}).*"),
     ("SSCAN HSCAN ZSCAN", r"-'WRONGTYPE .*\n\*\[\]"),
+    ("ZMPOP", r"-'ERR count should be greater than 0'\n-'ERR syntax error'"),
     ("ZRANK ZREVRANK", r"-.ERR wrong number of arguments .*\n-'ERR syntax error'"),
 ]
 
 
 class Difference(Exception):
     """The two servers have given different replies."""
+
+
+class Rounded(Exception):
+    """Redis has rounded a sum, so the servers hold different data and the sequence cannot continue."""
 
 
 def sort_elements(reply: Reply, width: int) -> Reply:
@@ -129,8 +139,8 @@ class Sequence:
                 self.step(self.command())
         self.compare_data()
 
-    def command(self) -> list[str]:
-        words = grammar.command(self.random)
+    def command(self, always_valid: Container[str] = ()) -> list[str]:
+        words = grammar.command(self.random, always_valid)
         if words[0].startswith("EVALSHA"):
             words[1] = hashlib.sha1(words[1].encode()).hexdigest()
         return words
@@ -142,6 +152,9 @@ class Sequence:
     def check(self, words: list[str], expected: Reply, actual: Reply) -> None:
         if agree(words, expected, actual):
             return
+        if words[0] in ROUNDED and expected.kind == actual.kind == "$":
+            if math.isclose(float(expected.value), float(actual.value), rel_tol=1e-15):
+                raise Rounded
         for names, pattern in KNOWN:
             if words[0] in names.split() and re.fullmatch(pattern, f"{expected}\n{actual}"):
                 return
@@ -188,7 +201,7 @@ class Sequence:
 
     def transaction(self) -> None:
         self.both(["MULTI"])
-        commands = [self.command() for _ in range(self.random.randint(0, 5))]
+        commands = [self.command(CHECKED_LATER) for _ in range(self.random.randint(0, 5))]
         allowed = [words for words in commands if words[0] not in NOT_IN_TRANSACTIONS]
         queued = [words for words in allowed if not self.both(words).is_error]
         if self.random.random() < 0.2:
@@ -222,7 +235,8 @@ def check_coverage(port: int) -> Iterator[str]:
     for name in sorted(offered - grammar.GENERATED - grammar.NOT_COMPARED):
         yield f"{name} has no template in grammar.py"
     with_notes = set(re.findall(r"^\| `(\w+)` \|[^|]+\| \S.* \|$", MANUAL.read_text(), re.MULTILINE))
-    for name in sorted({name for names, _ in KNOWN for name in names.split()} - with_notes):
+    differing = {name for names, _ in KNOWN for name in names.split()} | CHECKED_LATER | ROUNDED
+    for name in sorted(differing - with_notes):
         yield f"{name} differs from Redis, but its row in {MANUAL.name} has no note"
 
 
@@ -235,6 +249,7 @@ def main() -> int:
     parser.add_argument("--history", type=int, default=10, help="the number of commands to print before a difference")
     options = parser.parse_args()
     sent: Counter[str] = Counter()
+    rounded = 0
     with servers.redis_server() as redis_port, servers.tidewater_dev(options.tidewater) as ports:
         failures = list(check_coverage(ports[0]))
         print(*failures, sep="\n", end="\n" if failures else "")
@@ -242,11 +257,14 @@ def main() -> int:
             with contextlib.closing(Sequence(seed, (redis_port, ports[seed % len(ports)]), sent)) as sequence:
                 try:
                     sequence.run(options.length)
+                except Rounded:
+                    rounded += 1
                 except Difference as difference:
                     before = "".join(f"  {words}\n" for words in sequence.history[-1 - options.history : -1])
                     failures.append(f"seed {seed}:\n{before}  {difference}")
                     print(failures[-1], flush=True)
     print(f"{options.seeds} seeds, {sent.total()} commands of {len(sent)} kinds, {len(failures)} failures")
+    print(f"{rounded} seeds ended early because Redis rounded a sum")
     return 1 if failures else 0
 
 

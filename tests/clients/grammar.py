@@ -5,6 +5,7 @@ is a random entry of `WORDS`. Expiry times are either in the past or far in the 
 """
 
 import re
+from collections.abc import Container
 from random import Random
 
 KEYS = {"string": ["s1", "s2", "s3"], "set": ["t1", "t2", "t3"], "hash": ["h1", "h2"], "zset": ["z1", "z2"]}
@@ -161,11 +162,14 @@ def expand(template: str, random: Random) -> list[str]:
     return [word(token) for token in re.sub(r"([\[(])(.*?)[\])](\.\.\.)?", group, template).split()]
 
 
-def command(random: Random) -> list[str]:
-    """Returns a random command. One in twelve has a wrong, missing or extra last argument."""
+def command(random: Random, always_valid: Container[str] = ()) -> list[str]:
+    """Returns a random command. Unless it is `always_valid`, its last argument may be wrong, missing or surplus."""
     name, template = random.choice(RARE if random.random() < 0.01 else WEIGHTED)
     arguments = expand(template, random)
-    if random.random() < 1 / 12 and "$hll" not in template and "$script" not in template and "lex" not in arguments:
+    # Only the cursor 0 means the same to both servers.
+    ends_with_cursor = name.endswith("SCAN") and len(arguments) <= 2
+    is_fixed = name in always_valid or ends_with_cursor or "lex" in arguments or re.search(r"\$(hll|script)", template)
+    if random.random() < 1 / 12 and not is_fixed:
         kept = arguments[: len(arguments) - random.randint(0, 1)]
         arguments = kept + random.choice([[], [random.choice(JUNK)], [random.choice(JUNK)]])
     return [name, *arguments]
