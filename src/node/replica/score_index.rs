@@ -49,16 +49,46 @@ pub(super) const TENTATIVE: &[u8] = &[1];
 /// possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
+/// The maximum number of empty stretches that are remembered, and the bytes of a key that each keeps beyond its start.
+const GAPS_MAX: usize = 1_024;
+const GAP_END_BYTES: usize = 64;
+
 /// The index's state in memory.
 #[derive(Default)]
 pub(super) struct ScoreIndex {
     /// For each partition that was examined: false if it certainly has no sorted set and no HyperLogLog.
     in_use: BTreeMap<Partition, bool>,
+    /// Stretches of keys without an entry, as start and end. A queue deletes the first entries of its index, and the
+    /// engine would step over all their tombstones in every read until it compacts them.
+    gaps: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
     pub failure: Option<StoreError>,
 }
 
 impl ScoreIndex {
+    /// Returns the first key in `from..to`, which lie within one section of one key's index.
+    pub fn first_entry(&mut self, turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let first = first_key(turn, self.gaps.get(from).map_or(from, Vec::as_slice), to)?;
+        let end = first.as_deref().unwrap_or(to);
+        if self.gaps.len() >= GAPS_MAX {
+            self.gaps.clear();
+        }
+        self.gaps.insert(from.to_vec(), end[..end.len().min(from.len() + GAP_END_BYTES)].to_vec());
+        Ok(first)
+    }
+
+    /// Shortens the empty stretches in which the new entry `key` lies. `prefix` is the row-key prefix of its set.
+    fn fill_gaps(&mut self, prefix: &[u8], key: &[u8]) {
+        for (from, end) in self.gaps.range_mut(section_start(prefix, ASCENDING)..) {
+            if from.as_slice() > key {
+                break;
+            }
+            if end.as_slice() > key {
+                *end = key[..key.len().min(from.len() + GAP_END_BYTES)].to_vec();
+            }
+        }
+    }
+
     /// Records that a row is being written at `path`, so that the rest of the batch sees the key's type.
     pub fn note(&mut self, partition: Partition, path: &Path) {
         if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog)) {
@@ -102,6 +132,7 @@ impl Replica {
                 turn.delete(Space::Meta, key.clone());
             }
             for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
+                self.scores.fill_gaps(&prefix, &key);
                 turn.put(Space::Meta, key, value);
             }
             if let Some(partition) = prefix.first_chunk() {
@@ -117,7 +148,7 @@ fn has_entries(turn: &Turn, prefix: &[u8]) -> Result<bool, StoreError> {
 }
 
 /// Returns the first key of the index in `from..to`.
-pub(super) fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let mut first = None;
     turn.scan(Space::Meta, from, to, &mut |key, _| {
         first = Some(key.to_vec());

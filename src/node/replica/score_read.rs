@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::keys::upper_bound;
 use super::score_index::{
-    TENTATIVE, decode_position, encode_position, first_key, member_rows, pending, position_without, sorted_section,
+    TENTATIVE, decode_position, encode_position, member_rows, pending, position_without, sorted_section,
     unsorted_section,
 };
 use super::{Replica, Turn, corrupt};
@@ -56,11 +56,11 @@ impl Replica {
         let mut found = Found { unsure: changed, ..Found::default() };
         let section = sorted_section(&prefix, window.reverse);
         let (mut from, to) = (section.clone(), upper_bound(&section));
-        while let Some(first) = first_key(turn, &from, &to)? {
+        while let Some(first) = self.scores.first_entry(turn, &from, &to)? {
             let life = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
             let generation = [&section[..], &life[..]].concat();
             if !window.expired.contains(&Generation(u64::from_be_bytes(*life))) {
-                found.scan(turn, &generation, &wider)?;
+                found.scan(turn, &generation, first, &wider)?;
             }
             from = upper_bound(&generation);
         }
@@ -96,21 +96,22 @@ impl Replica {
 }
 
 impl Found {
-    /// Adds the first entries in `window` from one TTL generation, whose index keys start with `generation`.
-    fn scan(&mut self, turn: &Turn, generation: &[u8], window: &Window) -> Result<(), StoreError> {
+    /// Adds the first entries in `window` from one TTL generation, whose index keys start with `generation`. `first`
+    /// is the first of those keys.
+    fn scan(&mut self, turn: &Turn, generation: &[u8], first: Vec<u8>, window: &Window) -> Result<(), StoreError> {
         let reverse = window.reverse;
         let key_of = |position: &Position| [generation, &encode_position(position, reverse)[..]].concat();
         let score_start = |order: u64| [generation, &(if reverse { !order } else { order }).to_be_bytes()[..]].concat();
         let (mut from, mut to) = (generation.to_vec(), upper_bound(generation));
         if let Range::Score(min, max) = &window.range {
             let start = |score: f64| score_start(Position::new(score, Bytes::new()).order);
-            let (first, last) = if reverse { (max, min) } else { (min, max) };
-            match *first {
+            let (near, far) = if reverse { (max, min) } else { (min, max) };
+            match *near {
                 Bound::Included(score) => from = start(score),
                 Bound::Excluded(score) => from = upper_bound(&start(score)),
                 Bound::Unbounded => {}
             }
-            match *last {
+            match *far {
                 Bound::Included(score) => to = upper_bound(&start(score)),
                 Bound::Excluded(score) => to = start(score),
                 Bound::Unbounded => {}
@@ -123,7 +124,7 @@ impl Found {
             to = to.min(key_of(before));
         }
         let (mut listed, mut examined, mut bytes, mut is_damaged) = (0, 0, 0, false);
-        let mut next = Some(from);
+        let mut next = Some(from.max(first));
         while let Some(from) = next.take() {
             let mut misses = 0;
             turn.scan(Space::Meta, &from, &to, &mut |at, value| {
@@ -144,7 +145,7 @@ impl Found {
                     self.ends.push(position.clone());
                 } else if !is_admitted && misses >= MISSES_MAX {
                     next = Some(match first_name(window, &position) {
-                        Some(first) => key_of(&first).max(upper_bound(at)),
+                        Some(start) => key_of(&start).max(upper_bound(at)),
                         None => upper_bound(&score_start(position.order)),
                     });
                 }
