@@ -88,7 +88,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::EvictedNodesHeard, Aim::Moves, 3),
     (InjectedBug::OperationsLeft, Aim::Moves, 3),
     (InjectedBug::FirstOwnerTrusted, Aim::Moves, 64),
-    (InjectedBug::ScoreListsTrusted, Aim::SortedSets, 0),
+    (InjectedBug::ScoreListsTrusted, Aim::SortedSets, 4),
     (InjectedBug::OldScoresIndexed, Aim::SortedSets, 0),
     (InjectedBug::UnitsNotAwaited, Aim::Units, 0),
     (InjectedBug::LostHoldsUsed, Aim::Units, 0),

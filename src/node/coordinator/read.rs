@@ -295,7 +295,12 @@ impl Coordinator {
         as_of: AsOf,
     ) -> Result<(), StoreError> {
         let at_a_glance = matches!(running.probe.state, ProbeState::Reading(Scope::Glance));
-        let state = match at_a_glance && plan::hides_some(&with_expiry(&object, as_of), as_of.wall_ms) {
+        let evaluated = with_expiry(&object, as_of);
+        // One live entry of the operation's own type is enough for an anchor.
+        let has_anchor = running.probe.for_anchor && own_visible(&running.request.op, &evaluated, as_of.wall_ms);
+        let may_miss = at_a_glance && !has_anchor && plan::hides_some(&evaluated, as_of.wall_ms);
+        drop(evaluated);
+        let state = match may_miss {
             true => ProbeState::Reading(Scope::Everything),
             false => ProbeState::Done(object),
         };
