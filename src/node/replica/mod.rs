@@ -150,10 +150,7 @@ impl Replica {
     /// Updates the score index and the object cache with the batch's row changes, and writes the pending checkpoints.
     /// Call this once per batch, just before the commit.
     pub fn finish(&mut self, turn: &mut Turn) {
-        // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the index.
-        if let Err(error) = self.update_score_index(turn) {
-            self.scores.failure = Some(error);
-        }
+        self.update_score_index(turn);
         for (key, value) in turn.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };

@@ -112,32 +112,47 @@ impl Replica {
     }
 
     /// Writes the index changes that follow from the batch's row changes.
-    pub(super) fn update_score_index(&mut self, turn: &mut Turn) -> Result<(), StoreError> {
+    pub(super) fn update_score_index(&mut self, turn: &mut Turn) {
+        for ((prefix, field), paths) in pending(turn, &[]) {
+            // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the
+            // index, and must not keep the other members from being indexed.
+            if let Err(error) = self.index_field(turn, &prefix, &field, paths) {
+                self.scores.failure = Some(error);
+            }
+        }
+    }
+
+    /// Replaces the index entries of one reserved field, whose rows at `paths` the batch has changed.
+    fn index_field(
+        &mut self,
+        turn: &mut Turn,
+        prefix: &[u8],
+        field: &Bytes,
+        paths: Vec<Path>,
+    ) -> Result<(), StoreError> {
+        let may_count = paths.iter().any(|path| path.component.counts())
+            || self.objects.get(prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
+        let mut object = member_rows(turn, prefix, field, may_count)?;
+        let new = entries(prefix, field, &object);
+        for path in paths {
+            match turn.store().get(Space::Rows, &row_key(prefix, &path))? {
+                Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
+                None => object.rows.remove(&path),
+            };
+        }
+        let old = entries(prefix, field, &object);
+        let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
+        for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
+            turn.delete(Space::Meta, key.clone());
+        }
         // A partition that was discarded in this batch has lost its entries, although the store still has its rows.
         let was_discarded = turn.deleted_ranges(Space::Rows).next().is_some();
-        for ((prefix, field), paths) in pending(turn, &[]) {
-            let may_count = paths.iter().any(|path| path.component.counts())
-                || self.objects.get(&prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
-            let mut object = member_rows(turn, &prefix, &field, may_count)?;
-            let new = entries(&prefix, &field, &object);
-            for path in paths {
-                match turn.store().get(Space::Rows, &row_key(&prefix, &path))? {
-                    Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
-                    None => object.rows.remove(&path),
-                };
-            }
-            let old = entries(&prefix, &field, &object);
-            let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
-            for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
-                turn.delete(Space::Meta, key.clone());
-            }
-            for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
-                self.scores.fill_gaps(&prefix, &key);
-                turn.put(Space::Meta, key, value);
-            }
-            if let Some(partition) = prefix.first_chunk() {
-                self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
-            }
+        for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
+            self.scores.fill_gaps(prefix, &key);
+            turn.put(Space::Meta, key, value);
+        }
+        if let Some(partition) = prefix.first_chunk() {
+            self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
         }
         Ok(())
     }
