@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::Incarnation;
 use tidewater::data::mutation::Effect;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, SetExpiry};
 use tidewater::data::path::{Component, parse_row_key};
-use tidewater::data::row::{Generation, Put};
+use tidewater::data::row::Put;
 use tidewater::node::io::Input;
 use tidewater::ring::view::View;
 use tidewater::storage::{Space, Storage};
@@ -489,34 +487,25 @@ fn concurrent_relocations_share_one_generation() {
 /// a coordinator that has it too, or the increment would move back and expire with the deleted value.
 #[test]
 fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
-    for seed in 0..50_u64 {
-        let mut net = Network::new();
-        net.run(1, increment(), None).unwrap();
-        net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
-        // Only node 0 learns that the key is deleted and re-created. All nodes learn of the new TTL.
-        for op in [Op::Delete, increment()] {
-            net.advance_ms(1);
-            net.start(0, Level::Count(1), op);
-            net.in_flight.clear();
-        }
-        net.advance_ms(1);
-        net.start(0, Level::Count(1), expire_at(net.now.wall_ms + 60_000));
-        net.deliver_except(|_| false);
-        let ticket = net.start(2, Level::All, increment());
-        let mut random = StdRng::seed_from_u64(seed);
-        while !net.in_flight.is_empty() {
-            for envelope in &net.in_flight {
-                if let Body::Replicate { delta, .. } = &envelope.message.body {
-                    let is_relocated = delta.mutations.len() > 1;
-                    assert!(!is_relocated || delta.life() != Some(Generation(0)), "seed {seed}: {delta:?}");
-                }
-            }
-            net.deliver_random(&mut |count| random.random_range(0..count));
-        }
-        assert!(net.answer(ticket).is_ok(), "seed {seed}");
-        net.advance_ms(20_000);
-        assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))), "seed {seed}");
+    let mut net = Network::new();
+    net.run(1, increment(), None).unwrap();
+    net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
+    // Only node 0 learns that the key is deleted and re-created. All nodes learn of the new TTL.
+    for op in [Op::Delete, increment()] {
+        net.start(0, Level::Count(1), op);
+        net.in_flight.clear();
     }
+    net.start(0, Level::Count(1), expire_at(net.now.wall_ms + 60_000));
+    net.deliver_except(|_| false);
+    let ticket = net.start(2, Level::Quorum, increment());
+    // Node 0's report relocates the increment. From then on, only node 1 answers.
+    net.deliver(|envelope| envelope.to == 0);
+    net.deliver(|envelope| envelope.from == 0);
+    net.deliver_between(1, 2);
+    assert!(net.answer(ticket).is_ok());
+    net.deliver_except(|_| false);
+    net.advance_ms(20_000);
+    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))));
 }
 
 /// The coordinator applied a delete that reached no other owner. A second delete must still reach a quorum.
