@@ -92,6 +92,8 @@ async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
 
         let wrong = cluster.operate(&format!("import --from redis://:guess@{}", redis.address)).await.expect(1);
         assert!(wrong.err.contains("cannot connect to Redis") && !wrong.err.contains("guess"), "{wrong:?}");
+        let own = cluster.operate(&format!("import --from redis://{}", cluster.node(1).resp)).await.expect(2);
+        assert!(own.err.contains("names a Tidewater node"), "{own:?}");
         let line = format!("import --from redis://:secret@{} --output json", redis.address);
         let report = cluster.operate(&line).await.expect(1).json();
         assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(9), Some(3)), "{report}");
@@ -138,6 +140,7 @@ async fn a_stopped_copy_resumes() {
         source.line(&format!("MSET {}", words(1_200, |at| format!("k{at} v")))).await;
         source.line("SELECT 1").await;
         source.line("SET late x").await;
+        source.line("SADD session a").await;
         let line = format!("import --from redis://{}", redis.address);
         let stopped = cluster.operate(&line).await.expect(1);
         assert!(stopped.err.contains("upgrade finalize") && stopped.err.contains("to resume"), "{stopped:?}");
@@ -145,8 +148,14 @@ async fn a_stopped_copy_resumes() {
         let mut target = cluster.resp(1).await;
         target.line("SET k7 newer").await;
         tidewater::devcluster::Resizer::open(&cluster.local.data).unwrap().finalize().await.unwrap();
+        // A key of the unfinished page was partly written, and has ended in Redis since.
+        target.line("SELECT 1").await;
+        target.line("SADD session a").await;
+        source.line("DEL session").await;
         let resumed = cluster.operate(&line).await.expect(0);
         assert!(resumed.out.contains("1,201 keys copied"), "{resumed:?}");
+        assert_eq!(number(&target.line("EXISTS session").await), 0);
+        target.line("SELECT 0").await;
         assert!(target.line("GET k7").await.contains("newer"), "a finished page was copied again");
         assert_eq!(number(&target.line("DBSIZE").await), 1_200);
     })

@@ -1,18 +1,20 @@
 //! Records how far an import from Redis has come, and lists the keys that it could not take.
 //!
-//! The progress file is replaced after every page of keys. The list is a second file, with one JSON object per key. The
+//! The progress file is replaced before and after every page of keys. The list is a second file, with one JSON object per key. The
 //! progress states the list's length, so a resumed import drops the entries of the page that it copies again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::CliError;
 use crate::admin::lock::FolderLock;
+use crate::data::id::Namespace;
 
 /// The contents of the progress file.
 #[derive(Default, Serialize, Deserialize)]
@@ -25,6 +27,15 @@ struct State {
     copied: u64,
     not_taken: u64,
     list_bytes: u64,
+    unfinished: Option<Page>,
+}
+
+/// A page of keys that the import has started. Each of them may be partly written, and may still lack its TTL.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Page {
+    pub keyspace: String,
+    pub namespace: Namespace,
+    pub keys: BTreeSet<Bytes>,
 }
 
 pub(super) struct Checkpoint {
@@ -58,10 +69,12 @@ impl Checkpoint {
         };
         let list = OpenOptions::new().append(true).mode(0o600).open(&list_path).map_err(failed(&list_path))?;
         let list_bytes = list.metadata().map_err(failed(&list_path))?.len();
+        let unfinished = earlier.as_ref().and_then(|state| state.unfinished.clone());
         let earlier = earlier.filter(|_| !afresh);
         let is_valid = |state: &State| state.topology == topology && state.list_bytes <= list_bytes;
         let is_restarted = earlier.as_ref().is_some_and(|state| !is_valid(state));
-        let state = earlier.filter(is_valid).unwrap_or(State { topology: topology.to_owned(), ..State::default() });
+        let state =
+            earlier.filter(is_valid).unwrap_or(State { topology: topology.to_owned(), unfinished, ..State::default() });
         list.set_len(state.list_bytes).map_err(failed(&list_path))?;
         Ok(Self { path: path.to_owned(), list_path, list, state, is_restarted, _lock: lock })
     }
@@ -74,6 +87,17 @@ impl Checkpoint {
     /// Returns the numbers of keys that all runs have copied and have not taken.
     pub(super) fn totals(&self) -> (u64, u64) {
         (self.state.copied, self.state.not_taken)
+    }
+
+    /// Returns the page that was started last, unless it was finished.
+    pub(super) fn unfinished(&self) -> Option<&Page> {
+        self.state.unfinished.as_ref()
+    }
+
+    /// Durably records that the import is about to write the keys of `page`.
+    pub(super) fn start(&mut self, page: Page) -> Result<(), CliError> {
+        self.state.unfinished = Some(page);
+        self.store().map_err(CliError::io(self.path.display().to_string()))
     }
 
     /// Durably records one finished page. `next` is the following cursor, and `not_taken` has one JSON line per key.
@@ -91,6 +115,7 @@ impl Checkpoint {
             self.state.list_bytes += lines.len() as u64;
         }
         self.state.cursors.insert(keyspace.to_owned(), next);
+        self.state.unfinished = None;
         self.state.copied += copied;
         self.state.not_taken += not_taken.len() as u64;
         self.store().map_err(CliError::io(self.path.display().to_string()))

@@ -18,10 +18,10 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use self::checkpoint::Checkpoint;
+use self::checkpoint::{Checkpoint, Page};
 use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX};
 pub(crate) use self::source::RedisUrl;
-use self::source::{Keyspace, Reader};
+use self::source::{Keyspace, Reader, Survey};
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::Client;
@@ -68,6 +68,9 @@ pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyRe
         progress.say(&format!("import: resuming after {}", format::counted(copied, "key")));
     }
     let copy_all = async {
+        if let Some(page) = checkpoint.unfinished() {
+            delete_leftovers(client, page, &survey, checkpoint.is_restarted).await?;
+        }
         for keyspace in &survey.keyspaces {
             copy_keyspace(client, keyspace, options, &mut checkpoint, &progress).await?;
         }
@@ -93,6 +96,25 @@ pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyRe
     })
 }
 
+/// Deletes the keys of an unfinished page that Redis no longer has. The scan will not list them again, so a partial copy
+/// without a TTL would stay forever. If the source has changed, the scan starts again, and all keys of the page are deleted.
+async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_changed: bool) -> Result<(), CliError> {
+    let source = match survey.keyspaces.iter().find(|keyspace| !has_changed && keyspace.name() == page.keyspace) {
+        Some(keyspace) => Some(Reader::open(keyspace).await?),
+        None => None,
+    };
+    for key in &page.keys {
+        let is_gone = match &source {
+            Some(source) => source.is_gone(key).await?,
+            None => true,
+        };
+        if is_gone {
+            client.in_namespace(page.namespace).delete(key).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn copy_keyspace(
     client: &Client,
     keyspace: &Keyspace,
@@ -100,7 +122,7 @@ async fn copy_keyspace(
     checkpoint: &mut Checkpoint,
     progress: &Progress,
 ) -> Result<(), CliError> {
-    let name = format!("{}/{}", keyspace.run_id, keyspace.db);
+    let name = keyspace.name();
     let source = Reader::open(keyspace).await?;
     let copier = options.namespace.or(Namespace::numbered(keyspace.db.into())).map(|namespace| Copier {
         source: &source,
@@ -111,6 +133,13 @@ async fn copy_keyspace(
     let copier = copier.as_ref();
     while let Some(cursor) = checkpoint.cursor(&name) {
         let (next, keys) = source.keys(cursor).await?;
+        if let Some(copier) = copier {
+            checkpoint.start(Page {
+                keyspace: name.clone(),
+                namespace: copier.target.namespace(),
+                keys: keys.clone(),
+            })?;
+        }
         let copies = stream::iter(keys).map(|key| async move {
             let result = match copier {
                 Some(copier) => copier.copy(&key).await,

@@ -75,10 +75,17 @@ impl RedisUrl {
 pub(super) struct Keyspace {
     url: RedisUrl,
     /// Changes when the process restarts, which invalidates its cursors.
-    pub run_id: String,
+    run_id: String,
     pub db: u32,
     /// The number of keys at the time of the survey.
     pub keys: u64,
+}
+
+impl Keyspace {
+    /// Returns a name that identifies the keyspace for as long as its cursors are valid.
+    pub(super) fn name(&self) -> String {
+        format!("{}/{}", self.run_id, self.db)
+    }
 }
 
 /// The keyspaces of a source, and the distribution of the keys over them.
@@ -91,6 +98,12 @@ pub(super) struct Survey {
 /// Finds the keyspaces to copy: those of every master if `url` is a node of a Redis Cluster.
 pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
     let seed = Reader::connect(url, 0).await?;
+    // The source could be the target itself, and copying a collection onto itself would destroy it.
+    if seed.info("server").await?.contains_key("tidewater_version") {
+        return Err(CliError::usage(
+            "--from names a Tidewater node: use `tidewater export` or a backup to copy its data",
+        ));
+    }
     let mut masters = BTreeMap::new();
     if seed.info("cluster").await?.get("cluster_enabled").is_some_and(|enabled| enabled == "1") {
         if url.db.is_some_and(|db| db != 0) {
@@ -211,6 +224,15 @@ impl Reader {
     /// Returns the reply to `TYPE`, which is `none` for a missing key.
     pub(super) async fn type_name(&self, key: &[u8]) -> Result<String, ReadError> {
         self.query(redis::cmd("TYPE").arg(key)).await
+    }
+
+    /// Returns true if Redis confirms that `key` does not exist.
+    pub(super) async fn is_gone(&self, key: &[u8]) -> Result<bool, CliError> {
+        match self.type_name(key).await {
+            Ok(name) => Ok(name == "none"),
+            Err(ReadError::Key(_)) => Ok(false),
+            Err(ReadError::Source(error)) => Err(error),
+        }
     }
 
     pub(super) async fn string_length(&self, key: &[u8]) -> Result<u64, ReadError> {
