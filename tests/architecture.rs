@@ -47,6 +47,7 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("quinn_proto", &["net"]),
     ("rcgen", &["net"]),
     ("redis", &["transfer/from_redis/source.rs"]),
+    ("reqwest", &["net/http_post.rs"]),
     ("rlimit", &["cli/node.rs"]),
     ("rocksdb", &["storage/rocks.rs", "storage/rocks"]),
     ("rustls", &["net", "host/backup/s3.rs"]),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::within;
+use crate::harness::{WAIT_MAX, until, within};
 use crate::observability::start_with;
 
 /// Returns the problems that the check `name` reported as failures.
@@ -18,12 +18,14 @@ fn failures(report: &Value, name: &str) -> Vec<String> {
 async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
     within(Duration::from_secs(150), async {
         let mut cluster = start_with(3, "").await;
-        cluster.operate("doctor --read-only").await.expect(0);
+        let healthy = cluster.operate("doctor --read-only").await.expect(0).out;
+        assert!(healthy.starts_with("ok    reachability  3 nodes") && healthy.contains("ok    links"), "{healthy}");
         assert_eq!(cluster.metric(1, "writes_total").await, 0);
-        let healthy = cluster.operate("doctor").await.expect(0).out;
-        for line in ["ok    reachability  3 nodes", "ok    links", "ok    requests      a write, a read and a delete"] {
-            assert!(healthy.contains(line), "no {line:?} in\n{healthy}");
-        }
+        // The owners of a new cluster count as catching up until their next anti-entropy round.
+        until("requests get no warning", WAIT_MAX, async || {
+            cluster.operate("doctor").await.expect(0).out.contains("ok    requests      a write, a read and a delete")
+        })
+        .await;
         for number in 1..=3 {
             assert!(cluster.metric(number, "writes_total").await >= 2, "n{number} got the test writes");
         }

@@ -254,3 +254,25 @@ async fn sampling_follows_forwarded_and_native_requests_and_survives_a_failing_c
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_http_request_continues_the_trace_of_its_traceparent_header() {
+    within(LONGEST, async {
+        let collector = Collector::start().await;
+        let cluster = start_with(3, &collector.settings("sample = 0")).await;
+        let address = &cluster.node(1).http;
+        let request = format!(
+            "PUT /v1/kv/private HTTP/1.1\r\nhost: {address}\r\ntraceparent: 00-{}-{CLIENT_SPAN}-01\r\n\
+             content-type: application/octet-stream\r\ncontent-length: 1\r\nconnection: close\r\n\r\n1",
+            trace_id(1)
+        );
+        let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+        let path = |node| format!("n1 PUT /v1/kv/{{key}} > n1 coordinate > n1 replicate > {node} replica write");
+        let spans = collector.trace_with(&trace_id(1), &[path("n2"), path("n3")]).await;
+        assert!(spans.iter().any(|span| span.parent == CLIENT_SPAN) && !format!("{spans:?}").contains("private"));
+    })
+    .await;
+}

@@ -2,8 +2,8 @@
 
 Usage: prometheus.py TIDEWATER_BINARY
 
-The test runs the rules' unit tests, lints a node's metrics, evaluates every dashboard query, kills a node and prints the
-time until TidewaterNodeDown fires. All processes listen on loopback only.
+The test runs the rules' unit tests, lints a node's metrics, evaluates every dashboard query, kills a node and prints
+the time until TidewaterNodeDown fires. All processes listen on loopback only.
 """
 
 import contextlib
@@ -22,8 +22,14 @@ import urllib.request
 from pathlib import Path
 
 MONITORING = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
-# Released names to which promtool objects. Each has a twin in base units.
-RELEASED_NAMES = {"tidewater_wall_clock_ms", "tidewater_time_ms", "tidewater_certificate_days_left"}
+# Released names to which promtool objects. The first three have twins in base units; in the last, "counter" is the
+# data type.
+RELEASED_NAMES = {
+    "tidewater_wall_clock_ms",
+    "tidewater_time_ms",
+    "tidewater_certificate_days_left",
+    "tidewater_counter_rows_dropped_total",
+}
 # Panels that are empty in a healthy cluster without backups.
 EMPTY_PANELS = {"Hints by owner", "Age of the last backup"}
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("TIDEWATER_")}

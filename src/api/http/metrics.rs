@@ -208,7 +208,7 @@ impl Family<'_> {
         self.part("", labels, value);
     }
 
-    /// Writes a latency histogram. `counts` has a non-cumulative count for each bound in [`TOOK_US`], then the overflow.
+    /// Writes a latency histogram. `counts` has a non-cumulative count for each bound in [`TOOK_US`], then the rest.
     fn histogram(&mut self, labels: &[(&str, &str)], counts: &[u64], sum_us: u64) {
         let mut total = 0;
         let bounds = TOOK_US.iter().map(|bound_us| seconds(*bound_us).to_string()).chain(["+Inf".to_owned()]);

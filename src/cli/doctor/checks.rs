@@ -66,7 +66,7 @@ fn reachability(probed: &Probed) -> Check {
                 "No node sees {name} either. Start it and read its log; if it is lost for good, replace or evict it."
             ),
         };
-        findings.push(Finding::failure(format!("{name} does not answer at {address}: {why}"), advice));
+        findings.push(Finding::failure(format!("{name} does not answer: {why}"), advice));
     }
     for node in &probed.nodes {
         let advice = "If clients or Prometheus run here, check the firewall, the node's `listen` setting and its \
@@ -248,8 +248,11 @@ fn requests(probed: &Probed) -> Check {
             }
             Ok(served) if served.is_degraded => {
                 let problem =
-                    format!("through {}, a quorum needed fallback nodes, so reads may miss writes", node.name);
-                findings.push(Finding::warning(problem, "Bring the missing owners back, or let them catch up."));
+                    format!("through {}, too few in-sync owners answered, so reads may miss writes", node.name);
+                findings.push(Finding::warning(
+                    problem,
+                    "Bring the missing owners back. An owner that has just started counts once it has caught up.",
+                ));
             }
             Ok(served) => slowest = slowest.max(served.slowest),
         }

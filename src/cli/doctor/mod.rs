@@ -111,7 +111,10 @@ fn text(checks: &[Check]) -> String {
 }
 
 fn to_json(checks: &[Check]) -> Value {
-    let finding = |finding: &Finding| json!({ "status": status_word(Some(finding.severity)), "problem": finding.problem, "advice": finding.advice });
+    let finding = |finding: &Finding| {
+        let status = status_word(Some(finding.severity));
+        json!({ "status": status, "problem": finding.problem, "advice": finding.advice })
+    };
     let check = |check: &Check| {
         let findings: Vec<Value> = check.findings.iter().map(finding).collect();
         json!({ "check": check.name, "status": status_word(check.severity()), "findings": findings })

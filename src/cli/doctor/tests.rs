@@ -45,7 +45,7 @@ fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
 }
 
 fn with_counter(name: &str, value: u64) -> Probed {
-    probed(|status| drop(status.counters.insert(name.to_owned(), value)))
+    probed(|status| status.counters.extend([(name.to_owned(), value)]))
 }
 
 #[test]

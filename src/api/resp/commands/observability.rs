@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    ADMIN, Command, LOADING, STALE, barrier, integer_or, is, plain, subcommand_arity, unknown_subcommand, word,
+    ADMIN, Command, Flags, LOADING, NOSCRIPT, STALE, barrier, integer_or, is, plain, subcommand_arity,
+    unknown_subcommand, word,
 };
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
@@ -13,9 +14,12 @@ use crate::api::resp::plan::Plan;
 use crate::api::resp::session::Call;
 use crate::host::telemetry::{HotKey, SLOW_ENTRIES_MAX, SlowEntry, Telemetry, log_filter};
 
+/// These commands reveal the keys of all users.
+const INSPECTS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
+
 pub const COMMANDS: &[Command] = &[
-    barrier(plain("slowlog", -2, ADMIN | LOADING | STALE, "server", "Show this node's slow commands", slowlog)),
-    plain("tw.hotkeys", 1, ADMIN | LOADING | STALE, "tidewater", "List this node's most requested keys", hot_keys),
+    barrier(plain("slowlog", -2, INSPECTS, "server", "Show this node's slow commands", slowlog)),
+    plain("tw.hotkeys", 1, INSPECTS, "tidewater", "List this node's most requested keys", hot_keys),
 ];
 
 const HELP: &[&str] = &[
