@@ -66,6 +66,10 @@ fn a_transaction_with_a_refused_command_runs_nothing() {
         assert_starts(&transaction(resp, &["SET tx:none 1", refused, "SET tx:none 2"]), "-EXECABORT");
     }
     assert_eq!(["MULTI", "SET tx:none 1", "DISCARD"].map(|line| resp.line(line)), ["+OK", "+QUEUED", "+OK"]);
+    for exec in ["TW.WITH WRITE all -- EXEC", "TW.ID 0190163d-8694-739b-aea5-966c26f8ad91 -- EXEC"] {
+        assert_eq!(["MULTI", "SET tx:none 1"].map(|line| resp.line(line)), ["+OK", "+QUEUED"]);
+        assert_starts(&resp.line(exec), "-EXECABORT Transaction discarded: put TW.");
+    }
     assert_eq!(transaction(resp, &["GET tx:none"]), "[(nil)]");
     cluster.check_table(&[
         ("EXEC", "(error) ERR EXEC without MULTI"),

@@ -20,6 +20,8 @@ const SMALL_REPLY_BYTES: usize = 1 << 10;
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several keys, which would run without isolation \
     (setting resp.multi_key_transactions)";
+const CONSISTENCY_OF_EXEC: &str =
+    "EXECABORT Transaction discarded: put TW.WITH before each queued command, not before EXEC";
 const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
 
 /// The result of dispatching a command that concerns transactions or scripts.
@@ -117,6 +119,10 @@ impl Transaction {
     ) -> Result<Box<Unit>, Refusal> {
         if self.is_aborted {
             return Err(EARLIER_ERRORS.into());
+        }
+        // Each queued command already has its own consistency.
+        if terms.consistency != session.consistency {
+            return Err(CONSISTENCY_OF_EXEC.into());
         }
         let is_barrier = self.queued.iter().any(Resolved::is_barrier);
         let selected = session.client.namespace();
