@@ -15,7 +15,7 @@ async fn export_and_import_keep_each_key_in_its_database() {
         let cluster = Cluster::start_resizable(1, false).await;
         told(&run(&cluster, "put k three --db 3").await.expect(2).err, &["tidewater upgrade finalize"]);
         run(&cluster, "get k --db 16").await.expect(2);
-        cluster.operate("upgrade finalize").await.expect(0);
+        cluster.operate("upgrade finalize --yes").await.expect(0);
         for line in ["put k zero", "put k three --db 3", "sadd k member --db 15", "siblings put c x --db 3"] {
             run(&cluster, line).await.expect(0);
         }
