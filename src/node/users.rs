@@ -156,6 +156,11 @@ impl UserSync {
         &self.state
     }
 
+    /// Returns true if the table has reached its size limit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.table_bytes >= TABLE_BYTES_MAX
+    }
+
     fn measure(&mut self) {
         let bytes = codec::encode(&self.state.table);
         (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
@@ -174,7 +179,7 @@ impl UserSync {
             return Err(WriteError::Incomplete);
         } else if !members.is_finalized {
             return Err(WriteError::NotFinalized);
-        } else if self.table_bytes >= TABLE_BYTES_MAX && !only_removes() {
+        } else if self.is_full() && !only_removes() {
             return Err(WriteError::TableFull);
         } else if self.pending.len() >= PENDING_MAX {
             return Err(WriteError::Busy);

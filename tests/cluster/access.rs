@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(240);
 
 /// The commands that a user without rights may run. They concern only the connection or the layout.
 const OPEN_COMMANDS: &str = "asking auth command discard echo exec hello multi ping punsubscribe quit readonly \
-     readwrite reset select sunsubscribe time tw.consistency tw.help tw.id tw.receipt tw.with unsubscribe unwatch wait";
+     readwrite reset select sunsubscribe time tw.consistency tw.help tw.id tw.receipt tw.with unsubscribe wait";
 
 /// Starts a finalized cluster in which `default` has the password `root`.
 async fn start(nodes: u16) -> Cluster {
@@ -32,7 +32,8 @@ async fn start(nodes: u16) -> Cluster {
     let refusal = login(&cluster, 1, "default root").await.line("ACL SETUSER early on").await;
     assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");
     cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
-    cluster.operate("upgrade finalize").await.expect(0);
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == 6).await;
     cluster
 }
 
@@ -171,7 +172,7 @@ async fn key_patterns_cover_sources_returned_values_scans_and_units() {
             "SUNIONSTORE own:s secret:s",
             "SUNIONSTORE own:s inbox:s",
             "SUNIONSTORE shared:s own:s",
-            "ZUNIONSTORE own:z 1 secret:s",
+            "ZMPOP 1 secret:z MIN",
             "PFMERGE own:h inbox:h",
             "RENAME inbox:a own:b",
             "RENAME shared:a own:b",
@@ -226,8 +227,7 @@ async fn key_patterns_cover_sources_returned_values_scans_and_units() {
         assert_eq!(flat(&mut listener, "SUBSCRIBE b").await, "subscribe b :2");
         set_user(&cluster, "listener resetchannels &b").await;
         root.line("PUBLISH a hidden").await;
-        root.line("PUBLISH b shown").await;
-        assert_eq!(flat(&mut listener, "PING").await, "message b shown");
+        assert_eq!(listener.reply().await, "(end)");
     })
     .await;
 }
@@ -308,11 +308,11 @@ async fn every_quic_message_is_refused_without_its_right() {
             assert_denied(client.scrub(n1).await, "scrub");
             assert_denied(client.fault(n1, FaultOrder::Heal).await, "fault");
         }
-        for line in ["layout show", "upgrade finalize", "get own:a"] {
+        for line in ["layout show", "upgrade finalize --yes", "get own:a"] {
             cluster.operate(&format!("{line} --tls-dir nobody")).await.expect(1);
         }
         set_user(&cluster, "nobody +@admin").await;
-        cluster.operate("upgrade finalize --tls-dir nobody").await.expect(0);
+        cluster.operate("upgrade finalize --yes --tls-dir nobody").await.expect(0);
 
         let export = cluster.operate("export --tls-dir app").await.expect(0).out;
         assert!(export.lines().count() == 2 && export.contains("own:a") && export.contains("shared:a"), "{export}");
@@ -369,8 +369,17 @@ async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
         until("n3 has the users", WAIT_MAX, async || try_login(&cluster, 3, "ada second").await == "+OK").await;
         assert!(!early.line("TW.WITH WRITE any -- SET a 1").await.starts_with('+'));
 
-        // Without a majority, a change is in force locally and reported as unconfirmed.
+        // n2 deletes a user that it has not heard of. Without a majority, it reports the change as unconfirmed.
+        assert_eq!(login(&cluster, 1, "ada second").await.line("ACL SETUSER eve on >pw").await, "+OK");
+        cluster.kill(1).await;
         cluster.kill(3).await;
+        cluster.restart(2).await;
+        assert!(login(&cluster, 2, "ada second").await.line("ACL DELUSER eve").await.starts_with("-TIMEOUT"));
+        cluster.restart(1).await;
+        until("eve is deleted", WAIT_MAX, async || try_login(&cluster, 1, "eve pw").await != "+OK").await;
+
+        // An unconfirmed change is in force on its node.
+        cluster.kill(2).await;
         let unconfirmed = login(&cluster, 1, "ada second").await.line("ACL SETUSER ada off").await;
         assert!(unconfirmed.starts_with("-TIMEOUT only 1 of 3"), "{unconfirmed}");
         assert!(try_login(&cluster, 1, "ada second").await.starts_with("-WRONGPASS"));
@@ -388,7 +397,7 @@ async fn a_joining_node_enforces_the_users() {
     within(LONGEST, async {
         let mut cluster = Cluster::start_resizable(1, false).await;
         cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
-        cluster.operate("upgrade finalize").await.expect(0);
+        cluster.operate("upgrade finalize --yes").await.expect(0);
         let mut open = cluster.resp(1).await;
         assert_eq!(open.line("ACL SETUSER ada on >pw ~* +@all").await, "+OK");
         assert_eq!(open.line("ACL SETUSER default off").await, "+OK");
@@ -425,6 +434,8 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
         assert_eq!(cluster.metric(1, "logins_failed_total").await, 1);
         assert_eq!(root.line("ACL LOG RESET").await, "+OK");
         assert_eq!(flat(&mut root, "ACL LOG").await, "");
+        assert!(root.line("CLIENT UNSUPPORTED").await.starts_with("-ERR"));
+        assert_eq!(root.line("CONFIG SET slowlog-max-len 10").await, "+OK");
         assert_eq!(root.line("ACL DELUSER ada").await, ":1");
 
         let read = || std::fs::read_to_string(cluster.node(1).store.join("audit.log")).unwrap_or_default();
@@ -438,10 +449,12 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
             "action=\"cluster command\" detail=\"finalize the upgrade\"",
             "action=\"acl setuser\" detail=\"ada on >(password) ~app:* %R~shared:* +@read\"",
             "action=\"acl log reset\"",
+            "action=\"config\" detail=\"set slowlog-max-len\"",
         ] {
             assert!(audit.contains(line), "no {line} in\n{audit}");
         }
         assert!(log.contains("login failed: user=\"eve\\r\\nFORGED") && !log.contains("\nFORGED"), "{log}");
+        assert!(!audit.contains("unsupported"), "{audit}");
         assert!(!audit.contains("hunter") && !log.contains("hunter") && !list.contains("hunter"));
     })
     .await;

@@ -128,6 +128,7 @@ pub(super) fn plan(
     if let Some(caller) = restricted {
         access::check_plan(&caller, command.name, &plan)?;
     }
+    access::audit(command, arguments, &session.client);
     plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| error::of(&error))?;
     Ok(Prepared { plan: namespace::apply(command.name, plan, session.client.namespace()), terms })
 }

@@ -22,7 +22,7 @@ use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
 use crate::ring::record::FIRST_VERSION;
-use crate::storage::{Storage, StoreError};
+use crate::storage::Storage;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::users::UsersMessage;
@@ -30,7 +30,7 @@ use crate::wire::users::UsersMessage;
 /// Maximum number of inputs that wait for the task.
 const INPUTS_MAX: usize = 1_024;
 
-/// Receives the number of users that a change has written.
+/// Receives the number of users that a change has set or deleted.
 type Reply = oneshot::Sender<Result<usize, ChangeError>>;
 
 pub(super) enum Input {
@@ -45,7 +45,7 @@ pub(in crate::host) struct UsersTask {
     cluster: String,
     sync: UserSync,
     inputs: mpsc::Receiver<Input>,
-    /// The clients that wait for confirmations, by ticket, each with the number of users that it has written.
+    /// The clients that wait for confirmations, by ticket, each with the number of users to report.
     waiting: BTreeMap<u64, (Reply, usize)>,
 }
 
@@ -98,8 +98,7 @@ impl UsersTask {
         let task = tokio::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_micros(TICK_US));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            // A node whose store has stopped can confirm no change, and serves no data.
-            while shared.store.fenced().is_none() {
+            loop {
                 let input = tokio::select! {
                     _ = &mut stopped => return,
                     _ = ticks.tick() => None,
@@ -127,15 +126,10 @@ impl UsersTask {
                 }
             }
         }
-        if let Err(error) = self.act_on(out, shared).await
-            && shared.store.fenced().is_none()
-        {
-            tracing::error!(%error, "cannot store the users: this node no longer serves data");
-            shared.store.fence(error.to_string());
-        }
+        self.act_on(out, shared).await;
     }
 
-    /// Makes and audits a change. Returns its ticket and the number of users that it writes.
+    /// Makes and audits a change. Returns its ticket and the number of users that it sets or deletes.
     async fn change(
         &mut self,
         caller: &Caller,
@@ -145,34 +139,49 @@ impl UsersTask {
         out: &mut UsersOutbox,
     ) -> Result<(u64, usize), ChangeError> {
         let record = handle.control().snapshot().record;
-        if !record.is_active(handle.me()) {
+        if handle.fenced().is_some() {
+            return Err(ChangeError::Stopped);
+        } else if !record.is_active(handle.me()) {
             return Err(ChangeError::NotMember);
         }
-        let (action, detail, users): (_, _, Vec<(String, User)>) = match change {
+        let (action, detail, count, users): (_, _, _, Vec<(String, User)>) = match change {
             Change::Set { name, rules } => {
                 let detail = format!("{name} {}", rules::describe(&rules));
                 let (before, salt) =
                     (self.sync.state().table.user(&name), Salt::new(&self.cluster, record.origin, &name));
                 let applied = tokio::task::spawn_blocking(move || rules::apply(&before, &rules, salt)).await;
-                ("acl setuser", detail, vec![(name, applied.map_err(|_| ChangeError::Stopped)??)])
+                ("acl setuser", detail, 1, vec![(name, applied.map_err(|_| ChangeError::Stopped)??)])
             }
             Change::Delete { names } => {
                 let users = names.iter().map(|name| (name.clone(), self.sync.state().table.user(name)));
-                let deleted = users.filter(|(_, user)| user.exists).map(|(name, user)| (name, user.deleted()));
-                ("acl deluser", names.join(" "), deleted.collect())
+                let count = users.clone().filter(|(_, user)| user.exists).count();
+                // An unknown name gets a tombstone too, because another node may have a user of that name already.
+                let deleted = users.filter(|(_, user)| user.exists || !self.sync.is_full());
+                ("acl deluser", names.join(" "), count, deleted.map(|(name, user)| (name, user.deleted())).collect())
             }
         };
-        let count = users.len();
         let ticket = self.sync.write(clock::mono_us(), users, members, out)?;
         caller.audit(action, detail.trim_end());
         Ok((ticket, count))
     }
 
-    async fn act_on(&mut self, out: UsersOutbox, shared: &LaneShared) -> Result<(), StoreError> {
+    /// A node whose store has failed still enforces the changes that it receives, but confirms none.
+    async fn act_on(&mut self, mut out: UsersOutbox, shared: &LaneShared) {
         if out.must_store {
-            let batch = self.sync.state().batch();
-            shared.run_blocking("storing the users", move |store| store.commit(&batch, true)).await?;
+            if shared.store.fenced().is_none() {
+                let batch = self.sync.state().batch();
+                let stored = shared.run_blocking("storing the users", move |store| store.commit(&batch, true)).await;
+                if let Err(error) = stored {
+                    tracing::error!(%error, "cannot store the users: this node no longer serves data");
+                    shared.store.fence(error.to_string());
+                }
+            }
             self.access.publish(self.sync.state());
+        }
+        if shared.store.fenced().is_some() {
+            out.sends.retain(|(_, message)| !matches!(message, UsersMessage::Stored { .. }));
+            // Dropping a reply reports `ChangeError::Stopped`.
+            self.waiting.clear();
         }
         for (to, message) in out.sends {
             if let Some(link) = shared.peers.control_link(to) {
@@ -186,7 +195,6 @@ impl UsersTask {
                 drop(reply.send(if confirmed.is_majority() { Ok(count) } else { Err(unconfirmed) }));
             }
         }
-        Ok(())
     }
 }
 

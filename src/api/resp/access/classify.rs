@@ -31,11 +31,11 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
     let is_one_of = |words: &[&str]| arguments.get(1).is_some_and(|first| words.iter().any(|word| is(first, word)));
     let has_keys = command.keys.0 > 0 || command.has(MOVABLE);
     match command.name {
-        _ if command.has(ADMIN) && command.name != "slowlog" => Need::Admin { is_audited: true },
+        "slowlog" | "tw.hotkeys" => Need::Admin { is_audited: is_one_of(&["reset"]) },
+        _ if command.has(ADMIN) => Need::Admin { is_audited: true },
         "tw.flag" if arguments.len() == 2 => Need::Read,
         "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => Need::Script,
         "script" if is_one_of(&["load", "exists", "help"]) => Need::Script,
-        "watch" => Need::Read,
         "publish" | "spublish" => Need::Channels { count: 1, are_patterns: false },
         "subscribe" | "ssubscribe" => Need::Channels { count: usize::MAX, are_patterns: false },
         "psubscribe" => Need::Channels { count: usize::MAX, are_patterns: true },
@@ -44,7 +44,7 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
         _ if command.has(WRITE) => Need::Admin { is_audited: true },
         _ if command.has(READ) => Need::Read,
         "auth" | "hello" | "quit" | "reset" | "ping" | "echo" | "select" | "readonly" | "readwrite" | "asking"
-        | "wait" | "time" | "command" | "multi" | "exec" | "discard" | "unwatch" | "unsubscribe" | "punsubscribe"
+        | "wait" | "time" | "command" | "multi" | "exec" | "discard" | "unsubscribe" | "punsubscribe"
         | "sunsubscribe" | "tw.consistency" | "tw.with" | "tw.id" | "tw.receipt" | "tw.help" => Need::Connect,
         "acl" if is_one_of(&["whoami", "cat", "genpass", "help"]) => Need::Connect,
         "acl" => Need::Admin { is_audited: false },
@@ -55,7 +55,6 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
         }
         "info" => Need::Monitor,
         "config" if is_one_of(&["get", "help"]) => Need::Monitor,
-        "slowlog" => Need::Admin { is_audited: is_one_of(&["reset"]) },
         _ => Need::Admin { is_audited: true },
     }
 }

@@ -104,8 +104,8 @@ pub(super) fn log_in(call: &Call<'_>, user: Bytes, password: Bytes, then: Finish
     })
 }
 
-/// Checks a command before its handler runs, and audits it if it is administrative. `arguments` starts with the
-/// command's name. Returns the caller if the command's plan must be checked too.
+/// Checks a command before its handler runs. `arguments` starts with the command's name. Returns the caller if the
+/// command's plan must be checked too.
 pub(super) fn check_command(
     command: &Command,
     arguments: &[Bytes],
@@ -133,15 +133,23 @@ pub(super) fn check_command(
             return Err(error::NO_AUTH.into());
         }
     };
-    let need = need(command, arguments);
     if is_restricted {
-        authorize(&caller, need, command, arguments)?;
-    }
-    if need == (Need::Admin { is_audited: true }) {
-        // Further arguments may be secret.
-        caller.audit(command.name, &arguments.get(1).map(|first| commands::word(first)).unwrap_or_default());
+        authorize(&caller, need(command, arguments), command, arguments)?;
     }
     Ok(is_restricted.then_some(caller))
+}
+
+/// Audits an administrative command that its handler has accepted. Rejected ones are left out, because client libraries
+/// try unsupported subcommands on every new connection.
+pub(super) fn audit(command: &Command, arguments: &[Bytes], client: &Client) {
+    if need(command, arguments) == (Need::Admin { is_audited: true })
+        && let Some(caller) = client.caller()
+    {
+        // Only the subcommand and the name of a setting are known not to be secret.
+        let shown = arguments.iter().skip(1).take(if command.name == "config" { 2 } else { 1 });
+        caller
+            .audit(command.name, &shown.map(|word| commands::word(word).to_lowercase()).collect::<Vec<_>>().join(" "));
+    }
 }
 
 /// Checks a command that a transaction queues. `check_command` checks it again, and audits it, when it runs.
