@@ -205,3 +205,23 @@ async fn an_evicted_node_retires_until_its_data_directory_is_emptied() {
     let status = site.until(&emptied, |status| status.record.layout.version == 2).await;
     assert!(!status.is_retired && !status.record.is_active(third.id()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_failed_store_enforces_a_deletion_but_does_not_confirm_it() {
+    use crate::host::access::{ChangeError, Origin, Protocol};
+
+    let (site, first) = (Site::new(), layout(&["n1", "n2"]));
+    let configs = ["n1", "n2"].map(|name| site.config(name, name, first.clone()));
+    let (n1, n2) = tokio::join!(Host::start(&configs[0]), Host::start(&configs[1]));
+    let (n1, n2) = (n1.unwrap(), n2.unwrap());
+    site.run(&configs[0], Command::Finalize).await;
+    site.until(&configs[0], |status| status.record.version == 6).await;
+    let access = n1.handle().access();
+    let root = access.anonymous(Origin { protocol: Protocol::Resp, address: None }).unwrap();
+    assert_eq!(access.set_user(&root, b"ada", &["on".into()]).await, Ok(()));
+    assert!(n2.handle().access().users().contains_key("ada"));
+    n2.shared.store.fence("the disk is gone");
+    let deleted = access.delete_users(&root, &["ada".into()]).await;
+    assert_eq!(deleted, Err(ChangeError::Unconfirmed { stored: 1, members: 2 }));
+    assert!(!n2.handle().access().users().contains_key("ada"));
+}
