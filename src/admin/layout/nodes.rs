@@ -78,6 +78,9 @@ impl Nodes {
     pub(super) async fn status(&self, address: &str) -> Result<ControlStatus, AskError> {
         match self.ask(address, AdminRequest::Status, Duration::ZERO).await? {
             AdminReply::Status(status) => Ok(*status),
+            AdminReply::NotAdmin => {
+                Err(AskError::NoReply("NOPERM the certificate names a user without @monitor".into()))
+            }
             _ => Err(AskError::NoReply("the reply is not a status".into())),
         }
     }
