@@ -82,6 +82,10 @@ pub(crate) enum MemberStatus {
         total_bytes: u64,
     },
     Uploaded(MemberFiles),
+    /// The answer to [`Step::End`], with the hashes of the files that the member has uploaded or reused.
+    Ended {
+        objects: Vec<String>,
+    },
 }
 
 /// The files of one member's checkpoint. The manifest stores this type as JSON.

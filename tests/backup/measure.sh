@@ -4,8 +4,9 @@
 #   tests/backup/measure.sh BINARY [KEYS]
 #
 # It loads KEYS strings (default: a million) of 100 random characters, backs them up, overwrites 1 % of them, backs up
-# again, stops the cluster, and restores the second backup with `backup verify --restore`. It uses nine ports from
-# MEASURE_PORT (default: 31100) on.
+# again, destroys the cluster, and restores the second backup with `dev --restore`. It reads a sample of the restored
+# keys, because reading all of them takes longer than everything else. It uses nine ports from MEASURE_PORT (default:
+# 31100) on.
 set -euo pipefail
 
 [ $# -ge 1 ] || { echo "usage: $0 BINARY [KEYS]" >&2; exit 2; }
@@ -41,32 +42,50 @@ PYTHON
     sleep 15
 }
 
-"$tidewater" dev --data data --resp-port "$port" --quic-port $((port + 3)) --http-port $((port + 6)) >dev.log 2>&1 &
-dev=$!
-until grep -q 'Ctrl-C stops all nodes' dev.log; do
-    kill -0 "$dev" 2>/dev/null || { cat dev.log >&2; exit 1; }
-    sleep 0.2
-done
+start_cluster() {
+    : >dev.log
+    "$tidewater" dev --data data --resp-port "$port" --quic-port $((port + 3)) --http-port $((port + 6)) "$@" >dev.log 2>&1 &
+    dev=$!
+    until grep -q 'Ctrl-C stops all nodes' dev.log; do
+        kill -0 "$dev" 2>/dev/null || { cat dev.log >&2; exit 1; }
+        sleep 0.1
+    done
+}
 
+# Prints the values of twenty keys, half of which change between the backups.
+sample() {
+    for tenth in $(seq 0 9); do
+        for offset in 0 1; do
+            "$tidewater" get "key:$((keys * tenth / 1000 * 100 + offset))" --read all
+        done
+    done
+}
+
+start_cluster
 write_keys 1 1
 "$tidewater" backup create --output json >first.json
 write_keys 100 2
 "$tidewater" backup create --output json >second.json
+sample >before.txt
 stop_cluster
-"$tidewater" backup verify --restore --from data/backups --scratch . --output json >restore.json
+mv data/backups backups
+rm -rf data
 
-python3 - "$keys" "$SECONDS" <<'PYTHON'
+began_ms=$(date +%s%3N)
+start_cluster --restore backups
+"$tidewater" status --wait in-sync --timeout 120s >/dev/null
+restore_ms=$(($(date +%s%3N) - began_ms))
+sample >after.txt
+cmp before.txt after.txt
+
+python3 - "$keys" "$restore_ms" "$SECONDS" <<'PYTHON'
 import json, sys
-keys, seconds = map(int, sys.argv[1:])
-first, second, verified = (json.load(open(f"{name}.json")) for name in ("first", "second", "restore"))
-restore = verified["restore"]
-if restore["keys"] != keys:
-    sys.exit(f"the restored cluster has {restore['keys']} keys instead of {keys}")
+keys, restore_ms, seconds = map(int, sys.argv[1:])
+first, second = (json.load(open(f"{name}.json")) for name in ("first", "second"))
 print(f"{keys:,} keys of 100 bytes, 3 nodes, 3 replicas, directory target")
 for label, backup in (("first backup", first), ("after 1 % changed", second)):
     uploaded, size = backup["uploaded_bytes"] / 2**20, backup["bytes"] / 2**20
     print(f"{label:18} {backup['duration_ms'] / 1e3:5.1f} s, uploaded {uploaded:.1f} of {size:.1f} MiB ({uploaded / size:.1%})")
-print(f"{'restore':18} {restore['recovery_ms'] / 1e3:5.1f} s: {restore['download_ms'] / 1e3:.1f} s for the files, "
-      f"{restore['catch_up_ms'] / 1e3:.1f} s to start and get in sync")
-print(f"All keys were read back. The measurement took {seconds} s.")
+print(f"{'restore':18} {restore_ms / 1e3:5.1f} s until all three nodes were in sync")
+print(f"The sampled keys have their old values. The measurement took {seconds} s.")
 PYTHON

@@ -94,7 +94,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::LostHoldsUsed, Aim::Units, 3),
     (InjectedBug::ExpiryInsideUnits, Aim::Units, 9),
     (InjectedBug::DiscardReusesDots, Aim::Moves, 41),
-    (InjectedBug::HintLeaseIgnored, Aim::Backups, 0),
+    (InjectedBug::HintLeaseIgnored, Aim::Backups, 37),
     (InjectedBug::RestoreResumesIncarnation, Aim::Backups, 0),
     (InjectedBug::RestoreOmitsContexts, Aim::Backups, 0),
     (InjectedBug::RestoreKeepsOrigin, Aim::Backups, 0),

@@ -12,12 +12,12 @@ const BACKUP_HELP: &str = "\
 Examples:
   tidewater backup create                     back up the running cluster to its backup.target
   tidewater backup list
-  tidewater backup verify --restore           restore the latest backup into a scratch cluster and read it
+  tidewater backup verify --restore           prove the latest backup in a scratch cluster
   tidewater backup list --from /mnt/backups   read a target without a running cluster
   tidewater backup prune --keep 3
 
-Without --from or --config, these commands ask the cluster and need an admin certificate: admin.crt and
-admin.key in --tls-dir. docs/backup.md has the procedures.
+Without --from or --config, these commands ask the cluster and need an admin certificate:
+admin.crt and admin.key in --tls-dir. docs/backup.md has the procedures.
 
 Exit codes:
   0  success, also for a partial backup
@@ -30,9 +30,10 @@ Examples:
   tidewater restore --config /etc/tidewater/node.toml --restore-id march-3
   tidewater restore --config node.toml --restore-id drill-1 --from s3://backups/shop --backup ID
 
-Stop all nodes of the old cluster. Run this command for every node, with the same backup and the same
---restore-id, and then start the nodes. The data directory must be empty. If the file has a [layout],
-the members get its addresses; otherwise they keep their old ones. An interrupted restore can be repeated.";
+Stop all nodes of the old cluster. Run this command for every node, with the same backup and
+the same --restore-id, and then start the nodes. The data directory must be empty. If the file
+has a [layout], the members get its addresses; otherwise they keep their old ones. An interrupted
+restore can be repeated.";
 
 /// The subcommands that create and restore backups.
 #[derive(Debug, Subcommand)]

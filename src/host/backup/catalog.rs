@@ -1,8 +1,11 @@
 //! Reads the manifests of a target, and selects backups from them.
 
+use std::collections::BTreeSet;
+
 use super::settings::is_plain_name;
 use super::target::{Entry, Folder};
 use super::{BackupError, Manifest, Target};
+use crate::data::id::Incarnation;
 use crate::wire::backup::Listing;
 
 /// The largest manifest that is read. That is enough for about a million files.
@@ -58,8 +61,8 @@ impl Catalog {
         Ok(None)
     }
 
-    /// Returns the newest backup. Fails instead of guessing if a manifest that may be newer is unreadable, or if two
-    /// clusters have written to the target at the same time.
+    /// Returns the newest backup. Fails instead of guessing if a manifest that may be newer is unreadable, if two
+    /// clusters have written to the target at the same time, or if the newest cluster may have been recreated empty.
     pub(super) fn latest(&self, target: &Target) -> Result<&Manifest, BackupError> {
         let newest = self.manifests.last();
         // The start of an ID is its time in seconds.
@@ -69,15 +72,31 @@ impl Catalog {
             return Err(BackupError(format!("{error}; name an earlier backup from `tidewater backup list`")));
         }
         let newest = newest.ok_or_else(|| BackupError(format!("there is no backup in {target}")))?;
-        let mut since_first = self.manifests.iter().skip_while(|manifest| manifest.series != newest.series);
-        if let Some(Manifest { series, .. }) = since_first.find(|manifest| manifest.series != newest.series) {
+        let first_ms =
+            self.manifests.iter().find(|other| other.series == newest.series).map_or(0, |first| first.began_ms);
+        let is_rival = |other: &&Manifest| {
+            other.series != newest.series
+                && (other.began_ms >= first_ms || other.origin == newest.origin || newest.writers.is_empty())
+        };
+        if let Some(Manifest { series, .. }) = self.manifests.iter().rfind(is_rival) {
             return Err(BackupError(format!(
-                "two clusters write backups to {target} (series {series} and {}), so the latest one is ambiguous; \
-                 name a backup from `tidewater backup list`",
+                "{target} holds the backups of several clusters (series {series} and {}), so the latest one is \
+                 ambiguous; name a backup from `tidewater backup list`",
                 newest.series
             )));
         }
         Ok(newest)
+    }
+
+    /// Returns the series that a cluster with these `writers` continues, or `None` if it must start a new one.
+    ///
+    /// A cluster that is recreated empty with the same settings has the same origin as its predecessor, but none of its
+    /// writers. It must start a new series, or its retention would delete the backups that still hold the data. A backup
+    /// without writers fits any cluster, so it counts only if it is the newest of that origin.
+    pub(super) fn series_of(&self, origin: u64, cluster: &str, writers: &BTreeSet<Incarnation>) -> Option<&str> {
+        let alike = || self.manifests.iter().rev().filter(|other| other.origin == origin && other.cluster == cluster);
+        let related = alike().find(|other| !other.writers.is_disjoint(writers));
+        related.or(alike().next().filter(|newest| newest.writers.is_empty())).map(|other| other.series.as_str())
     }
 
     pub(crate) fn listing(&self) -> Listing {

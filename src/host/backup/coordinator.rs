@@ -56,7 +56,7 @@ impl Service {
         Ok(job)
     }
 
-    /// Runs the backup `id`, and returns true if it has succeeded. With `prunes`, retention is applied afterwards.
+    /// Runs the backup `id`, and returns true if it has succeeded. With `prunes`, the target is pruned in any case.
     pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
         tracing::info!(backup = id, "starting a backup");
         let outcome = self.lock_and_back_up(&id, prunes).await;
@@ -87,10 +87,17 @@ impl Service {
         let mut taking_part = Vec::new();
         let result = job.run(&mut taking_part).await;
         let began_ms = result.as_ref().ok().filter(|manifest| manifest.is_complete()).map(|manifest| manifest.began_ms);
-        job.ask_all(&taking_part, |_| Step::End { began_ms }).await;
-        if prunes && result.is_ok() {
+        // After a failure, pruning spares what this attempt has stored, so that the next one can reuse it. It still
+        // deletes the leftovers of earlier attempts, which would otherwise fill the target.
+        let mut spared = BTreeSet::new();
+        for answer in job.ask_all(&taking_part, |_| Step::End { began_ms }).await {
+            if let Answer::Status(MemberStatus::Ended { objects }) = answer {
+                spared.extend(objects);
+            }
+        }
+        if prunes {
             let (origin, options) = (Some(job.record.origin), PruneOptions::default());
-            match prune_locked(&job.target, &job.lock, &self.settings, origin, &options).await {
+            match prune_locked(&job.target, &job.lock, &self.settings, origin, &options, &spared).await {
                 Ok(report) => tracing::info!(deleted = ?report.deleted, report.bytes_freed, "pruned the backups"),
                 Err(error) => tracing::error!("cannot prune the backups: {error}"),
             }
@@ -137,6 +144,14 @@ impl Job<'_> {
             }
         }
         failure.map_or(Ok(()), Err)?;
+        let no_majority = |partitions: u32| {
+            let missing: String = missing.iter().map(|(name, why)| format!("; {name} is missing: {why}")).collect();
+            BackupError(format!("{partitions} partitions lack a majority of owners that are up and in sync{missing}"))
+        };
+        // Fail before the upload if too few members are up.
+        let view = View::new(Arc::new(layout.clone()));
+        let is_taking_part = |node, _| taking_part.iter().any(|member| member.id == node);
+        Coverage::check_majorities(&view, is_taking_part).map_err(no_majority)?;
         let mut members = self.collect(taking_part).await?;
 
         self.show("writing the manifest", 0, 0);
@@ -144,10 +159,7 @@ impl Job<'_> {
         for (name, files) in &members {
             inventories.insert(NodeId::from_name(name), load_inventory(&self.target, files, layout.partitions).await?);
         }
-        let coverage = Coverage::of(&View::new(Arc::new(layout.clone())), &inventories).map_err(|partitions| {
-            let missing: String = missing.iter().map(|(name, why)| format!("; {name} is missing: {why}")).collect();
-            BackupError(format!("{partitions} partitions lack a majority of owners that are up and in sync{missing}"))
-        })?;
+        let coverage = Coverage::of(&view, &inventories).map_err(no_majority)?;
         for member in taking_part.iter().filter(|member| !coverage.included.contains(&member.id)) {
             members.remove(&member.name);
             missing.insert(member.name.clone(), "the other members have fenced it".to_owned());
@@ -187,6 +199,9 @@ impl Job<'_> {
             for (Member { id, name, .. }, answer) in pending.iter().zip(answers) {
                 let (done_bytes, total_bytes) = match answer {
                     Answer::Status(MemberStatus::Waiting) => (0, 0),
+                    Answer::Status(MemberStatus::Ended { .. }) => {
+                        return Err(BackupError(format!("{name} has ended its part")));
+                    }
                     Answer::Status(MemberStatus::Working { done_bytes, total_bytes }) => (done_bytes, total_bytes),
                     Answer::Status(MemberStatus::Uploaded(files)) => {
                         let bytes = files.files.iter().map(|file| file.bytes).sum();
@@ -216,9 +231,6 @@ impl Job<'_> {
     }
 
     /// Returns the series of this backup, and the writers that its manifest lists.
-    ///
-    /// A cluster that is recreated empty with the same settings has the same origin as its predecessor, but none of its
-    /// writers. It starts a new series, so that its retention does not delete the backups that still hold the data.
     async fn series(
         &self,
         inventories: &BTreeMap<NodeId, Inventory>,
@@ -227,13 +239,9 @@ impl Job<'_> {
             inventories.values().flat_map(|inventory| &inventory.partitions).map(|partition| &partition.seen);
         let writers: BTreeSet<Incarnation> =
             contexts.flat_map(|seen| seen.vector()).map(|(writer, _)| writer).collect();
-        let is_predecessor = |earlier: &Manifest| {
-            (earlier.origin, &earlier.cluster) == (self.record.origin, &self.service.cluster)
-                && (earlier.writers.is_empty() || !earlier.writers.is_disjoint(&writers))
-        };
-        let predecessor = Catalog::find_newest(&self.target, is_predecessor).await?;
-        let series =
-            predecessor.map_or_else(|| format!("{:08x}", clock::random_u64() as u32), |earlier| earlier.series);
+        let catalog = Catalog::load(&self.target).await?;
+        let series = catalog.series_of(self.record.origin, &self.service.cluster, &writers);
+        let series = series.map_or_else(|| format!("{:08x}", clock::random_u64() as u32), str::to_owned);
         Ok((series, writers.into_iter().take(WRITERS_MAX).collect()))
     }
 

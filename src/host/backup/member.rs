@@ -36,6 +36,8 @@ pub(super) struct Session {
 
 struct Progress {
     status: Mutex<Result<MemberStatus, BackupError>>,
+    /// The hashes of the files that the target has by now.
+    stored: Mutex<Vec<String>>,
     polled: Notify,
 }
 
@@ -52,11 +54,12 @@ impl Service {
         match step {
             Step::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch).await,
             Step::End { began_ms } => {
-                drop(locked(&self.session).take_if(|session| session.id == id));
+                let session = locked(&self.session).take_if(|session| session.id == id);
+                let objects = session.map(|session| locked(&session.progress.stored).clone()).unwrap_or_default();
                 if let Some(began_ms) = began_ms {
                     self.record_success(began_ms).await;
                 }
-                Ok(MemberStatus::Waiting)
+                Ok(MemberStatus::Ended { objects })
             }
             Step::Checkpoint | Step::Poll => {
                 let mut session = locked(&self.session);
@@ -92,7 +95,11 @@ impl Service {
         if target.find(Folder::Locks, &id).await?.is_none() {
             return Err(not_shared(&format_args!("{target} lacks the lock that the coordinator has written")));
         }
-        let progress = Arc::new(Progress { status: Mutex::new(Ok(MemberStatus::Waiting)), polled: Notify::new() });
+        let progress = Arc::new(Progress {
+            status: Mutex::new(Ok(MemberStatus::Waiting)),
+            stored: Mutex::default(),
+            polled: Notify::new(),
+        });
         // The coordinator holds the target's lock, so any earlier session is over.
         *locked(&self.session) = None;
         let lease = self.lease.clone();
@@ -128,7 +135,9 @@ impl Service {
         let (mut uploader, mut files) = (Uploader::new(target, &self.settings), Vec::new());
         for (name, bytes) in names {
             self.check_disk()?;
-            files.push(uploader.store(folder, &name).await?);
+            let file = uploader.store(folder, &name).await?;
+            locked(&progress.stored).push(file.sha256.clone());
+            files.push(file);
             done_bytes += bytes;
             report(done_bytes);
         }

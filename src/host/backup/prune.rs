@@ -23,17 +23,19 @@ pub(crate) async fn prune(
 ) -> Result<PruneReport, BackupError> {
     let name = format!("prune-{}", Manifest::new_id(clock::wall_ms(), clock::random_u64() as u32));
     let lock = TargetLock::acquire(target, &name).await?;
-    let result = prune_locked(target, &lock, settings, origin, options).await;
+    let result = prune_locked(target, &lock, settings, origin, options, &BTreeSet::new()).await;
     lock.release().await;
     result
 }
 
+/// Like [`prune`], for a caller that holds the lock. The `spared` objects are kept even if no backup uses them.
 pub(super) async fn prune_locked(
     target: &Target,
     lock: &TargetLock,
     settings: &BackupSettings,
     origin: Option<u64>,
     options: &PruneOptions,
+    spared: &BTreeSet<String>,
 ) -> Result<PruneReport, BackupError> {
     let catalog = Catalog::load(target).await?;
     if let Some((id, why)) = catalog.unreadable.iter().find(|(id, _)| !options.delete.contains(id)) {
@@ -74,7 +76,8 @@ pub(super) async fn prune_locked(
         options.delete.iter().collect()
     };
     let kept: Vec<&Manifest> = catalog.manifests.iter().filter(|manifest| !deleted.contains(&manifest.id)).collect();
-    let used: BTreeSet<&String> = kept.iter().flat_map(|manifest| manifest.files()).map(|file| &file.sha256).collect();
+    let used: BTreeSet<&String> =
+        kept.iter().flat_map(|manifest| manifest.files()).map(|file| &file.sha256).chain(spared).collect();
     let unused: Vec<_> = objects.iter().filter(|entry| is_sha256(&entry.name) && !used.contains(&entry.name)).collect();
     if !options.is_dry_run {
         // Manifests go first, so that an interruption leaves no backup without its objects.

@@ -10,10 +10,11 @@ use tempfile::TempDir;
 use super::catalog::file_name;
 use super::lock::TargetLock;
 use super::objects::{Uploader, download, sha256};
-use super::prune::expired;
+use super::prune::{expired, prune_locked};
 use super::s3::Credentials;
 use super::target::{Folder, redacted};
 use super::*;
+use crate::data::id::Incarnation;
 use crate::host::options::Password;
 use crate::ring::record::tests::layout;
 use crate::storage::DataFolder;
@@ -76,7 +77,7 @@ fn manifest(second: u64, file: BackupFile, inventory: BackupFile) -> Manifest {
         duration_ms: 1,
         layout: layout(1, &["a"]),
         limits: SizeLimits { key_bytes_max: 1, value_bytes_max: 1, frame_bytes_max: 1 },
-        writers: Default::default(),
+        writers: [Incarnation(1)].into(),
         members: BTreeMap::from([("a".into(), MemberFiles { files: vec![file], inventory, uploaded_bytes: 0 })]),
         missing: BTreeMap::new(),
     }
@@ -184,6 +185,43 @@ async fn an_unreadable_latest_backup_is_not_replaced_by_an_older_one() {
     assert!(Catalog::select(&fixture.target, None).await.unwrap_err().0.contains(&new.id));
     assert_eq!(Catalog::select(&fixture.target, Some(&old.id)).await, Ok(old));
     assert!(Catalog::select(&fixture.target, Some("../x")).await.unwrap_err().0.contains("there is no backup"));
+}
+
+#[tokio::test]
+async fn a_cluster_that_is_recreated_empty_starts_a_series_that_is_not_chosen_silently() {
+    let backup = |second, series: &str, writers: &[u64]| Manifest {
+        series: series.into(),
+        writers: writers.iter().copied().map(Incarnation).collect(),
+        ..manifest(second, file("f"), file("i"))
+    };
+    let mut catalog = Catalog { manifests: vec![backup(1, "old", &[])], unreadable: Vec::new() };
+    let series_of = |catalog: &Catalog, writers: &[u64]| {
+        catalog.series_of(1, "c", &writers.iter().copied().map(Incarnation).collect()).map(str::to_owned)
+    };
+    assert_eq!(series_of(&catalog, &[7]).as_deref(), Some("old"));
+    catalog.manifests.push(backup(2, "old", &[7]));
+    assert_eq!((series_of(&catalog, &[]), series_of(&catalog, &[8])), (None, None));
+
+    let fixture = Fixture::new().await;
+    for newest in [backup(3, "new", &[8]), Manifest { origin: 2, ..backup(3, "new", &[]) }] {
+        catalog.manifests.truncate(2);
+        catalog.manifests.push(newest);
+        assert!(catalog.latest(&fixture.target).unwrap_err().0.contains("ambiguous"));
+        assert_eq!(series_of(&catalog, &[7, 9]).as_deref(), Some("old"));
+    }
+}
+
+#[tokio::test]
+async fn pruning_after_a_failure_keeps_only_the_uploads_of_the_last_attempt() {
+    let fixture = Fixture::new().await;
+    let good = fixture.back_up(1, "s", 1).await;
+    fixture.store(b"from an earlier attempt").await;
+    let spared = [fixture.store(b"from the last attempt").await.0.sha256].into();
+    let lock = TargetLock::acquire(&fixture.target, "one").await.unwrap();
+    let options = PruneOptions::default();
+    let report = prune_locked(&fixture.target, &lock, &fixture.settings, Some(1), &options, &spared).await.unwrap();
+    assert_eq!((report.objects_deleted, check_files(&fixture.target, &good).await), (1, Ok(())));
+    assert!(fixture.path("objects").join(sha256(b"from the last attempt")).exists());
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::net::tls::{ClusterAuthority, Identity, Role};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
+use crate::wire::backup::{BackupReply, BackupRequest, PruneOptions, Step};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -121,6 +122,34 @@ async fn until_set(node: &Host) {
         }
     };
     tokio::time::timeout(WAIT_MAX, written).await.expect("a quorum forms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_commands_need_an_admin_and_backup_steps_need_a_member() {
+    let site = Site::new();
+    let config = site.config("n1", "n1", layout(&["n1"]));
+    let n1 = Host::start(&config).await.unwrap();
+    let dial = |name, role| AdminClient::new(identity(&site.authority, name, role), WAIT_MAX).unwrap();
+    let (client, stranger, member) = (dial("n1", Role::Client), dial("n2", Role::Node), dial("n1", Role::Node));
+    for (request, allowed) in [
+        (BackupRequest::Locate, "admin"),
+        (BackupRequest::Create, "admin"),
+        (BackupRequest::Job { id: "x".into() }, "admin"),
+        (BackupRequest::List, "admin"),
+        (BackupRequest::Prune(PruneOptions::default()), "admin"),
+        (BackupRequest::Step { id: "x".into(), step: Step::Poll }, "member"),
+    ] {
+        for (who, caller) in [("admin", &site.admin), ("client", &client), ("stranger", &stranger), ("member", &member)]
+        {
+            match caller.call(address(&config), AdminRequest::Backup(request.clone()), WAIT_MAX).await.unwrap() {
+                AdminReply::Backup(BackupReply::Failed(why)) if who == allowed => {
+                    assert!(why.contains("no backup target"))
+                }
+                reply => assert!(reply == AdminReply::NotAdmin && who != allowed, "{who}: {request:?}: {reply:?}"),
+            }
+        }
+    }
+    n1.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,16 +40,26 @@ impl Coverage {
             |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));
         let included: BTreeSet<NodeId> = checkpoints.keys().copied().filter(|node| !is_fenced(*node)).collect();
         let is_complete = view.layout.members.iter().all(|member| included.contains(&member.id));
-        let has_caught_up = |node: NodeId, partition: u16| {
+        let has_caught_up = |node: NodeId, partition: Partition| {
             included.contains(&node)
-                && checkpoints[&node].partitions.get(usize::from(partition)).is_some_and(|held| !held.is_bootstrapping)
+                && checkpoints[&node]
+                    .partitions
+                    .get(usize::from(partition.0))
+                    .is_some_and(|held| !held.is_bootstrapping)
         };
-        let is_uncovered = |partition: &u16| {
-            let owners = view.owners(Partition(*partition));
-            owners.filter(|node| has_caught_up(*node, *partition)).count() * 2 <= view.owner_count()
+        if !is_complete {
+            Self::check_majorities(view, has_caught_up)?;
+        }
+        Ok(Self { included, is_complete })
+    }
+
+    /// Fails with the number of partitions for which `counts` accepts no majority of the owners, if there are any.
+    pub(crate) fn check_majorities(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
+        let is_uncovered = |partition: &Partition| {
+            view.owners(*partition).filter(|node| counts(*node, *partition)).count() * 2 <= view.owner_count()
         };
-        match (0..view.layout.partitions).filter(is_uncovered).count() {
-            uncovered if uncovered == 0 || is_complete => Ok(Self { included, is_complete }),
+        match (0..view.layout.partitions).map(Partition).filter(is_uncovered).count() {
+            0 => Ok(()),
             uncovered => Err(uncovered as u32),
         }
     }

@@ -50,6 +50,7 @@ pub(crate) fn encodings() -> Vec<(&'static str, Bytes)> {
         ("backup-waiting", member(MemberStatus::Waiting)),
         ("backup-working", member(MemberStatus::Working { done_bytes: 1, total_bytes: 2 })),
         ("backup-uploaded", member(MemberStatus::Uploaded(files))),
+        ("backup-ended", member(MemberStatus::Ended { objects: vec![text("h")] })),
     ]
     .map(|(name, frame)| (name, codec::encode_v6(&frame)))
     .to_vec()
