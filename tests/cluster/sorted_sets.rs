@@ -8,7 +8,7 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::sorted::{Range, Selection};
 use tidewater::data::types::Type;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::harness::{Cluster, Resp, WAIT_MAX, until, within};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
@@ -22,6 +22,17 @@ async fn finalize(cluster: &Cluster) -> Client {
     }
     let all = Consistency { write: Level::All, ..Consistency::default() };
     cluster.client().await.with(all).within(Duration::from_secs(10))
+}
+
+/// Sends a command and returns its reply. A flat array is returned as `[a, b]`.
+async fn ask(resp: &mut Resp, line: &str) -> String {
+    let head = resp.line(line).await;
+    let Some(count) = head.strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) else { return head };
+    let mut elements = Vec::new();
+    for _ in 0..count {
+        elements.push(resp.reply().await);
+    }
+    format!("[{}]", elements.join(", "))
 }
 
 /// Returns more members than a coordinator reads whole. Member `m7` has the score 7.
@@ -52,7 +63,7 @@ async fn both_sides_of_a_partition_merge() {
             ("ZPOPMIN board", "[m0, 0]"),
             ("PFADD visitors a b", ":1"),
         ] {
-            assert_eq!(one.line(&format!("TW.WITH READ one WRITE one -- {line}")).await, wanted, "{line}");
+            assert_eq!(ask(&mut one, &format!("TW.WITH READ one WRITE one -- {line}")).await, wanted, "{line}");
         }
         for (line, wanted) in [
             ("ZINCRBY board 500 m1", "501"),
@@ -62,7 +73,7 @@ async fn both_sides_of_a_partition_merge() {
             ("PFADD visitors b c", ":1"),
             ("DEL session", ":1"),
         ] {
-            assert_eq!(two.line(line).await, wanted, "{line}");
+            assert_eq!(ask(&mut two, line).await, wanted, "{line}");
         }
 
         cluster.operate("faults heal").await.expect(0);
@@ -78,7 +89,7 @@ async fn both_sides_of_a_partition_merge() {
                 ("PFCOUNT visitors", ":3"),
                 ("TTL session", ":-1"),
             ] {
-                assert_eq!(resp.line(&format!("TW.WITH READ one -- {line}")).await, wanted, "n{number}: {line}");
+                assert_eq!(ask(&mut resp, &format!("TW.WITH READ one -- {line}")).await, wanted, "n{number}: {line}");
             }
         }
     })
