@@ -47,6 +47,7 @@ pub(super) enum Action {
         key: Blob,
         cursor: Option<String>,
         #[schema(minimum = 1, maximum = 10000)]
+        #[serde(default, deserialize_with = "super::body::optional_whole")]
         limit: Option<u32>,
     },
     SetAdd {
@@ -61,6 +62,7 @@ pub(super) enum Action {
         key: Blob,
         cursor: Option<String>,
         #[schema(minimum = 1, maximum = 10000)]
+        #[serde(default, deserialize_with = "super::body::optional_whole")]
         limit: Option<u32>,
     },
     HashSet {
@@ -81,8 +83,10 @@ pub(super) enum Action {
         min: Option<Score>,
         max: Option<Score>,
         reverse: Option<bool>,
+        #[serde(default, deserialize_with = "super::body::optional_whole")]
         offset: Option<u32>,
         #[schema(minimum = 1, maximum = 10000)]
+        #[serde(default, deserialize_with = "super::body::optional_whole")]
         limit: Option<u32>,
     },
     SortedSetAdd {

@@ -6,7 +6,8 @@ use axum::body::{Body, HttpBody};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer};
 use tokio::time::timeout;
 
 use super::memory::Charge;
@@ -55,6 +56,20 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], charge: &Charge) -> Result
     serde_json::from_slice(body).map_err(|error| Problem::malformed(format!("the body is not valid: {error}")))
 }
 
+/// Deserializes a whole number. As in JSON Schema, `5.0` is one too.
+pub(super) fn whole<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    optional_whole(deserializer)?.ok_or_else(|| Error::custom("expected a whole number, not null"))
+}
+
+pub(super) fn optional_whole<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    match Option::<f64>::deserialize(deserializer)? {
+        Some(number) if f64::from(number as u32) != number => {
+            Err(Error::custom(format_args!("expected a whole number from 0 to {}, not {number:?}", u32::MAX)))
+        }
+        number => Ok(number.map(|number| number as u32)),
+    }
+}
+
 /// Returns an upper bound on the number of values in JSON text, without building them.
 fn count_values(json: &[u8]) -> Result<usize, Problem> {
     let (mut values, mut is_in_string, mut is_escaped, mut previous) = (0, false, false, b' ');
@@ -84,6 +99,12 @@ fn count_values(json: &[u8]) -> Result<usize, Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_whole_number_may_be_written_with_a_point() {
+        let parse = |text| whole(&mut serde_json::Deserializer::from_str(text)).ok();
+        assert_eq!(["5", "5.0", "5.5", "-1", "1e10", "null"].map(parse), [Some(5), Some(5), None, None, None, None]);
+    }
 
     #[test]
     fn punctuation_in_strings_is_not_counted() {

@@ -16,9 +16,16 @@ pub(super) enum Fault {
     /// Drops all packets between this node and the peers.
     Cut { peers: Vec<String> },
     /// Delays the packets that this node sends to the peers.
-    Delay { peers: Vec<String>, ms: u32 },
+    Delay {
+        peers: Vec<String>,
+        #[serde(deserialize_with = "super::body::whole")]
+        ms: u32,
+    },
     /// Suspends the node's process just after the response.
-    Pause { ms: u32 },
+    Pause {
+        #[serde(deserialize_with = "super::body::whole")]
+        ms: u32,
+    },
     /// Ends this node's network faults for the peers, or all of its faults if no peers are given.
     Heal { peers: Option<Vec<String>> },
 }
