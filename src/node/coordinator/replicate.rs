@@ -16,7 +16,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Basis, Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
-use crate::data::path::Component;
+use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -449,7 +449,10 @@ impl Coordinator {
         cx.stats.add("moved_over_total", 1);
         running.receipt.stamped_again = true;
         cx.replica.apply_delta(cx.turn, cx.now, &again, true)?;
-        whole.basis = Some(Basis { added: relocate::previous_increment(&again, &object), ..Basis::default() });
+        // An owner reports the target's expiry row unless the write states it. If that owner has missed a deletion, its
+        // report would send the write back to the deleted generation.
+        let deadline = again.life().and_then(|life| object.rows.get(&Path::deadline(life))?.stamp());
+        whole.basis = Some(Basis { deadline, beside: None, added: relocate::previous_increment(&again, &object) });
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         *delta = Arc::new(whole);
