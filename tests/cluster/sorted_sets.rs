@@ -51,6 +51,7 @@ async fn both_sides_of_a_partition_merge() {
         let client = finalize(&cluster).await;
         client.add_to_sorted_set("board", many()).await.expect("added");
         client.add_to_sorted_set("session", [("old", 1.0)]).await.expect("added");
+        client.add_to_hyperloglog("seen", ["again"]).await.expect("added");
         assert_eq!(one.line("TW.WITH WRITE all -- EXPIRE session 1000").await, ":1");
 
         cluster.operate("faults cut n1 n2,n3 --for 120s").await.expect(0);
@@ -62,6 +63,7 @@ async fn both_sides_of_a_partition_merge() {
             ("ZADD board 700 m2", ":0"),
             ("ZPOPMIN board", "[m0, 0]"),
             ("PFADD visitors a b", ":1"),
+            ("PFADD seen again", ":0"),
         ] {
             assert_eq!(ask(&mut one, &format!("TW.WITH READ one WRITE one -- {line}")).await, wanted, "{line}");
         }
@@ -71,7 +73,7 @@ async fn both_sides_of_a_partition_merge() {
             ("ZADD board 600 m2", ":0"),
             ("ZPOPMIN board", "[m0, 0]"),
             ("PFADD visitors b c", ":1"),
-            ("DEL session", ":1"),
+            ("DEL session seen", ":2"),
         ] {
             assert_eq!(ask(&mut two, line).await, wanted, "{line}");
         }
@@ -87,6 +89,7 @@ async fn both_sides_of_a_partition_merge() {
                 ("ZREVRANGE board 0 3 WITHSCORES", "[m1, 1001, m2, 600, m398, 398, m397, 397]"),
                 ("ZCARD board", ":398"),
                 ("PFCOUNT visitors", ":3"),
+                ("PFCOUNT seen", ":1"),
                 ("TTL session", ":-1"),
             ] {
                 assert_eq!(ask(&mut resp, &format!("TW.WITH READ one -- {line}")).await, wanted, "n{number}: {line}");

@@ -243,8 +243,7 @@ fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> 
             continue;
         }
         let Some(TypedOp::Sketch(SketchOp::Merge(added))) = TypedOp::of(call.op()) else { continue };
-        // An addition that changed nothing relies on an earlier one, which a disk loss may still take.
-        let is_certain = look.must_meet(call) && call.reply == Some(Reply::Bool(true));
+        let is_certain = look.must_meet(call);
         for number in added.numbers() {
             let (block, held) = (added.block(number), seen.block(number));
             if is_certain && hyperloglog::maximum(block, &held) != held {

@@ -275,22 +275,22 @@ fn increment(
     Ok(Some(new))
 }
 
-/// Plans `PFADD` or `PFMERGE`, and returns true if the key changes.
+/// Plans `PFADD` or `PFMERGE`, and returns true if a register rises or the key is new. An unchanged block is written
+/// too, so that the add wins over a concurrent deletion.
 fn merge(out: &mut Mutations, facts: &Facts, sketch: &Sketch) -> bool {
     let Facts { object, wall_ms, .. } = *facts;
-    let mut values = BTreeMap::new();
+    let (mut values, mut changes) = (BTreeMap::new(), false);
     for number in sketch.numbers() {
         let old = hyperloglog::stored_block(object, number, wall_ms);
         let new = old.iter().fold(sketch.block(number), hyperloglog::maximum);
-        if old != Some(new) {
-            values.insert(hyperloglog::field(number), hyperloglog::encode_block(&new));
-        }
+        changes |= old != Some(new);
+        values.insert(hyperloglog::field(number), hyperloglog::encode_block(&new));
     }
     // An empty block makes the key exist.
     if sketch.numbers().is_empty() && Sketch::stored(object, wall_ms).is_none() {
         values.insert(hyperloglog::field(0), Bytes::new());
+        changes = true;
     }
-    let changes = !values.is_empty();
     write_fields(out, facts, values);
     changes
 }
