@@ -36,7 +36,7 @@ random.seed(seed)
 for number in range(0, keys, step):
     print(f'{{"key":"key:{number}","string":"{base64.b64encode(random.randbytes(75)).decode()}"}}')
 PYTHON
-    "$tidewater" import keys.ndjson --concurrency 512 --quiet --afresh >&2
+    "$tidewater" import keys.ndjson --concurrency 128 --quiet --afresh >&2
     "$tidewater" status --wait in-sync --timeout 120s >/dev/null
     # The nodes trim their replication logs ten seconds after all owners have applied them.
     sleep 15
