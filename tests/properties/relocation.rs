@@ -508,6 +508,52 @@ fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
     assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))));
 }
 
+/// Returns a network in which node 2 has missed that a counter with a TTL was deleted and re-created.
+fn with_missed_recreation() -> Network {
+    let mut net = Network::new();
+    net.run(1, increment(), None).unwrap();
+    net.run(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
+    for op in [Op::Delete, increment()] {
+        net.start(0, Level::Count(1), op);
+        net.deliver_except(|envelope| envelope.to == 2);
+        net.in_flight.clear();
+    }
+    net
+}
+
+/// Increments at node 2. Node 1 answers the first attempt, and only node 0 answers the relocated ones.
+fn increment_on_a_stale_report(net: &mut Network) {
+    let ticket = net.start(2, Level::Quorum, increment());
+    net.deliver(|envelope| envelope.to == 1);
+    net.deliver(|envelope| envelope.from == 1);
+    net.deliver_between(0, 2);
+    assert!(net.answer(ticket).is_ok());
+    net.deliver_except(|_| false);
+}
+
+#[test]
+fn an_increment_is_not_relocated_into_a_generation_that_has_expired() {
+    let mut net = with_missed_recreation();
+    net.start(0, Level::Count(1), expire_at(net.now.wall_ms + 1_000));
+    net.deliver_except(|envelope| envelope.to == 1);
+    net.in_flight.clear();
+    net.advance_ms(2_000);
+    increment_on_a_stale_report(&mut net);
+    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
+}
+
+#[test]
+fn an_increment_does_not_stay_in_a_target_generation_that_was_deleted() {
+    let mut net = with_missed_recreation();
+    net.start(0, Level::Count(1), expire_at(net.now.wall_ms + 10_000));
+    net.deliver_except(|_| false);
+    net.start(0, Level::Count(1), Op::Delete);
+    net.in_flight.clear();
+    increment_on_a_stale_report(&mut net);
+    net.advance_ms(20_000);
+    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
+}
+
 /// The coordinator applied a delete that reached no other owner. A second delete must still reach a quorum.
 #[test]
 fn a_delete_of_a_locally_deleted_key_still_reaches_a_quorum() {

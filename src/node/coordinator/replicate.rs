@@ -13,7 +13,7 @@ use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, plan, relocate, wr
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
-use crate::data::mutation::{Basis, Delta, Mutation};
+use crate::data::mutation::{Basis, Delta, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
 use crate::data::path::{Component, Path};
@@ -168,13 +168,13 @@ impl Coordinator {
         let overwritten = matches!(&result, Ok(Kept { newer: Some(_), .. })) && running.client_may_have_moved_on(cx);
         if !overwritten
             && let Ok(Kept { strays: Some(strays), .. }) | Err(Refusal::Ended(strays)) = &result
-            && let Some(there) = self.check_placement(cx, &running, &replicating, strays)?
+            && let Some((there, anchor)) = self.check_placement(cx, &running, &replicating, strays)?
         {
             let above = match &result {
                 Ok(Kept { newer: Some(stamp), .. }) => stamp.hlc,
                 _ => Hlc(0),
             };
-            match self.relocate_write(cx, &mut running, &mut replicating, there, above)? {
+            match self.relocate_write(cx, &mut running, &mut replicating, there, anchor, above)? {
                 Relocation::Nothing => {}
                 Relocation::Done => {
                     let Replicating { payload, reply, rounds, .. } = *replicating;
@@ -315,7 +315,7 @@ impl Coordinator {
             && owner
         {
             let there = Move { joins: TargetGeneration::New, ended: false, ends: false };
-            if self.relocate_write(cx, &mut running, &mut replicating, there, Hlc(0))? == Relocation::Done {
+            if self.relocate_write(cx, &mut running, &mut replicating, there, None, Hlc(0))? == Relocation::Done {
                 let Replicating { payload, reply, rounds, .. } = *replicating;
                 return self.replicate(cx, running, payload, reply, rounds + 1);
             }
@@ -364,14 +364,15 @@ impl Coordinator {
     }
 
     /// Evaluates `strays`, an owner's report that the write may be in the wrong TTL generation (the part of a key's
-    /// history that shares one expiry). Returns where to move the write, or `None` if it stays.
+    /// history that shares one expiry). Returns `None` if the write stays. Otherwise returns where to move it, and the
+    /// anchor: an entry that shows the target generation to be live.
     fn check_placement(
         &self,
         cx: &mut CoordinatorContext,
         running: &InFlightRequest,
         replicating: &Replicating,
         strays: &PlacementReport,
-    ) -> Result<Option<Move>, StoreError> {
+    ) -> Result<Option<(Move, Option<Entry>)>, StoreError> {
         let Payload::Delta(delta) = &replicating.payload else { return Ok(None) };
         if delta.basis.is_none()
             || replicating.rounds >= ROUNDS_MAX
@@ -385,7 +386,16 @@ impl Coordinator {
         let state = cx.replica.state(cx.turn, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
         let leans = |dot| self.leaning.holds(running.partition, dot);
-        Ok(relocate::decide(strays, delta, &here, knows, leans, wall_ms))
+        let Some(mut there) = relocate::decide(strays, delta, &here, knows, leans, wall_ms) else { return Ok(None) };
+        let TargetGeneration::Life(life) = there.joins else { return Ok(Some((there, None))) };
+        // The reporting owner may have missed the target's expiry.
+        if !here.is_alive(life, None, wall_ms) {
+            there.joins = TargetGeneration::New;
+            return Ok(Some((there, None)));
+        }
+        let reported = strays.beside.iter().filter(|entry| !knows(entry.dot)).cloned();
+        let anchor = reported.chain(here.visible_entries(wall_ms)).find(|entry| entry.life == life);
+        Ok(Some((there, anchor.filter(|_| here.deadline_of(life, None).is_some()))))
     }
 
     /// Moves the live part of a write to the right TTL generation (the part of a key's history that shares one expiry),
@@ -396,6 +406,7 @@ impl Coordinator {
         running: &mut InFlightRequest,
         replicating: &mut Replicating,
         Move { joins, ended, ends }: Move,
+        anchor: Option<Entry>,
         above: Hlc,
     ) -> Result<Relocation, StoreError> {
         let Payload::Delta(delta) = &mut replicating.payload else { return Ok(Relocation::Nothing) };
@@ -452,7 +463,8 @@ impl Coordinator {
         // An owner reports the target's expiry row unless the write states it. If that owner has missed a deletion, its
         // report would send the write back to the deleted generation.
         let deadline = again.life().and_then(|life| object.rows.get(&Path::deadline(life))?.stamp());
-        whole.basis = Some(Basis { deadline, beside: None, added: relocate::previous_increment(&again, &object) });
+        let added = relocate::previous_increment(&again, &object);
+        whole.basis = Some(Basis { deadline, beside: anchor.map(Box::new), added });
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         *delta = Arc::new(whole);
