@@ -41,6 +41,7 @@ KNOWN = [
     ("EVAL EVAL_RO EVALSHA EVALSHA_RO", r":-9223372036854775808\n:9223372036854775807"),
     ("SSCAN HSCAN ZSCAN GETEX", rf"(\*\[\]|.None|-'WRONGTYPE .*)\n-.ERR ({BAD_OPTION}).*"),
     ("SSCAN HSCAN ZSCAN", r"-'WRONGTYPE .*\n\*\[\]"),
+    ("SELECT COPY MOVE", r"-'ERR value is out of range, .*\n-'ERR DB index is out of range'"),
     ("ZMPOP", r"-'ERR count should be greater than 0'\n-'ERR syntax error'"),
     ("ZRANK ZREVRANK", r"-.ERR wrong number of arguments .*\n-'ERR syntax error'"),
 ]

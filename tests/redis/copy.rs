@@ -58,6 +58,22 @@ fn a_command_that_removes_its_source_refuses_an_operation_id() {
 }
 
 #[test]
+fn of_overlapping_renames_one_moves_the_whole_value() {
+    let cluster = Cluster::shared();
+    let mut connections = [1, 2, 3].map(|number| cluster.resp(number));
+    for from in (0..1_500).step_by(500) {
+        let fields: String = (from..from + 500).map(|at| format!(" {at} v")).collect();
+        assert_eq!(connections[0].line(&format!("HSET overlap:from{fields}")), ":500");
+    }
+    for resp in &mut connections {
+        resp.send(b"TW.WITH TIMEOUT 20000 -- RENAME overlap:from overlap:to\r\n");
+    }
+    let replies: Vec<String> = connections.iter_mut().map(|resp| resp.reply()).collect();
+    assert_eq!(replies.iter().filter(|reply| *reply == "+OK").count(), 1, "{replies:?}");
+    assert_eq!(connections[1].line("HLEN overlap:to"), ":1500");
+}
+
+#[test]
 fn smove_and_setrange() {
     Cluster::shared().check_table(&[
         ("SETRANGE %s 5 \"\"", "(integer) 0"),

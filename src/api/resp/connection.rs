@@ -710,7 +710,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.reply_bytes -= answer.bytes;
             if let Some((receipt, count)) = answer.receipt {
                 if answer.mutation {
-                    self.session.reached.note(receipt.acks.len());
+                    // The receipt of a degraded read may hide a write with fewer acknowledgements.
+                    let is_uncertain = count > 1 && receipt.is_degraded();
+                    self.session.reached.note(if is_uncertain { receipt.owners().min(1) } else { receipt.acks.len() });
                     self.recent_writes.note(answer.style.slot.filter(|_| count == 1), &receipt);
                 }
                 self.session.receipt = Some((receipt, count));

@@ -20,8 +20,8 @@ pub struct Done {
     /// Position of the command in the connection's queue.
     pub ticket: u64,
     pub frame: Frame,
-    /// The receipt (the report of which replicas answered) of the command's request with the fewest acknowledgements
-    /// beyond those required, and the number of requests. `None` if the command made no single-key request.
+    /// The receipt (the report of which replicas answered) of the command's request with the fewest acknowledgements,
+    /// and the number of requests. `None` if the command made no single-key request.
     pub receipt: Option<(Receipt, usize)>,
     /// True if the command submitted at least one write.
     pub mutation: bool,
@@ -171,11 +171,12 @@ fn derived(id: OpId, number: u64) -> OpId {
     OpId::new(id.wall_ms(), random)
 }
 
-/// Stores in `kept` whichever of its receipt and `new` has fewer acknowledgements beyond those required, and increments
-/// the request count in `kept`.
+/// Stores in `kept` whichever of its receipt and `new` is degraded, or else has fewer acknowledgements, and
+/// increments the request count in `kept`. `WAIT` relies on the count, so a read at a higher level must not hide a write.
 pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
+    let strength = |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len());
     *kept = Some(match kept.take() {
-        Some((receipt, count)) => (receipt.weaker(new), count + 1),
+        Some((receipt, count)) => (if strength(&new) < strength(&receipt) { new } else { receipt }, count + 1),
         None => (new, 1),
     });
 }

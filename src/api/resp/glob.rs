@@ -27,6 +27,11 @@ impl Default for Matcher {
 }
 
 impl Matcher {
+    /// Returns a matcher that allows only `steps` steps beyond a linear scan of each text.
+    pub(super) fn with_steps(steps: usize) -> Self {
+        Self { steps_left: steps }
+    }
+
     /// Returns whether `text` matches `pattern`, or an error if the work limit is exceeded.
     pub fn matches(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Refusal> {
         let mut left = self.steps_left.saturating_add(text.len().saturating_mul(STEPS_PER_BYTE));

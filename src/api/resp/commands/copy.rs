@@ -3,12 +3,16 @@
 //! The two keys may have different owners, so these commands are sequences of requests and are not atomic. Each writes
 //! the destination completely before it removes anything from the source. An interrupted command can therefore leave
 //! the value under both keys, but never under neither.
+//!
+//! A command that removes its source holds that key as a unit. The hold does not stop plain writes through another owner,
+//! so the removal also checks for such writes where it can.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 
 use super::{Command, DENYOOM, FAST, WRITE, databases, is, keyed};
+use crate::api::resp::budget;
 use crate::api::resp::error::{self, Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Part, Plan, shape, unexpected};
@@ -16,7 +20,7 @@ use crate::api::resp::session::Call;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
-use crate::data::sorted::{self, Range, ScoreRule, Scored, Selection, SortedOp};
+use crate::data::sorted::{self, ScoreRule, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 
 pub const COMMANDS: &[Command] = &[
@@ -34,6 +38,7 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 const ENTRY_BYTES: usize = 64;
 
 const SAME_KEY: &str = "ERR source and destination objects are the same";
+const MOVES_SIBLINGS: &str = "ERR siblings cannot be moved, because a concurrent TW.PUT could be lost: use COPY";
 const MIXED: &str = "ERR the key holds values of several types after concurrent writes: copy it with `tidewater \
                      export` and `tidewater import`";
 
@@ -139,16 +144,37 @@ impl Transfer {
             Type::String => Op::Get,
             Type::Set => Op::SetMembers,
             Type::Hash => Op::HashAll,
-            Type::SortedSet => SortedOp::Range { selection: Selection::new(Range::ALL) }.into_op(),
+            Type::SortedSet => return self.read_sorted_set(Vec::new(), 0, 0),
             Type::HyperLogLog => SketchOp::Registers.into_op(),
+            Type::Siblings if self.removes_source => return Plan::Now(Frame::error(MOVES_SIBLINGS)),
             Type::Siblings => Op::SiblingsGet,
             Type::Flag => Op::FlagGet,
         };
-        step(self.from.clone(), op, move |value| {
-            step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
-                Reply::Deadline(Some(at_ms)) => self.write(kind, value, at_ms),
-                _ => Plan::Now(self.missing),
-            })
+        step(self.from.clone(), op, move |value| self.read_expiry(kind, value))
+    }
+
+    /// Reads a sorted set from the cursor `from` on. `read` holds the earlier pages, whose members have `bytes` bytes.
+    fn read_sorted_set(self, mut read: Vec<(Bytes, Bytes)>, bytes: usize, from: u64) -> Plan {
+        let op = SortedOp::Page { from, limit: STEP_ENTRIES_MAX as u32 }.into_op();
+        step(self.from.clone(), op, move |page| {
+            let (pairs, next) = match page {
+                Reply::PairPage { pairs, next } => (pairs, next),
+                other => return Plan::Now(unexpected(&other)),
+            };
+            let bytes = bytes + pairs.iter().map(|(member, _)| member.len()).sum::<usize>();
+            read.extend(pairs);
+            match next {
+                _ if read.len() > budget::ENTRIES_MAX || bytes > budget::BYTES_MAX => Plan::Now(budget::too_large()),
+                Some(from) => self.read_sorted_set(read, bytes, from),
+                None => self.read_expiry(Type::SortedSet, Reply::Pairs(read)),
+            }
+        })
+    }
+
+    fn read_expiry(self, kind: Type, value: Reply) -> Plan {
+        step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
+            Reply::Deadline(Some(at_ms)) => self.write(kind, value, at_ms),
+            _ => Plan::Now(self.missing),
         })
     }
 
@@ -172,10 +198,17 @@ impl Transfer {
             return Plan::Now(self.missing);
         }
         let mut ops = VecDeque::from(additions);
+        if at_ms.is_some() {
+            let expire = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
+            // The first expiry covers an interrupted copy. The second covers batches written after the key has expired.
+            if ops.len() > 1 {
+                ops.insert(1, expire.clone());
+            }
+            ops.push_back(expire);
+        }
         if self.replaces {
             ops.push_front(Op::Delete);
         }
-        ops.extend(at_ms.map(|_| Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }));
         steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(kind, value)))
     }
 
@@ -205,7 +238,8 @@ impl Transfer {
         let ops = match copied {
             _ if !self.removes_source => Vec::new(),
             _ if kind == Type::SortedSet => {
-                return self.drain_sorted_set(sorted::members_of(&copied).into_iter().flatten().collect());
+                let copied = sorted::members_of(&copied).into_iter().flatten().collect();
+                return self.drain_sorted_set(SortedDrain { copied, ..SortedDrain::default() });
             }
             // Members that were added meanwhile stay in the source.
             Reply::Members(members) => self.batches(&members, Bytes::len, |members| Op::SetRemove { members }),
@@ -236,14 +270,20 @@ impl Transfer {
 
     /// Removes the source sorted set in steps, and writes the scores that have changed since they were `copied` to the
     /// destination again.
-    fn drain_sorted_set(self, copied: HashMap<Bytes, f64>) -> Plan {
+    fn drain_sorted_set(self, mut drain: SortedDrain) -> Plan {
         let op = SortedOp::RemoveRange { selection: Selection::lowest(STEP_ENTRIES_MAX as u64), returns: true };
         try_step(self.from.clone(), op.into_op(), source_remains, move |removed| {
-            let Some(mut members) = sorted::members_of(&removed) else { return Plan::Now(unexpected(&removed)) };
+            let Some(members) = sorted::members_of(&removed) else { return Plan::Now(unexpected(&removed)) };
             let is_last = members.len() < STEP_ENTRIES_MAX;
-            members.retain(|(member, score)| copied.get(member) != Some(score));
+            let members = drain.record(members);
             let (to, changes) = (self.to.clone(), self.score_writes(&members));
-            let rest = move || if is_last { Plan::Now(self.done) } else { self.drain_sorted_set(copied) };
+            let rest = move || {
+                if !is_last {
+                    return self.drain_sorted_set(drain);
+                }
+                let restores = drain.recreated.into_iter().map(restore).collect();
+                steps(self.from, restores, error::frame, Box::new(move || Plan::Now(self.done)))
+            };
             steps(to, changes.into(), source_remains, Box::new(rest))
         })
     }
@@ -273,6 +313,35 @@ impl Transfer {
         ops.extend((!batch.is_empty()).then(|| op(batch)));
         ops
     }
+}
+
+/// The progress of removing a sorted set that has been copied.
+#[derive(Default)]
+struct SortedDrain {
+    copied: HashMap<Bytes, f64>,
+    removed: HashSet<Bytes>,
+    /// Members that were removed a second time, because a client had added them again. They belong to the source.
+    recreated: Vec<Scored>,
+}
+
+impl SortedDrain {
+    /// Records removed members, and returns those whose scores the destination lacks.
+    fn record(&mut self, members: Vec<Scored>) -> Vec<Scored> {
+        let mut changed = Vec::new();
+        for (member, score) in members {
+            if !self.removed.insert(member.clone()) {
+                self.recreated.push((member, score));
+            } else if self.copied.get(&member) != Some(&score) {
+                changed.push((member, score));
+            }
+        }
+        changed
+    }
+}
+
+/// Returns the write that gives a member back to the source. It is an increment, so that later increments survive.
+fn restore((member, by): Scored) -> Op {
+    SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS }.into_op()
 }
 
 /// Returns the reply to a failed removal of the source. Repeating the command would replace the destination with the
@@ -342,5 +411,20 @@ fn steps(
     match ops.pop_front() {
         Some(op) => try_step(key.clone(), op, failed, move |_| steps(key, ops, failed, next)),
         None => next(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recreated_member_does_not_replace_its_copy() {
+        let (ada, bob) = (Bytes::from("ada"), Bytes::from("bob"));
+        let copied = HashMap::from([(ada.clone(), 500.0), (bob.clone(), 7.0)]);
+        let mut drain = SortedDrain { copied, ..SortedDrain::default() };
+        assert_eq!(drain.record(vec![(ada.clone(), 500.0), (bob.clone(), 8.0)]), vec![(bob, 8.0)]);
+        assert!(drain.record(vec![(ada.clone(), 1.0)]).is_empty());
+        assert_eq!(drain.recreated, vec![(ada, 1.0)]);
     }
 }

@@ -48,6 +48,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("zmpop", "Reports surplus arguments before an invalid count."),
     ("pubsub zrank zrevrank", "In a transaction, surplus arguments fail only this command."),
     ("scan sscan hscan zscan", "A cursor must be an unsigned number."),
+    ("select copy move", "Any number out of range gets the same error."),
     ("randomkey", "Not uniform."),
     ("object", "Only `ENCODING` and `REFCOUNT`, with one fixed answer per type."),
     ("select", "[Databases 1 to 15](#databases) need cluster version 6."),

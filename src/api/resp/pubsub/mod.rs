@@ -25,6 +25,9 @@ use crate::wire::relay::Publication;
 use inbox::{Inbox, Push};
 pub(super) use subscriber::Subscriber;
 
+/// The matching steps that each pattern may take per message, beyond a linear scan of the channel.
+const PATTERN_STEPS: usize = 4_096;
+
 /// The kind of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Topic {
@@ -91,10 +94,9 @@ impl Subscribers for Broker {
             send(inboxes, vec![Frame::text(word)]);
         }
         if !is_sharded {
-            let mut matcher = Matcher::default();
             for (pattern, inboxes) in &tables[Topic::Pattern as usize] {
                 // A pattern that exceeds the matcher's work limit does not match.
-                if matcher.matches(pattern, channel).unwrap_or(false) {
+                if Matcher::with_steps(PATTERN_STEPS).matches(pattern, channel).unwrap_or(false) {
                     send(inboxes, vec![Frame::text("pmessage"), Frame::Bulk(pattern.clone())]);
                 }
             }

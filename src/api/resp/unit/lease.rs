@@ -32,7 +32,8 @@ impl<B: Backend> Lease<B> {
         let Response { result, receipt } = send(backend, key, Action::Begin { unit }, terms).await;
         result?;
         let node = receipt.coordinator.unwrap_or_else(|| backend.me());
-        let held = Held { backend: backend.clone(), key: key.clone(), hold: Hold { unit, node } };
+        let held =
+            Held { backend: backend.clone(), key: key.clone(), hold: Hold { unit, node }, allows_other_keys: false };
         let (renewing, released) = oneshot::channel();
         tokio::spawn(held.clone().keep(terms, released));
         Ok(Self { held, _renewing: renewing })
@@ -41,6 +42,11 @@ impl<B: Backend> Lease<B> {
     /// Returns a backend whose requests run under the hold.
     pub fn backend(&self) -> Held<B> {
         self.held.clone()
+    }
+
+    /// Like [`Lease::backend`], but requests for other keys run as ordinary requests.
+    pub fn backend_for_any_key(&self) -> Held<B> {
+        Held { allows_other_keys: true, ..self.held.clone() }
     }
 }
 
@@ -60,6 +66,7 @@ pub(super) struct Held<B> {
     backend: B,
     key: Key,
     hold: Hold,
+    allows_other_keys: bool,
 }
 
 impl<B: Backend> Held<B> {
@@ -80,6 +87,9 @@ impl<B: Backend> Held<B> {
     }
 
     fn enclose(&self, request: Request) -> Result<Request, Box<Response>> {
+        if self.allows_other_keys && request.key != self.key {
+            return Ok(request);
+        }
         if request.key.bytes != self.key.bytes {
             let error = RequestError::Protocol("a command of a transaction or script used an undeclared key".into());
             return Err(Box::new(Response { result: Err(error), receipt: Default::default() }));

@@ -27,7 +27,7 @@ use crate::data::id::{Namespace, hash64};
 use crate::data::op::{Key, RequestError};
 use crate::host::reply::HungUp;
 use crate::ring::slot;
-use lease::Lease;
+use lease::{Held, Lease};
 use script::Invocation;
 use scripts::CacheCommand;
 pub(super) use transaction::{Dispatched, Transaction};
@@ -54,6 +54,8 @@ enum Step {
     Plan(Plan, RequestOptions),
     /// A key scan, and the keys that it covers.
     Scan(Plan, RequestOptions, Scope),
+    /// A command that moves a value away from this key, which it holds meanwhile.
+    Move(Plan, RequestOptions, Key),
     Script(Box<Invocation>),
     Cache(CacheCommand, RequestOptions),
 }
@@ -62,7 +64,7 @@ impl Step {
     /// Appends the keys that the command reads or writes. `namespace` is the one that its connection has selected.
     fn add_keys(&self, namespace: Namespace, keys: &mut Vec<Key>) {
         match self {
-            Step::Plan(plan, _) => add_plan_keys(plan, namespace, keys),
+            Step::Plan(plan, _) | Step::Move(plan, ..) => add_plan_keys(plan, namespace, keys),
             Step::Script(invocation) => keys.extend(invocation.key.clone()),
             Step::Scan(..) | Step::Cache(..) => {}
         }
@@ -81,7 +83,7 @@ fn add_plan_keys(plan: &Plan, namespace: Namespace, keys: &mut Vec<Key>) {
 }
 
 enum Body {
-    /// A script, or a `SCRIPT` command, outside a transaction.
+    /// A script, a `SCRIPT` command or a move, outside a transaction.
     Single(Step),
     /// The commands of a transaction, and the options of its `EXEC`.
     Transaction(Vec<Step>, RequestOptions),
@@ -156,6 +158,11 @@ impl<B: Backend> Runner<B> {
                 self.budget.key_scope = scope;
                 self.plan(plan, terms, None).await.0
             }
+            Step::Move(plan, terms, _) if lease.is_some() => self.plan(plan, terms, lease).await.0,
+            Step::Move(plan, terms, source) => match self.take_key(&source, terms).await {
+                Ok(lease) => self.plan_on(plan, terms, Some(lease.backend_for_any_key())).await.0,
+                Err(reply) => reply,
+            },
             Step::Script(invocation) => self.script(*invocation, lease).await,
             Step::Cache(command, terms) => self.server.scripts.run(command, &self.backend, terms).await,
         }
@@ -163,10 +170,14 @@ impl<B: Backend> Runner<B> {
 
     /// Runs a plan under `lease`. Returns its reply, and true if it submitted a write.
     async fn plan(&mut self, plan: Plan, terms: RequestOptions, lease: Option<&Lease<B>>) -> (Frame, bool) {
+        self.plan_on(plan, terms, lease.map(Lease::backend)).await
+    }
+
+    async fn plan_on(&mut self, plan: Plan, terms: RequestOptions, held: Option<Held<B>>) -> (Frame, bool) {
         let budget = self.budget.detached().charged_to(self.server.memory.clone());
         let has_requests = matches!(plan, Plan::One(..) | Plan::Many(_));
-        let done = match lease.filter(|_| has_requests) {
-            Some(lease) => execute(lease.backend(), 0, plan, terms, budget).await,
+        let done = match held.filter(|_| has_requests) {
+            Some(held) => execute(held, 0, plan, terms, budget).await,
             None => execute(self.backend.clone(), 0, plan, terms, budget).await,
         };
         if let Some((receipt, requests)) = done.receipt {

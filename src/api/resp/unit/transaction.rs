@@ -53,7 +53,8 @@ impl Transaction {
     /// Returns true if [`Self::dispatch`] must handle the command.
     pub fn handles(&mut self, resolved: &Resolved, session: &Session) -> bool {
         let command = resolved.command();
-        let is_ours = matches!(command.name, "multi" | "exec") || command.group == "scripting";
+        let is_ours =
+            matches!(command.name, "multi" | "exec") || moves_a_key(command.name) || command.group == "scripting";
         if command.has(ENDS_MULTI) && !is_ours {
             *self = Self::default();
             return false;
@@ -150,11 +151,21 @@ impl Transaction {
     }
 }
 
+/// Returns true for a command that copies its first key and then removes it. It runs as a unit, because a second such
+/// command would otherwise find a partly removed value, and replace the complete copy with it.
+fn moves_a_key(name: &str) -> bool {
+    matches!(name, "rename" | "renamenx" | "move")
+}
+
 /// Runs a command's handler and returns its work. The handler of a scripting command only checks the arguments.
 fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &dyn NodeInfo) -> Result<Step, Refusal> {
     let command = resolved.command();
     let scripting = (command.group == "scripting").then(|| resolved.arguments().to_vec());
+    let source = resolved.arguments().get(1).filter(|_| moves_a_key(command.name)).cloned();
     let Prepared { plan, terms } = dispatch::prepare(resolved, session, server, facts)?;
+    if let Some(bytes) = source {
+        return Ok(Step::Move(plan, terms, Key { namespace: session.client.namespace(), bytes }));
+    }
     Ok(match scripting {
         None if matches!(plan, Plan::Walk(_)) => Step::Scan(plan, terms, session.client.scope()),
         None => Step::Plan(plan, terms),
