@@ -5,7 +5,7 @@
 #
 # Each binary runs a three-node cluster on loopback under callgrind, which needs no hardware counters and is hardly
 # affected by other load. The count covers all three nodes. It leaves out the kernel, so a change in it overstates the
-# change in CPU time. Use optimized binaries. Needs valgrind, redis-cli and redis-benchmark.
+# change in CPU time. Use optimized binaries. Needs valgrind, strip, redis-cli and redis-benchmark.
 #
 # Background work only adds to a count, so each workload runs three times and the lowest count is reported. To see the
 # noise that remains, compare a binary with itself.
@@ -14,8 +14,8 @@
 set -euo pipefail
 
 [ $# = 2 ] || { echo "usage: $0 OLD_BINARY NEW_BINARY" >&2; exit 2; }
-for program in valgrind vgdb redis-cli redis-benchmark "$1" "$2"; do
-    command -v "$program" >/dev/null || { echo "$program is missing (Debian: valgrind, redis-tools)" >&2; exit 2; }
+for program in valgrind vgdb strip redis-cli redis-benchmark "$1" "$2"; do
+    command -v "$program" >/dev/null || { echo "$program is missing (Debian: valgrind, binutils, redis-tools)" >&2; exit 2; }
 done
 requests=${REQUESTS:-2400}
 port=${PORT:-23700}
@@ -67,7 +67,7 @@ start_nodes() {
         settings $node > "$2/n$node.toml"
         # Under callgrind ordinary requests would count as slow. A binary without this setting only warns about it.
         TIDEWATER_LOG__SLOW_THRESHOLD=1m valgrind --quiet --tool=callgrind --instr-atstart=no \
-            --callgrind-out-file="$2/n$node.count" "$1" node --config "$2/n$node.toml" 2> "$2/n$node.log" &
+            --callgrind-out-file="$2/n$node.out" "$1" node --config "$2/n$node.toml" 2> "$2/n$node.log" &
         pids+=($!)
     done
     for _ in $(seq 120); do
@@ -82,14 +82,15 @@ start_nodes() {
     exit 1
 }
 
-# Sends a command to the callgrind of every node.
+# Sends a command to the callgrind of every node, and prints the replies.
 control() {
-    local pid senders=()
-    for pid in "${pids[@]}"; do
-        vgdb --pid="$pid" "$@" > /dev/null 2>&1 &
+    local node senders=()
+    for node in 0 1 2; do
+        vgdb --pid="${pids[node]}" "$@" > "$work/reply$node" 2>&1 &
         senders+=($!)
     done
     wait "${senders[@]}"
+    cat "$work"/reply?
 }
 
 # Sends $1 requests of the workload $2.
@@ -103,17 +104,20 @@ load() {
 
 # Writes the instructions per request of binary $1 for each workload to the file $2/result.
 measure() {
-    start_nodes "$1" "$2"
+    # Valgrind would take long to read the debug information.
+    strip -o "$2.bin" "$(command -v "$1")"
+    start_nodes "$2.bin" "$2"
     load 2000 "${workloads[0]}"
-    control instrumentation on
+    control instrumentation on > /dev/null
     for workload in "${workloads[@]}"; do
         for _ in 1 2 3; do
+            control zero > /dev/null
             load "$requests" "$workload"
-            # A dump also resets the count.
-            control dump
-            awk -v requests="$requests" '/^totals:/ { sum += $2 } END { printf "%.0f\n", sum / requests }' "$2"/n?.count.*
-            rm "$2"/n?.count.*
+            # The status has one line of events for each thread.
+            control status internal \
+                | awk -v requests="$requests" '/^events-[0-9]+:/ { sum += $2 } END { printf "%.0f\n", sum / requests }'
         done | sort -n | sed -n 1p >> "$2/result"
+        echo "$SECONDS s: $1, ${workload%%|*}: $(tail -n 1 "$2/result")" >&2
     done
     stop_nodes
 }
