@@ -292,6 +292,7 @@ impl Lane {
             observer.record_batch(BatchTime { began_us: self.began_us, prepared_us, committed_us });
         }
         self.flush_outbox(out);
+        self.release_waiting_slots();
         stop
     }
 

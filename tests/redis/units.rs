@@ -53,6 +53,10 @@ fn a_transaction_runs_its_commands_in_order() {
         assert!(reply.starts_with("[-WRONGTYPE") && reply.ends_with("-ERR syntax error, :2]"), "{reply}");
         let script = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 tx:b";
         assert_eq!(transaction(resp, &[script, "GET tx:b"]), "[:3, 3]");
+        let levels = ["TW.WITH READ one -- GET tx:b", "TW.WITH WRITE all -- SET tx:b 3", "GET tx:b"];
+        assert_eq!(transaction(resp, &levels), "[3, +OK, 3]");
+        let receipt = resp.line("TW.RECEIPT");
+        assert!(receipt.contains("needed, :3"), "the receipt is the write's: {receipt}");
         assert_eq!(transaction(resp, &[script, "GET tx:c"]), "[:4, 2]");
         assert_eq!(transaction(resp, &["SELECT 9", "SET tx:b nine", "SELECT 0", "GET tx:b"]), "[+OK, +OK, +OK, 4]");
     }
@@ -62,7 +66,7 @@ fn a_transaction_runs_its_commands_in_order() {
 fn a_transaction_with_a_refused_command_runs_nothing() {
     let cluster = Cluster::shared();
     let resp = &mut cluster.resp(1);
-    for refused in ["NOSUCH", "GET", "WATCH tx:none"] {
+    for refused in ["NOSUCH", "GET", "WATCH tx:none", "SELECT 3"] {
         assert_starts(&transaction(resp, &["SET tx:none 1", refused, "SET tx:none 2"]), "-EXECABORT");
     }
     assert_eq!(["MULTI", "SET tx:none 1", "DISCARD"].map(|line| resp.line(line)), ["+OK", "+QUEUED", "+OK"]);
@@ -194,6 +198,24 @@ fn the_limits_of_units_follow_the_settings() {
     assert_eq!(other.line("SCRIPT FLUSH"), "+OK");
     assert_starts(&other.line(&format!("EVALSHA {id} 0")), "-NOSCRIPT");
     cluster.check_alive();
+}
+
+#[test]
+fn one_pipeline_cannot_take_every_script_thread() {
+    let cluster = Cluster::start("script_timeout = \"60s\"");
+    cluster.until_all_answer();
+    let mut listener = cluster.resp(1);
+    assert_eq!(listener.line("SUBSCRIBE started"), "[subscribe, started, :1]");
+    // Each script waits for replies rather than spinning, so that the test leaves the machine some CPU.
+    let script = "redis.call('PUBLISH', 'started', '') while true do redis.call('GET', KEYS[1]) end";
+    let pipeline: Vec<Vec<u8>> = (0..70).map(|at| encode(&["EVAL", script, "1", at.to_string().as_str()])).collect();
+    let mut greedy = patient(&cluster, 1);
+    greedy.send(&pipeline.concat());
+    (0..8).for_each(|_| assert_starts(&listener.reply(), "[message"));
+    let mut other = patient(&cluster, 1);
+    assert_eq!(other.ask(&["EVAL", ADD_ONE, "1", "69"]), ":1", "a script that waits for a thread holds no key");
+    assert_eq!(other.line("PUBLISH started last"), ":1");
+    assert_eq!(listener.reply(), "[message, started, last]", "no ninth script has started");
 }
 
 #[test]

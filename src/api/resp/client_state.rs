@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 
 use crate::api::resp::key_scan::Scope;
 use crate::api::resp::session::Client;
+use crate::api::resp::unit::scripts::ScriptTurns;
 use crate::data::id::Namespace;
 
 /// Only the connection's own task changes this state.
@@ -20,6 +21,7 @@ pub(super) struct ClientState {
     pub output_bytes: AtomicUsize,
     /// The bytes of all buffers of the connection.
     pub total_bytes: AtomicUsize,
+    pub script_turns: ScriptTurns,
 }
 
 impl Client {

@@ -395,6 +395,16 @@ impl Lane {
         }
     }
 
+    /// Stops counting the requests that wait for a transaction or script against the concurrency limit. They would
+    /// otherwise keep requests for other keys from starting. Their latency is not measured, because it is not load.
+    pub(super) fn release_waiting_slots(&mut self) {
+        for ticket in self.shard.take_waiting_requests() {
+            if let Some(slot) = self.replies.get_mut(&ticket).and_then(|running| running.slot.take()) {
+                self.admission.limit.release(slot, false, self.began_us);
+            }
+        }
+    }
+
     fn adjust_limit(&mut self, now_us: u64) {
         let admission = &mut self.admission;
         let round_trip_us = self.shared.peers.longest_round_trip_us() + std::mem::take(&mut admission.fsync_us);

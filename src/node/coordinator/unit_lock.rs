@@ -10,11 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, CoordinatorContext, Origin};
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::RequestTicket;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
 use crate::wire::message::{Scope, Ticket};
@@ -54,6 +55,8 @@ pub(super) struct UnitLocks {
     /// A decaying maximum of the time for which recent units held their keys.
     recent_hold_us: u64,
     scripts: ScriptCache,
+    /// The client requests that began to wait for a unit during the current batch, here or at another node.
+    began_waiting: Vec<RequestTicket>,
 }
 
 #[derive(Default)]
@@ -72,6 +75,12 @@ struct KeyLock {
 impl UnitLocks {
     pub(super) fn poll_timeout(&self) -> Option<u64> {
         self.due.first().map(|(at_us, _)| *at_us)
+    }
+
+    pub(super) fn note_waiting(&mut self, running: &InFlightRequest) {
+        if let Origin::Door { ticket, .. } = running.origin {
+            self.began_waiting.push(ticket);
+        }
     }
 
     /// Records that a request has finished.
@@ -110,6 +119,11 @@ impl UnitLocks {
 }
 
 impl Coordinator {
+    /// Returns and forgets the client requests that have begun to wait for a unit.
+    pub(crate) fn take_waiting_requests(&mut self) -> Vec<RequestTicket> {
+        std::mem::take(&mut self.units.began_waiting)
+    }
+
     /// Returns a request that may start now. Otherwise makes the request wait for its key, or answers it if it only
     /// concerns the lock or the script directory.
     pub(super) fn pass_unit_lock(
@@ -170,6 +184,7 @@ impl Coordinator {
         });
         lock.waiting.insert((running.deadline_us, ticket));
         self.units.schedule(key, Some(cx.now.mono_us));
+        self.units.note_waiting(&running);
         running.stage = Stage::AwaitingUnit { place_us: running.deadline_us };
         running.wake_us = match running.is_forwarded() {
             true => cx.now.mono_us + REPORT_AFTER_US.min(running.remaining_us(cx) / 2),

@@ -99,6 +99,7 @@ impl Coordinator {
         match std::mem::replace(&mut running.stage, Stage::Starting) {
             _ if running.cancelled => self.finish(cx, running, Err(RequestError::given_up()))?,
             Stage::Forwarded { to, tried } if running.remaining_us(cx) >= FORWARD_AGAIN_US_MIN => {
+                self.units.note_waiting(&running);
                 self.forward(cx, running, to, tried)?;
             }
             _ => self.finish(cx, running, Err(waited_too_long()))?,

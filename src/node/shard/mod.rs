@@ -218,9 +218,16 @@ impl Shard {
 
     /// Starts a batch and detects whether the process was stalled. Call it once before the batch's first input.
     pub fn begin(&mut self, now: Now) {
+        // A host without admission control never asks for these.
+        self.take_waiting_requests();
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
             self.stats.add("stood_still_total", 1);
         }
+    }
+
+    /// Returns the client requests that began, during the current batch, to wait for a transaction or script on their key.
+    pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
+        self.coordinator.take_waiting_requests()
     }
 
     /// Processes one input. An error means that the store failed: the caller must discard the batch and stop using the

@@ -120,7 +120,8 @@ impl Unit {
         budget: Budget,
     ) -> impl Future<Output = Done> + Send + use<B> {
         let client = budget.hung_up.clone();
-        let mut runner = Runner { backend, server, client, budget, receipt: None, mutation: false };
+        let mut runner =
+            Runner { backend, server, client, budget, receipt: None, has_write_receipt: false, mutation: false };
         let task = tokio::spawn(async move {
             let frame = match self.body {
                 Body::Single(step) => runner.step(step, None).await,
@@ -145,6 +146,8 @@ struct Runner<B> {
     budget: Budget,
     /// The weakest receipt so far, and the number of requests.
     receipt: Option<(Receipt, usize)>,
+    /// True if `receipt` is that of a write.
+    has_write_receipt: bool,
     /// True once a write has been submitted.
     mutation: bool,
 }
@@ -181,11 +184,23 @@ impl<B: Backend> Runner<B> {
             None => execute(self.backend.clone(), 0, plan, terms, budget).await,
         };
         if let Some((receipt, requests)) = done.receipt {
-            keep_weaker(&mut self.receipt, receipt);
-            self.receipt.iter_mut().for_each(|(_, count)| *count += requests - 1);
+            let is_write = done.mutation && !receipt.unchanged;
+            self.keep_receipt(receipt, requests, is_write);
         }
         self.mutation |= done.mutation;
         (done.frame, done.mutation)
+    }
+
+    /// Records the receipt of a command. Once the unit has changed data, only the receipts of such writes count, because
+    /// `WAIT` takes the unit's receipt for a list of the nodes that have its writes.
+    fn keep_receipt(&mut self, receipt: Receipt, requests: usize, is_write: bool) {
+        if is_write && !std::mem::replace(&mut self.has_write_receipt, true) {
+            self.receipt = None;
+        }
+        if is_write || !self.has_write_receipt {
+            keep_weaker(&mut self.receipt, receipt);
+            self.receipt.iter_mut().for_each(|(_, count)| *count += requests - 1);
+        }
     }
 
     /// Waits for the unit's turn at `key`. The error is the unit's reply; nothing has run.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::lease::Lease;
 use super::scripts::{ask_directory, parse_id};
@@ -164,6 +164,23 @@ impl<B: Backend> Runner<B> {
         reply
     }
 
+    /// Takes `key`, if there is one, and a thread. The key comes first, so that scripts that wait for a busy key occupy
+    /// no thread. If no thread is free then, the key is released until one is.
+    async fn take_key_and_thread(
+        &self,
+        key: Option<&Key>,
+        terms: RequestOptions,
+    ) -> Result<(Option<Lease<B>>, OwnedSemaphorePermit), Frame> {
+        let Some(key) = key else { return Ok((None, self.server.scripts.thread(terms).await?)) };
+        let lease = self.take_key(key, terms).await?;
+        if let Some(permit) = self.server.scripts.free_thread() {
+            return Ok((Some(lease), permit));
+        }
+        drop(lease);
+        let permit = self.server.scripts.thread(terms).await?;
+        Ok((Some(self.take_key(key, terms).await?), permit))
+    }
+
     async fn interpret(
         &mut self,
         invocation: &mut Invocation,
@@ -171,12 +188,12 @@ impl<B: Backend> Runner<B> {
         lease: Option<&Lease<B>>,
     ) -> Result<Frame, Frame> {
         let (server, id) = (self.server.clone(), invocation.id);
-        // The key comes first, so that scripts that wait for a busy key occupy no thread.
-        let own_lease = match (invocation.key.clone(), lease) {
-            (Some(key), None) => Some(self.take_key(&key, invocation.terms).await?),
-            _ => None,
-        };
-        let permit = server.scripts.thread(invocation.terms).await?;
+        let (client, terms) = (invocation.session.client.clone(), invocation.terms);
+        // A transaction holds its key meanwhile, so its wait is limited.
+        let limit = if lease.is_some() { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
+        let _turn = client.state.script_turns.take(limit).await?;
+        let own_key = invocation.key.clone().filter(|_| lease.is_none());
+        let (own_lease, permit) = self.take_key_and_thread(own_key.as_ref(), terms).await?;
         let stop = StopOnDrop(Arc::default());
         let job = Job {
             source,

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use super::UnitSettings;
 use super::lease::send;
@@ -23,6 +23,8 @@ use crate::wire::unit::{Action, ScriptId};
 
 /// The maximum number of scripts that run on one node at once. Each has a thread.
 const RUNNING_MAX: usize = 64;
+/// The maximum number of those that belong to one connection, so that one pipeline cannot take every thread.
+const RUNNING_PER_CONNECTION_MAX: usize = 8;
 /// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
 const DIRECTORY_KEY: &str = "tidewater:scripts";
 
@@ -31,6 +33,23 @@ pub(in crate::api::resp) struct Scripts {
     pub(super) settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
+}
+
+/// Limits the scripts that one connection runs at once.
+pub(in crate::api::resp) struct ScriptTurns(Semaphore);
+
+impl Default for ScriptTurns {
+    fn default() -> Self {
+        Self(Semaphore::new(RUNNING_PER_CONNECTION_MAX))
+    }
+}
+
+impl ScriptTurns {
+    /// Waits, for at most `limit`, until the connection may run another script.
+    pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, Frame> {
+        let turn = tokio::time::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
+        turn.ok_or_else(|| Frame::error("OVERLOADED earlier scripts of this connection are still running"))
+    }
 }
 
 /// A `SCRIPT` subcommand that may involve the script directory.
@@ -65,6 +84,11 @@ impl Scripts {
 
     pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the permission to run another script, if that needs no wait.
+    pub(super) fn free_thread(&self) -> Option<OwnedSemaphorePermit> {
+        self.threads.clone().try_acquire_owned().ok()
     }
 
     /// Waits, for at most the request timeout, until another script may run.

@@ -22,6 +22,8 @@ const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several ke
     (setting resp.multi_key_transactions)";
 const CONSISTENCY_OF_EXEC: &str =
     "EXECABORT Transaction discarded: put TW.WITH before each queued command, not before EXEC";
+const LATE_SELECT: &str = "EXECABORT Transaction discarded: it uses the selected database and ends in another, so it \
+    could not be retried safely; send SELECT first, or after EXEC";
 const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
 
 /// The result of dispatching a command that concerns transactions or scripts.
@@ -128,6 +130,7 @@ impl Transaction {
         let is_barrier = self.queued.iter().any(Resolved::is_barrier);
         let selected = session.client.namespace();
         let (mut steps, mut keys) = (Vec::with_capacity(self.queued.len()), Vec::new());
+        let (mut uses_selected, mut has_switched) = (false, false);
         for resolved in self.queued {
             let step = match prepare(resolved, session, server, facts) {
                 Ok(step) => step,
@@ -140,6 +143,13 @@ impl Transaction {
             };
             step.add_keys(session.client.namespace(), &mut keys);
             steps.push(step);
+            uses_selected |= !keys.is_empty() && !has_switched;
+            has_switched |= session.client.namespace() != selected;
+        }
+        // `SELECT` has taken effect even if the transaction fails, so a retry would use another database.
+        if uses_selected && session.client.namespace() != selected {
+            session.client.select(selected);
+            return Err(LATE_SELECT.into());
         }
         keys.sort_unstable();
         keys.dedup();
