@@ -33,10 +33,18 @@ pub(super) struct Summary {
     pub key: Option<Bytes>,
     /// The level of the first write, or else of the first read.
     pub access: Option<Access>,
-    /// The weakest receipt.
+    /// The weakest receipt of the requests that succeeded.
     pub receipt: Option<Receipt>,
-    /// The error code of the latest request that failed.
-    pub error: Option<&'static str>,
+    /// The first request that met an outage, or else the latest one that failed.
+    pub failure: Option<Failure>,
+}
+
+/// A request that failed.
+pub(super) struct Failure {
+    pub code: &'static str,
+    /// True if the cause is the state of the cluster, and not the request or the key's value.
+    pub is_outage: bool,
+    pub receipt: Receipt,
 }
 
 impl Scope {
@@ -85,12 +93,18 @@ impl Answered for ScopedReply {
     fn answer(self: Box<Self>, response: Response) {
         if let Some(summary) = &self.scope.summary {
             let (mut summary, receipt) = (lock(summary), response.receipt.clone());
-            summary.receipt = Some(match summary.receipt.take() {
-                Some(earlier) => earlier.weaker(receipt),
-                None => receipt,
-            });
-            if let Err(error) = &response.result {
-                summary.error = Some(error.word());
+            match &response.result {
+                Ok(_) => {
+                    let weakest = match summary.receipt.take() {
+                        Some(earlier) => earlier.weaker(receipt),
+                        None => receipt,
+                    };
+                    summary.receipt = Some(weakest);
+                }
+                Err(_) if summary.failure.as_ref().is_some_and(|earlier| earlier.is_outage) => {}
+                Err(error) => {
+                    summary.failure = Some(Failure { code: error.word(), is_outage: error.retryable(), receipt });
+                }
             }
         }
         // The caller may have stopped waiting.

@@ -148,6 +148,8 @@ async fn respond(api: Arc<Api>, route: &'static Route, request: Request) -> Resp
             response.headers_mut().insert("tidewater-trace-id", id);
         }
         observation.finish(response.status().as_u16());
+    } else {
+        observation.dismiss();
     }
     response
 }
