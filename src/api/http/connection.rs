@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::http::request::Parts;
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::host::clock;
 use crate::host::stall_detector::Absence;
@@ -27,17 +27,24 @@ pub(super) struct Connection {
     accepted_us: u64,
     /// The start of the latest outage after which this connection has waited for a FIN.
     waited_for_us: Mutex<u64>,
+    api_slot: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl Connection {
     pub fn new(stream: &TcpStream, peer: SocketAddr) -> Self {
         let (socket, accepted_us) = (stream.as_raw_fd(), clock::mono_us());
-        Self { peer, is_tls: false, socket, accepted_us, waited_for_us: Mutex::new(0) }
+        Self { peer, is_tls: false, socket, accepted_us, waited_for_us: Mutex::new(0), api_slot: OnceLock::new() }
     }
 
     /// Returns the connection on which a request arrived.
     pub fn of(head: &Parts) -> Arc<Self> {
         head.extensions.get::<Arc<Self>>().cloned().expect("the listener adds the connection to every request")
+    }
+
+    /// Takes one of `slots` until the connection ends, unless it has one already. Returns false if none is free.
+    pub fn take_api_slot(&self, slots: &Arc<Semaphore>) -> bool {
+        self.api_slot.get().is_some()
+            || slots.clone().try_acquire_owned().is_ok_and(|slot| self.api_slot.set(slot).is_ok())
     }
 
     /// Returns true if the client closed the connection during or soon after `outage`.

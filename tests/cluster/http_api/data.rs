@@ -134,6 +134,36 @@ async fn unread_responses_are_bounded_and_small_requests_still_run() {
     until("the memory is free", WAIT_MAX, async || http.get("/v1/kv/large").await.status == 200).await;
 }
 
+#[tokio::test]
+async fn probes_are_served_while_the_api_has_too_many_connections() {
+    let (_cluster, http) = one_node().await;
+    let persistent = http.with("connection", "keep-alive");
+    let (mut streams, mut refusal) = (Vec::new(), None);
+    // Together these are more than the port accepts. The node may close idle ones meanwhile on a slow machine.
+    while streams.len() < 300 || refusal.is_none() {
+        assert!(streams.len() < 600, "the API never refused a connection");
+        let mut stream = persistent.start("GET /v1/flags/k", "").await;
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.expect("a response");
+        if status.ends_with(b"503") {
+            let mut rest = String::new();
+            stream.read_to_string(&mut rest).await.expect("the node closes the connection");
+            refusal = Some(rest);
+        }
+        streams.push(stream);
+    }
+    let refusal = refusal.expect("the loop ends after a refusal");
+    assert!(
+        ["connection: close", "retry-after: 1", "OVERLOADED"].iter().all(|part| refusal.contains(part)),
+        "{refusal}"
+    );
+    for path in ["/live", "/ready", "/metrics"] {
+        assert_eq!(http.get(path).await.status, 200, "{path}");
+    }
+    drop(streams);
+    until("the API has a free connection", WAIT_MAX, async || http.get("/v1/flags/k").await.status == 200).await;
+}
+
 /// Follows `next` from the first page of `path`, and returns the entries of the list `field`.
 async fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
     let (mut entries, mut cursor) = (Vec::new(), String::new());

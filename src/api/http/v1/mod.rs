@@ -39,6 +39,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, on};
@@ -47,6 +48,7 @@ use tokio::sync::Semaphore;
 
 use super::connection::Connection;
 use super::response;
+use crate::data::op::RequestError;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::host::telemetry::HttpObservation;
@@ -56,6 +58,9 @@ pub(super) use login::protect_status;
 use problem::Problem;
 use routes::{Handler, ROUTES, Route};
 
+/// The most connections that may use the API. The rest of the listener's 256 remain for probes and metrics, so that load
+/// or an outage does not fail a liveness probe.
+const CONNECTIONS_MAX: usize = 192;
 const TRACEPARENT: &str = "traceparent";
 
 /// An upper bound on the time from the head of a request to its response: the body, the timeout, and a delayed login.
@@ -84,6 +89,7 @@ pub(crate) struct Api {
     memory: Arc<memory::Memory>,
     /// Limits the reads that all batches have in flight, because a reply is charged only once it has arrived.
     batch_reads: Semaphore,
+    connections: Arc<Semaphore>,
     survey: cluster::SurveyCache,
 }
 
@@ -96,6 +102,7 @@ impl Api {
             settings,
             identity,
             batch_reads: Semaphore::new(batch::READS_IN_FLIGHT_MAX),
+            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             survey: cluster::SurveyCache::default(),
         }
     }
@@ -155,15 +162,20 @@ async fn respond(api: Arc<Api>, route: &'static Route, request: Request) -> Resp
 }
 
 async fn answer(api: Arc<Api>, route: &'static Route, request: Request) -> Response {
-    match run(api.clone(), route, request).await {
-        Ok(response) => response,
-        Err(problem) => {
-            if route.handler.is_data_request() {
-                problem.count(&api.node);
-            }
-            problem.into_response()
+    let refuse = |problem: Problem| {
+        if route.handler.is_data_request() {
+            problem.count(&api.node);
         }
+        problem.into_response()
+    };
+    let (head, body) = request.into_parts();
+    if !Connection::of(&head).take_api_slot(&api.connections) {
+        let cause = format!("{CONNECTIONS_MAX} connections are using the HTTP API of this node");
+        let mut response = refuse(Problem::from(RequestError::Overloaded(cause)));
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        return response;
     }
+    run(api.clone(), route, Request::from_parts(head, body)).await.unwrap_or_else(refuse)
 }
 
 async fn run(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Response, Problem> {
