@@ -121,7 +121,7 @@ equal(one.config_get("databases"), {"databases": "16"})
 assert one.command_count() > 90
 assert "get" in one.command()
 assert one.time()[0] > 1_700_000_000
-other = redis.Redis(host=addresses[0].rsplit(":", 1)[0], port=int(addresses[0].rsplit(":", 1)[1]), db=1)
+other = redis.Redis(host=addresses[0].rsplit(":", 1)[0], port=int(addresses[0].rsplit(":", 1)[1]), db=16)
 refused(redis.ResponseError, "DB index is out of range", other.ping)
 
 # what is Tidewater's own
