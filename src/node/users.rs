@@ -243,7 +243,8 @@ impl UserSync {
                 if !is_reply && !is_equal {
                     self.send_table(from, out);
                 }
-                if !is_reply && !(is_equal && is_complete) {
+                let is_in_sync = is_equal && is_complete;
+                if !is_reply && !is_in_sync {
                     out.sends.push((from, self.summary(true)));
                 }
             }
