@@ -28,7 +28,7 @@ PICKS = {"SPOP": "SMEMBERS", "SRANDMEMBER": "SMEMBERS", "HRANDFIELD": "HGETALL",
 # The commands that return times, each with the difference that the time between the two servers' calls may cause.
 TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
-NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "FLUSHDB", "FLUSHALL"}
+NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "DBSIZE", "FLUSHDB", "FLUSHALL"}
 # Redis checks these commands more strictly than Tidewater when it queues them in a transaction.
 CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK"}
 # The commands whose results Redis rounds to binary floats.
@@ -178,6 +178,9 @@ class Sequence:
         elif name == "RANDOMKEY" or (name in PICKS and len(words) > 1):
             self.pick(words)
         else:
+            if name == "DBSIZE":
+                # Redis counts an expired key until a command touches it. `SET ... EXAT 1` creates such a key.
+                self.redis.call("EXISTS", *grammar.ANY_KEY, *grammar.WORDS["hll"], *grammar.JUNK)
             self.both(words)
 
     def pick(self, words: list[str]) -> None:
