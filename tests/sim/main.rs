@@ -152,6 +152,11 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("checker error: the rows of a node whose commit had failed were compared", Aim::Moves, &[4222]),
     ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
     ("two fallback nodes stood in for one owner, and none for another", Aim::Partitions, &[4092601640018]),
+    (
+        "a retry replicated an owner's part of the operation, although a hint had all of it",
+        Aim::Backups,
+        &[2564968245041],
+    ),
 ];
 
 /// Number of new seeds for the general scenario family.

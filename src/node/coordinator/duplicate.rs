@@ -36,6 +36,7 @@ impl Coordinator {
         cx.stats.add("duplicates_total", 1);
         running.receipt.duplicate = true;
         let request = &running.request;
+        let known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
         let hinted = hinted.filter(|_| known.is_empty());
         let traces = plan::Traces::new(request.op_id, &known, hinted.as_ref());
         let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
@@ -108,4 +109,12 @@ impl Coordinator {
         // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
         self.replicate(cx, running, payload, reply, ROUNDS_MAX)
     }
+}
+
+/// Returns true if `hint` contains all of its operation's log entries in `known`, and ends with a mutation that they lack.
+/// A page of the log can end inside an operation, so an owner may have only the operation's first mutations.
+fn extends(hint: &Delta, known: &[LogRow]) -> bool {
+    let is_in_hint = |entry: &LogRow| hint.mutations.iter().any(|mutation| mutation.dot == entry.dot);
+    known.iter().filter(|entry| entry.op_id == hint.op_id).all(is_in_hint)
+        && hint.mutations.last().is_some_and(|last| known.iter().all(|entry| entry.dot != last.dot))
 }
