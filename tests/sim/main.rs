@@ -151,6 +151,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("checker errors: the only owner lost its disk during a layout change", Aim::Moves, &[1433, 1465]),
     ("checker error: the rows of a node whose commit had failed were compared", Aim::Moves, &[4222]),
     ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
+    ("a range of a sorted set was listed from hints alone, with a clean receipt", Aim::SortedSets, &[88000085]),
     ("two fallback nodes stood in for one owner, and none for another", Aim::Partitions, &[4092601640018]),
     (
         "a retry replicated an owner's part of the operation, although a hint had all of it",

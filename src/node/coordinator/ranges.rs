@@ -55,6 +55,10 @@ impl Coordinator {
         let ReadPhase { local, replies, hinted, acks, .. } = reads;
         running.receipt.acks = acks.values().cloned().collect();
         let owner = local.is_some();
+        // Hints cannot show that a member is absent from the window.
+        if !owner && replies.is_empty() {
+            return self.fail_without_owner(cx, running);
+        }
         // An owner whose digest matched has the local rows.
         let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
         let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
@@ -79,7 +83,12 @@ impl Coordinator {
         let as_of = cx.as_of(running.partition)?;
         let next = running.paging.next_cursor.take();
         match walk.absorb(&running.request.op, &rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
-            Ok(Progress::Done { rows, skipped }) => return Ok(Some((running, rows, skipped))),
+            Ok(Progress::Done { rows, skipped }) => {
+                if let Some(acks) = running.paging.degraded_acks.take() {
+                    running.receipt.acks = acks;
+                }
+                return Ok(Some((running, rows, skipped)));
+            }
             Ok(Progress::Continues) => {
                 running.paging.walk = Some(walk);
                 self.read_on(cx, running)?;
@@ -94,6 +103,9 @@ impl Coordinator {
         for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
             nodes.sort_unstable();
             nodes.dedup();
+        }
+        if running.receipt.is_degraded() {
+            running.paging.degraded_acks = Some(running.receipt.acks.clone());
         }
         running.paging.phases += 1;
         // A write that reads only the local replica holds no key lock, so it must not be interrupted.

@@ -199,7 +199,7 @@ impl Coordinator {
     }
 
     /// Fails a request that only fallback nodes answered, and whose result would claim that data is absent.
-    fn fail_without_owner(
+    pub(super) fn fail_without_owner(
         &mut self,
         cx: &mut CoordinatorContext,
         running: Box<InFlightRequest>,

@@ -90,6 +90,8 @@ pub struct Paging {
     pub walk: Option<Box<RangeWalk>>,
     /// The number of read phases that the walk through a sorted set has completed.
     pub phases: u32,
+    /// The replies to an earlier read phase of a sorted set, if that phase was degraded. The receipt then shows these.
+    pub degraded_acks: Option<Vec<Ack>>,
 }
 
 /// An extra read of other replicas, for a request that cannot rely on the local rows.
