@@ -41,11 +41,14 @@ async function start(context, [adapter, connect], port) {
 }
 
 for (const [name, setup] of Object.entries(setups)) {
-  test(`${name}: a broadcast reaches the clients of servers on other nodes`, async (context) => {
+  test(`${name}: a broadcast reaches the clients of servers on other nodes`, { timeout: 60_000 }, async (context) => {
     const all = await Promise.all(ports.map((port) => start(context, setup, port)));
     const received = all.map(({ browser }) => new Promise((resolve) => browser.once("news", resolve)));
-    all[0].server.emit("news", { tide: "high" });
+    // An adapter subscribes in the background, and misses the messages that are published until then.
+    const repeating = setInterval(() => all[0].server.emit("news", { tide: "high" }), 100);
+    context.after(() => clearInterval(repeating));
     assert.deepEqual(await Promise.all(received), ports.map(() => ({ tide: "high" })));
+    clearInterval(repeating);
   });
 }
 
