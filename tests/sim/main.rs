@@ -152,6 +152,8 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("checker error: the rows of a node whose commit had failed were compared", Aim::Moves, &[4222]),
     ("checker error: a reset that ran twice at level one may remove later increments", Aim::Resets, &[1890685272054]),
     ("a range of a sorted set was listed from hints alone, with a clean receipt", Aim::SortedSets, &[88000085]),
+    ("a retried SET failed although its pre-read had reached a majority", Aim::Partitions, &[89000239]),
+    ("a removal failed without waiting for an owner that had just become reachable", Aim::Partitions, &[89000250]),
     ("two fallback nodes stood in for one owner, and none for another", Aim::Partitions, &[4092601640018]),
     (
         "a retry replicated an owner's part of the operation, although a hint had all of it",

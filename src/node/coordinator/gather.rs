@@ -6,7 +6,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::plan::Reach;
 use super::quorum::Quorum;
-use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread};
+use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners, plan};
@@ -293,6 +293,15 @@ impl Coordinator {
             } else {
                 expected_acks.insert(node, ack(cx, node, None, false));
             }
+        }
+        // A read that depends on the rows may fail without an owner, and an unresponsive owner may be reachable again. The
+        // read therefore waits for the first one until its next check, which also gives the others time to reply.
+        if reads.write_quorum.is_none()
+            && reads.bootstrapping.is_empty()
+            && !expected_acks.values().any(is_owner)
+            && let Some(first) = chosen.first()
+        {
+            reads.overdue.remove(*first);
         }
         chosen
     }

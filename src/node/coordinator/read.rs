@@ -11,6 +11,7 @@ use super::request::{InFlightRequest, ProbeState};
 use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, merge, own_visible, plan};
 use crate::data::clock::AsOf;
+use crate::data::consistency::Level;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
@@ -57,8 +58,12 @@ impl Coordinator {
             mut scope, local, same, mut replies, hinted, acks, op_known, mixed, asked: asked_others, ..
         } = *reads;
         running.receipt.acks = acks.values().cloned().collect();
-        // A pre-read that fallback nodes made up may have missed an acknowledged write.
-        running.timestamping.retry_read_is_quorum &= !running.receipt.is_degraded();
+        // A pre-read that fallback nodes made up may have missed an acknowledged write. A majority of the owners misses
+        // no write at `quorum` or `all`, even if the read level asked for more.
+        let owners = acks.values().filter(|ack| ack.stand_in_for.is_none()).count();
+        let intersects = matches!(running.request.consistency.write, Level::Quorum | Level::All)
+            && owners > cx.view.owner_count() / 2;
+        running.timestamping.retry_read_is_quorum &= intersects || !running.receipt.is_degraded();
         let as_of = cx.as_of(running.partition)?;
         let owner = local.is_some();
         let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());

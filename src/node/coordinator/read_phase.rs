@@ -244,6 +244,6 @@ impl ReadPhase {
 }
 
 /// Returns true if an owner sent this reply, whether or not it has caught up.
-fn is_owner(ack: &Ack) -> bool {
+pub(super) fn is_owner(ack: &Ack) -> bool {
     ack.stand_in_for.is_none_or(|owner| owner == ack.node)
 }
