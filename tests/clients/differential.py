@@ -42,6 +42,8 @@ KNOWN = [
     ("SSCAN HSCAN ZSCAN GETEX", rf"(\*\[\]|.None|-'WRONGTYPE .*)\n-.ERR ({BAD_OPTION}).*"),
     ("SSCAN HSCAN ZSCAN", r"-'WRONGTYPE .*\n\*\[\]"),
     ("SELECT COPY MOVE", r"-'ERR value is out of range, .*\n-'ERR DB index is out of range'"),
+    ("SCAN", r"\*\[\]\n-.ERR unknown type name .*"),
+    ("PUBSUB", r"-.ERR unknown subcommand or wrong number of arguments .*\n-.ERR wrong number of arguments .*"),
     ("ZMPOP", r"-'ERR count should be greater than 0'\n-'ERR syntax error'"),
     ("ZRANK ZREVRANK", r"-.ERR wrong number of arguments .*\n-'ERR syntax error'"),
 ]
@@ -207,6 +209,8 @@ class Sequence:
         self.both(["MULTI"])
         commands = [self.command(CHECKED_LATER) for _ in range(self.random.randint(0, 5))]
         allowed = [words for words in commands if words[0] not in NOT_IN_TRANSACTIONS]
+        # Tidewater refuses a transaction that changes the database after using it.
+        allowed = [words for at, words in enumerate(allowed) if at == 0 or words[0] != "SELECT"]
         queued = [words for words in allowed if not self.both(words).is_error]
         if self.random.random() < 0.2:
             self.both(["DISCARD"])

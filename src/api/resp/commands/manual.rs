@@ -46,7 +46,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("zrank zrevrank", "Accepts `WITHSCORE`, as Redis 7.2 does."),
     ("zmpop", "Reports surplus arguments before an invalid count."),
-    ("pubsub zrank zrevrank", "In a transaction, surplus arguments fail only this command."),
+    (
+        "pubsub zrank zrevrank",
+        "Surplus arguments get another error text; in a transaction, they fail only this command.",
+    ),
     ("scan sscan hscan zscan", "A cursor must be an unsigned number."),
     ("select copy move", "Any number out of range gets the same error."),
     ("randomkey", "Not uniform."),
@@ -63,7 +66,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("cluster", "Only [describes the layout](#cluster-clients)."),
     ("hello", "Always reports the mode `cluster`."),
     ("acl", "See [Access control](access-control.md)."),
-    ("exec", "[Isolated only on one key](transactions-and-scripts.md)."),
+    ("exec", "[Isolated only on one key](transactions-and-scripts.md). Refused if `SELECT` follows a data command."),
     ("eval evalsha eval_ro evalsha_ro", "[At most one key](transactions-and-scripts.md)."),
     ("eval evalsha eval_ro evalsha_ro", "Errors of calls name no line. Numbers beyond 64 bits are clamped."),
 ];
