@@ -83,8 +83,9 @@ test-upgrade: setup-build ## upgrade a loaded cluster from the first release, wh
 bench: build ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)
 
-bench-compare: build ## the same load on Tidewater and Redis Cluster (about 15 minutes; needs redis-server)
+bench-compare: build ## the same loads on Tidewater and Redis Cluster (about 25 minutes; needs redis-server)
 	@command -v redis-server >/dev/null || { echo "redis-server is missing: apt-get install redis-server"; exit 1; }
+	$(BENCH) compare-commands $(ARGS)
 	$(BENCH) compare-redis $(ARGS)
 
 bench-micro: build ## microbenchmarks of single calls

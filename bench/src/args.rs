@@ -26,7 +26,8 @@ Examples:
   tidewater-bench compare bench-out/A bench-out/B --out both   two runs in one report
   tidewater-bench scenarios                              list the built-in scenarios
 
-Developer tools (see docs/benchmarking.md): compare-redis, deletes, floor, growth, micro, outage, overload
+Developer tools (see docs/benchmarking.md):
+  compare-commands, compare-redis, deletes, floor, growth, micro, outage, overload
 ";
 
 /// Generate load on a cluster, inject faults, check every reply and report the results

@@ -162,6 +162,7 @@ fn growth_tool_reads_its_data_and_restarts_nodes() {
 #[test]
 fn each_developer_tool_has_its_own_help() {
     for (tool, option) in [
+        ("compare-commands", "--rounds"),
         ("compare-redis", "--rounds"),
         ("deletes", "--value-bytes"),
         ("floor", "--only"),

@@ -15,18 +15,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tempfile::TempDir;
 use tokio::time::sleep;
 
+use super::redis_cluster::Redis;
 use crate::cluster::Outcome;
 use crate::{Arguments, median, report, stop_signal, unless};
 
-const PRIMARIES: usize = 3;
-const COPIES: usize = 3;
-/// First Redis port. The cluster bus uses ports 10,000 higher, which must stay below the ephemeral range (32,768).
-const REDIS_PORT: u16 = 21_000;
 const TIDEWATER_PORT: u16 = 24_100;
-/// Time allowed for the servers to start, and for the load generator to exit after a signal.
+/// Time allowed for the load generator to exit after a signal.
 const WITHIN: Duration = Duration::from_secs(30);
 /// Load options for both systems.
 const LOAD: &[&str] = &[
@@ -177,7 +173,15 @@ async fn measure(program: &Path, case: &Case, contender: &Contender, folder: &Pa
     command.arg("run").args(LOAD).args(case.load).args(contender.extra).arg("--out").arg(folder);
     command.args(["--title", contender.name, "--durability", contender.durability]);
     match &redis {
-        Some(redis) => command.args(["--target", &redis.target(), "--server-pids", &redis.pids()]),
+        Some(redis) => {
+            let pids: Vec<String> = redis.pids().iter().map(u32::to_string).collect();
+            command.args([
+                "--target",
+                &format!("resp://{}", redis.addresses().join(",")),
+                "--server-pids",
+                &pids.join(","),
+            ])
+        }
         None => command.args(["--protocol", "resp", "--port", &TIDEWATER_PORT.to_string()]),
     };
     fs::create_dir_all(folder)?;
@@ -285,102 +289,4 @@ impl Drop for Load {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// A local Redis Cluster, killed on drop.
-struct Redis {
-    servers: Vec<Child>,
-    _folder: TempDir,
-}
-
-impl Redis {
-    async fn start() -> Outcome<Self> {
-        let folder = tempfile::tempdir()?;
-        let mut redis = Self { servers: Vec::new(), _folder: folder };
-        for port in ports() {
-            let home = redis._folder.path().join(port.to_string());
-            fs::create_dir_all(&home)?;
-            let log = File::create(home.join("log"))?;
-            let words = format!(
-                "--bind 127.0.0.1 --port {port} --cluster-enabled yes --cluster-node-timeout 5000 --appendonly yes --appendfsync everysec"
-            );
-            let server = Command::new("redis-server")
-                .args(words.split(' '))
-                // Start replication at once instead of after five seconds.
-                .args(["--save", "", "--repl-diskless-sync-delay", "0"])
-                .arg("--dir")
-                .arg(&home)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-                .map_err(|error| format!("redis-server: {error}; it is in the package redis-server"))?;
-            redis.servers.push(server);
-        }
-        for port in ports() {
-            let what = format!("the Redis server on port {port} answers");
-            until(&what, || Ok(ask(port, &["ping"])?.trim() == "PONG")).await?;
-        }
-        let mut create = vec!["--cluster".to_string(), "create".to_string()];
-        create.extend(ports().map(|port| format!("127.0.0.1:{port}")));
-        create.extend(["--cluster-replicas", &(COPIES - 1).to_string(), "--cluster-yes"].map(str::to_owned));
-        let made = Command::new("redis-cli").args(&create).stdin(Stdio::null()).output()?;
-        if !made.status.success() {
-            return Err(format!("redis-cli --cluster create: {}", String::from_utf8_lossy(&made.stdout)).into());
-        }
-        for port in ports() {
-            until(&format!("the Redis server on port {port} sees a whole cluster"), || {
-                let replication = ask(port, &["info", "replication"])?;
-                let linked = match replication.contains("role:master") {
-                    true => replication.contains(&format!("connected_slaves:{}", COPIES - 1)),
-                    false => replication.contains("master_link_status:up"),
-                };
-                Ok(linked && ask(port, &["cluster", "info"])?.contains("cluster_state:ok"))
-            })
-            .await?;
-        }
-        Ok(redis)
-    }
-
-    fn target(&self) -> String {
-        let nodes: Vec<String> = ports().take(PRIMARIES).map(|port| format!("127.0.0.1:{port}")).collect();
-        format!("resp://{}", nodes.join(","))
-    }
-
-    fn pids(&self) -> String {
-        self.servers.iter().map(|server| server.id().to_string()).collect::<Vec<_>>().join(",")
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
-    }
-}
-
-fn ports() -> impl Iterator<Item = u16> {
-    (0..PRIMARIES * COPIES).map(|at| REDIS_PORT + at as u16)
-}
-
-fn ask(port: u16, words: &[&str]) -> Outcome<String> {
-    let answer = Command::new("redis-cli")
-        .args(["-p", &port.to_string()])
-        .args(words)
-        .output()
-        .map_err(|error| format!("redis-cli: {error}; it is in the package redis-tools"))?;
-    Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
-}
-
-async fn until(what: &str, mut done: impl FnMut() -> Outcome<bool>) -> Outcome<()> {
-    let began = Instant::now();
-    while !done()? {
-        if began.elapsed() > WITHIN {
-            return Err(format!("timed out after {} s waiting until {what}", WITHIN.as_secs()).into());
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
 }

@@ -2,6 +2,7 @@
 //!
 //! They are subcommands of `tidewater-bench` so that `cargo install` adds no programs with generic names.
 
+mod compare_commands;
 mod compare_redis;
 #[cfg(feature = "rocks")]
 mod deletes;
@@ -10,6 +11,7 @@ mod growth;
 mod micro;
 mod outage;
 mod overload;
+mod redis_cluster;
 
 use crate::cluster::Outcome;
 
@@ -17,6 +19,7 @@ use crate::cluster::Outcome;
 type Main = fn(&[String]) -> Outcome<()>;
 
 const TOOLS: &[(&str, Main)] = &[
+    ("compare-commands", compare_commands::main),
     ("compare-redis", compare_redis::main),
     #[cfg(feature = "rocks")]
     ("deletes", deletes::main),
