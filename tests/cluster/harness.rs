@@ -227,9 +227,15 @@ impl Cluster {
         self.local.start(number, WAIT_MAX).await.expect("it starts again");
     }
 
-    /// Suspends a node with SIGSTOP: its sockets stay open but it does not reply.
+    /// Suspends a node with SIGSTOP: its sockets stay open but it does not reply. Returns once all its threads have
+    /// stopped; on a busy machine they can still serve requests for several milliseconds after the signal.
     pub fn pause(&self, number: u16) {
         self.send_signal(number, libc::SIGSTOP);
+        let mut state = std::mem::MaybeUninit::<libc::siginfo_t>::zeroed();
+        let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT;
+        // SAFETY: `state` has space for one `siginfo_t`, and `WNOWAIT` leaves the child unreaped.
+        let result = unsafe { libc::waitid(libc::P_PID, self.pid(number), state.as_mut_ptr(), events) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 
     pub fn resume(&self, number: u16) {
