@@ -274,3 +274,17 @@ fn resp3_reply_types() {
         ],
     );
 }
+
+/// Each round leaves a dead row, and together these rows exceed the number that the type check reads at first.
+#[test]
+fn a_key_that_was_recreated_many_times_keeps_its_type() {
+    let cluster = Cluster::shared();
+    let mut resp = cluster.resp(1);
+    for round in 0..100 {
+        assert_eq!(resp.line("INCR recreated"), ":1");
+        assert!(resp.line("SCARD recreated").starts_with("-WRONGTYPE"), "round {round}");
+        assert!(resp.line("HSET recreated f v").starts_with("-WRONGTYPE"), "round {round}");
+        assert_eq!(resp.line("EXPIRE recreated 1000"), ":1");
+        assert_eq!(resp.line("DEL recreated"), ":1");
+    }
+}

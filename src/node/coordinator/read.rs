@@ -23,7 +23,7 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
 use crate::storage::StoreError;
-use crate::wire::message::Scope;
+use crate::wire::message::{GLANCE, Scope};
 use crate::wire::typed::TypedOp;
 
 /// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
@@ -354,13 +354,17 @@ impl Coordinator {
         if !mask.has_any(&foreign) && !may_share_fields {
             return Ok(gathered);
         }
-        let scope = if replaces { Scope::Everything } else { Scope::Glance };
-        let rows = if replaces && has_too_many_entries(cx, &request.key)? {
-            cx.replica.read_visible(cx.turn, &request.key, cx.now.wall_ms, cx.options.entries_max + 1)?
+        let (key, wall_ms) = (&request.key, cx.now.wall_ms);
+        let mut local = Object::new(if replaces && has_too_many_entries(cx, key)? {
+            cx.replica.read_visible(cx.turn, key, wall_ms, cx.options.entries_max + 1)?
         } else {
-            cx.replica.read(cx.turn, &request.key, &scope)?
-        };
-        for (path, row) in plan::typed::foreign_rows(&request.op, &Object::new(rows), cx.now.wall_ms).rows {
+            cx.replica.read(cx.turn, key, if replaces { &Scope::Everything } else { &Scope::Glance })?
+        });
+        // The first rows may all be removed or expired, while later ones are live.
+        if !replaces && plan::hides_some(&local, wall_ms) {
+            local = Object::new(cx.replica.read_visible(cx.turn, key, wall_ms, GLANCE)?);
+        }
+        for (path, row) in plan::typed::foreign_rows(&request.op, &local, wall_ms).rows {
             // The removal must cover the dots that either side knows.
             let row = match gathered.rows.remove(&path) {
                 Some(other) => row.joined(other),
