@@ -351,7 +351,7 @@ impl Coordinator {
                 Some(Type::Hash) => cx.replica.may_hold_reserved_fields(cx.turn, &request.key)?,
                 other => other.is_some(),
             };
-        if !mask.has_any(&foreign) && !may_share_fields {
+        if !may_share_fields && !cx.replica.may_have(cx.turn, &request.key, &foreign)? {
             return Ok(gathered);
         }
         let (key, wall_ms) = (&request.key, cx.now.wall_ms);

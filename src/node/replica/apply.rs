@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::keys::{dead_key, log_key};
-use super::{LogEntry, Replica, Turn, get_row};
+use super::{LogEntry, Replica, Turn};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
@@ -157,7 +157,7 @@ impl Replica {
         let mut newest = None;
         for effect in mutation.effects.iter().filter(|effect| Some(effect.path.component) != except) {
             let Some(stamp) = effect.put.as_ref().and_then(Put::stamp) else { continue };
-            let row = get_row(turn, &row_key(prefix, &effect.path))?;
+            let row = self.row(turn, &row_key(prefix, &effect.path))?;
             newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
         }
         Ok(newest)
@@ -180,7 +180,7 @@ impl Replica {
             && (self.planted == InjectedBug::BlindBelowNewest
                 || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
-        let before = if blind { None } else { get_row(turn, &at)? };
+        let before = if blind { None } else { self.fetch_row(turn, &at)? };
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }
@@ -209,7 +209,9 @@ impl Replica {
             Some(row) => {
                 self.index_for_gc(turn, partition, &at, &effect.path, &row)?;
                 turn.put(Space::Rows, at, codec::encode(&row));
-                self.record_component(partition, prefix, effect.path.component);
+                if !had {
+                    self.record_component(partition, prefix, effect.path.component);
+                }
                 self.scores.note(partition, &effect.path);
             }
             None if had => turn.delete(Space::Rows, at),
@@ -228,10 +230,11 @@ impl Replica {
     }
 
     /// Records that a row of the kind `component` is being written for the key with this row-key prefix, so that reads
-    /// look for that kind. Every row write must call this.
+    /// look for that kind. Every write that may create a row must call this.
     pub(super) fn record_component(&mut self, partition: Partition, prefix: &[u8], component: Component) {
         self.objects.saw(prefix, component);
         if component != Component::Register && self.planted != InjectedBug::MixedForgotten {
+            self.kinds.note(prefix, component);
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
             let counts_first = component.counts() && !std::mem::replace(&mut state.counted, true);
             if state.mixed.add(prefix) | counts_first {

@@ -4,6 +4,7 @@
 //! removed, the mutation that removed it is sent too. A receiver that applied the dot without its remover would diverge
 //! permanently.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -95,6 +96,11 @@ impl Replica {
         let mut page = LogPage { trimmed, ..LogPage::default() };
         let mut included = BTreeSet::new();
         let mut removers = None;
+        let mut rows_read: BTreeMap<Vec<u8>, Option<Row>> = BTreeMap::new();
+        let mut read_once = |at: Vec<u8>| match rows_read.entry(at) {
+            Entry::Occupied(read) => Ok(read.get().clone()),
+            Entry::Vacant(unread) => self.row(turn, unread.key()).map(|row| unread.insert(row).clone()),
+        };
         // Bytes sent and bytes read differ, because rows shared by several entries are sent once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
         let sent_max = bytes_max / PAGES_IN_LARGEST;
@@ -140,7 +146,7 @@ impl Replica {
                 let before = page.entries.len();
                 let mut queue = if included.insert(dot) { vec![(dot, entry)] } else { Vec::new() };
                 while let Some((dot, entry)) = queue.pop() {
-                    let mut one = log_row(turn, partition, dot, entry)?;
+                    let mut one = log_row_from(&mut read_once, partition, dot, entry)?;
                     if was_collected(&one)
                         && self.planted != InjectedBug::DroppedRowsServed
                         && !has_later_tally(turn, partition, &one, have)?
@@ -378,10 +384,20 @@ fn removals(
 
 /// Pairs a log entry with the current state of the rows that it touched.
 fn log_row(turn: &Turn, partition: Partition, dot: Dot, entry: LogEntry) -> Result<LogRow, StoreError> {
+    log_row_from(|at| get_row(turn, &at), partition, dot, entry)
+}
+
+/// Like [`log_row`], with a function that returns the row with a given storage key.
+fn log_row_from(
+    mut read: impl FnMut(Vec<u8>) -> Result<Option<Row>, StoreError>,
+    partition: Partition,
+    dot: Dot,
+    entry: LogEntry,
+) -> Result<LogRow, StoreError> {
     let prefix = key_prefix(partition, &entry.key);
     let mut rows = Vec::with_capacity(entry.paths.len());
     for path in entry.paths {
-        let row = get_row(turn, &row_key(&prefix, &path))?;
+        let row = read(row_key(&prefix, &path))?;
         rows.push((path, row));
     }
     let LogEntry { key, removes, puts, tally, op_id, remember, made, .. } = entry;

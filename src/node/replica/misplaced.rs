@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::{Replica, Turn, get_row};
+use super::{Replica, Turn};
 use crate::data::clock::{AsOf, Now};
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Entry, Mutation};
@@ -72,7 +72,7 @@ impl Replica {
         let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
         // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
         let begins = own.is_some() && basis.deadline.is_none();
-        if let Some(Row::Deadline(held)) = get_row(turn, &row_key(&prefix, &deadline))?
+        if let Some(Row::Deadline(held)) = self.row(turn, &row_key(&prefix, &deadline))?
             && !begins
         {
             news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
@@ -97,7 +97,7 @@ impl Replica {
         }
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
-            let register = get_row(turn, &row_key(&prefix, &path))?;
+            let register = self.fetch_row(turn, &row_key(&prefix, &path))?;
             matches!(register, Some(Row::Register(register)) if register.payload.is_some()
                 && register.life != life && register.deadline_ms.is_some())
         };
@@ -141,7 +141,7 @@ impl Replica {
     /// even if its node has added further increments to the same row since.
     pub fn held(&self, turn: &Turn, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
-        let row = get_row(turn, &row_key(&prefix, &entry.path))?;
+        let row = self.row(turn, &row_key(&prefix, &entry.path))?;
         if let Some(Row::Counter { floor: Some(floor), .. }) = &row
             && floor.upto >= entry.dot.counter
         {
@@ -176,7 +176,7 @@ impl Replica {
                     // The operation may have set a new expiry itself.
                     let own = entries.iter().flat_map(|entry| &entry.rows).find(|(at, _)| *at == path);
                     let own = own.and_then(|(_, row)| row.clone());
-                    let deadline = match (get_row(turn, &row_key(&prefix, &path))?, own) {
+                    let deadline = match (self.row(turn, &row_key(&prefix, &path))?, own) {
                         (Some(held), Some(own)) => Some(held.joined(own)),
                         (held, own) => held.or(own),
                     };

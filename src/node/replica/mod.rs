@@ -21,8 +21,8 @@
 //! 2. `seen` contains a dot only if *all* its effects were applied here, or a completed full sync proved it superseded.
 //! 3. `newest` is at least the timestamp of every row in the partition, so a register write with a later timestamp
 //!    needs no read.
-//! 4. Every row write calls `Replica::record_component` in the same batch, so `mixed` covers every key that may have a
-//!    row other than a register.
+//! 4. Every write of a new row calls `Replica::record_component` in the same batch, so `mixed` and the kind index cover every key
+//!    that may have a row other than a register.
 //! 5. Only this replica allocates dots of its incarnation, each as the successor of the greatest one used so far.
 
 mod aliases;
@@ -34,7 +34,9 @@ pub mod digest;
 pub mod gc;
 mod handover;
 mod keys;
+mod kind_index;
 mod log;
+mod lookup;
 pub mod misplaced;
 pub mod object_cache;
 mod operations;
@@ -67,6 +69,7 @@ pub use allocate::DotAllocator;
 pub use apply::ApplyOutcome;
 pub use checkpoint::inspect_checkpoint;
 pub use keys::upper_bound;
+use kind_index::KindIndex;
 pub use log::{LogEntry, inspect_log};
 use object_cache::Objects;
 pub use operations::RECENT_US;
@@ -81,12 +84,16 @@ pub type Turn<'a> = Overlay<'a, dyn Storage + 'a>;
 /// Size limit for decoding a stored value. It stops a corrupt length field from causing a huge allocation.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
+/// The kind index may take one part in this many of the size of the object cache, in addition to that cache.
+const KIND_INDEX_DIVISOR: u64 = 8;
+
 /// The local copy of all partitions served by one lane (the task that runs one shard).
 pub struct Replica {
     pub incarnation: Incarnation,
     partitions: Vec<Option<Box<PartitionState>>>,
     pub clock: HybridClock,
     pub(super) objects: Objects,
+    kinds: KindIndex,
     scores: ScoreIndex,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
@@ -118,6 +125,7 @@ impl Replica {
             partitions: (0..partitions).map(|_| None).collect(),
             clock: HybridClock::default(),
             recent: RecentOps::new(objects.hasher()),
+            kinds: KindIndex::new(objects.capacity() / KIND_INDEX_DIVISOR),
             objects,
             scores: ScoreIndex::default(),
             due: BTreeSet::new(),

@@ -1,11 +1,12 @@
-//! The object cache: for recently used keys, which components may have rows and, for a small object, all its rows.
+//! The object cache: for recently used keys, which components may have rows, and either all rows of a small
+//! object or the single rows that were looked up.
 //!
 //! The cache is bounded in bytes and evicts with `quick_cache`'s Clock-PRO variant, which resembles S3-FIFO (Yang et
 //! al., SOSP 2023).
 //!
 //! Invariants:
-//! 1. A cached mask never omits a component that has rows, though it may include one whose rows are gone. Every row
-//!    write updates it through [`Objects::saw`]. Registers are the exception: readers check the current batch for them
+//! 1. A cached mask never omits a component that has rows, though it may include one whose rows are gone. Every new
+//!    row updates it through [`Objects::saw`]. Registers are the exception: readers check the current batch for them
 //!    until [`Objects::changed`] runs at its end.
 //! 2. Cached rows equal the committed rows. Readers bypass the cache for a key that the current batch has touched, and
 //!    [`Objects::changed`] applies the batch's changes just before the commit. A failed commit stops the store.
@@ -14,6 +15,7 @@ use std::hash::{BuildHasher, Hasher};
 
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::packed::{self, Packed};
@@ -102,11 +104,29 @@ impl Held {
 pub struct Known {
     pub mask: Mask,
     pub held: Held,
+    /// Single rows of a key that is not cached whole. An empty row stands for one that is known to be absent.
+    single: Packed,
     bytes: usize,
 }
 
-/// The prefix shared by all row keys of one object.
-type Prefix = Box<[u8]>;
+impl Known {
+    fn new(prefix: &[u8], mask: Mask, held: Held, single: Packed) -> Self {
+        Self { bytes: OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes(), mask, held, single }
+    }
+
+    /// Returns the committed row at a path, or `Some(None)` if that row is absent. Returns `None` if it is not cached.
+    pub(super) fn row(&self, component: Component, member: &[u8]) -> Option<Option<&[u8]>> {
+        match &self.held {
+            Held::All(rows) => Some(rows.get(component, member)),
+            _ if !self.mask.has_any(&[component]) => Some(None),
+            _ => self.single.get(component, member).map(|row| Some(row).filter(|row| !row.is_empty())),
+        }
+    }
+}
+
+/// The prefix shared by all row keys of one object. A short one is stored inline, which saves each lookup a CPU cache
+/// miss.
+type Prefix = SmallVec<[u8; 48]>;
 
 /// One shard's cache of which row kinds each key has, and of all rows of small keys. It is keyed by row-key prefix.
 pub struct Objects {
@@ -135,9 +155,32 @@ impl Objects {
         self.cache.get(prefix)
     }
 
+    /// Returns the size limit in bytes.
+    pub(super) fn capacity(&self) -> u64 {
+        self.cache.capacity()
+    }
+
     pub fn remember(&mut self, prefix: &[u8], mask: Mask, held: Held) {
-        let bytes = OBJECT_BYTES + prefix.len() + held.bytes();
-        self.cache.insert(prefix.into(), Known { mask, held, bytes });
+        self.cache.insert(prefix.into(), Known::new(prefix, mask, held, Packed::default()));
+    }
+
+    /// Caches one committed row of a key that is not cached whole, or its absence. `mask` holds the key's row kinds.
+    pub(super) fn remember_row(
+        &mut self,
+        prefix: &[u8],
+        mask: Mask,
+        component: Component,
+        member: &[u8],
+        row: Option<&[u8]>,
+    ) {
+        let row = row.unwrap_or_default();
+        let Some(room) = SMALL_BYTES.checked_sub(packed::bytes(member, row)) else { return };
+        let (known, none) = (self.cache.peek(prefix), Packed::default());
+        let has_room = |rows: &&Packed| rows.rows() < SMALL_ROWS && rows.bytes() <= room;
+        let others = known.map(|known| &known.single).filter(has_room).unwrap_or(&none);
+        let held = known.map_or(Held::Nothing, |known| known.held.clone());
+        let known = Known::new(prefix, mask, held, others.with(component, member, Some(row)));
+        self.cache.insert(prefix.into(), known);
     }
 
     /// Adds `component` to a key's cached set of row kinds when a row is written. An uncached key stays uncached,
@@ -161,13 +204,15 @@ impl Objects {
                 known.mask.add(component);
             }
             let held = std::mem::take(&mut known.held).changed(component, member, row);
-            let bytes = OBJECT_BYTES + prefix.len() + held.bytes();
-            if bytes <= known.bytes + room {
-                known.held = held;
-                known.bytes = bytes;
-            } else {
-                known.bytes = OBJECT_BYTES + prefix.len();
+            let (mut single, row) = (std::mem::take(&mut known.single), row.unwrap_or_default());
+            if single.get(component, member).is_some() && !single.overwrite(component, member, row) {
+                single = single.with(component, member, (single.bytes() + row.len() <= SMALL_BYTES).then_some(row));
             }
+            let changed = Known::new(prefix, known.mask, held, single);
+            *known = match changed.bytes <= known.bytes + room {
+                true => changed,
+                false => Known::new(prefix, known.mask, Held::Nothing, Packed::default()),
+            };
             return;
         }
         if let Some(row) = row.filter(|row| is_all && row.len() <= SMALL_BYTES)

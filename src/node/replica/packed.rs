@@ -61,6 +61,11 @@ impl Packed {
         Pieces(&self.0)
     }
 
+    /// Returns the row at this path.
+    pub(super) fn get(&self, component: Component, member: &[u8]) -> Option<&[u8]> {
+        self.pieces().find(|piece| piece.order() == (component, member)).map(|piece| piece.row)
+    }
+
     /// Returns a copy in which the row at this path is set to `row`, or removed if that is `None`.
     pub fn with(&self, component: Component, member: &[u8], row: Option<&[u8]>) -> Self {
         let new = row.map(|row| Piece { component, member, row });

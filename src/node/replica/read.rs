@@ -1,18 +1,21 @@
 //! Local reads: the rows of one key that fall within a [`Scope`], with as few store accesses as possible.
 //!
-//! 1. If all the key's rows are cached and the current batch has not touched it, the cache answers.
-//! 2. If the key has only ever been a plain string (`type_filter`), one point lookup answers.
-//! 3. If the key is small, one range scan reads all its rows and caches them.
-//! 4. Otherwise each component that the scope covers and the key has is scanned separately.
+//! 1. If all the key's rows are cached, the cache answers.
+//! 2. If the key is known to be at most a plain string (`type_filter`, `kind_index`), one point lookup answers.
+//! 3. If the scope names one member or field, and the key is known to have no expiry or counter rows, one point lookup
+//!    answers.
+//! 4. If the key is small, one range scan reads all its rows and caches them.
+//! 5. Otherwise each component that the scope covers and the key has is scanned separately.
 //!
 //! Store accesses go through the current batch, so they see its uncommitted writes.
 
 use bytes::Bytes;
 
 use super::keys::{after_components, component_start, upper_bound};
+use super::lookup::with_changes;
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::{Packed, Piece};
-use super::{Replica, Turn, corrupt, decode, get_row};
+use super::{Replica, Turn, corrupt, decode};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -23,15 +26,6 @@ use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 use crate::wire::window::Window;
 
 impl Replica {
-    /// Returns true if in-memory state alone proves that a key has no row other than a register (a string value), and
-    /// so no expiry row either. False proves nothing.
-    pub fn is_plain_text(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
-        let partition = self.partition_of(key);
-        let prefix = key_prefix(partition, key);
-        Ok(!self.state(turn, partition)?.mixed.has(&prefix)
-            || self.objects.get(&prefix).is_some_and(|known| known.mask.is_plain()))
-    }
-
     /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan
     /// stops at those limits and is skipped for a fully cached key.
     pub fn has_more_entries(
@@ -62,62 +56,6 @@ impl Replica {
         (rows.is_plain() && !turn.touches(Space::Rows, &prefix)).then_some(rows)
     }
 
-    /// Returns the set of row kinds (register, counter, set members and so on) that a key may have. It can include
-    /// kinds without rows, but never omits one that has rows.
-    pub fn mask(&mut self, turn: &Turn, key: &Key) -> Result<Mask, StoreError> {
-        let partition = self.partition_of(key);
-        let prefix = key_prefix(partition, key);
-        if let Some(mask) = self.known_mask(turn, &prefix) {
-            return Ok(mask);
-        }
-        match self.state(turn, partition)?.mixed.has(&prefix) {
-            true => self.find_mask(turn, &prefix),
-            false => Ok(Mask::of(Component::Register)),
-        }
-    }
-
-    /// Returns the set of row kinds (register, counter, set members and so on) that the key may have, or `None` if the
-    /// key is not cached. Includes `Register` if the current batch has changed the key's rows.
-    pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
-        let mut mask = self.objects.get(prefix)?.mask;
-        if turn.touches(Space::Rows, prefix) {
-            mask.add(Component::Register);
-        }
-        Some(mask)
-    }
-
-    fn find_mask(&mut self, turn: &Turn, prefix: &[u8]) -> Result<Mask, StoreError> {
-        let mut mask = Mask::default();
-        let mut next = Component::Register as u8;
-        let end = after_components(prefix);
-        // Most objects are small, and advancing an iterator is cheaper than creating one. So step through the first
-        // rows, and seek to the next component only in a large object.
-        let (mut ended, mut total) = (false, 0);
-        while !ended {
-            let (mut steps, mut unknown) = (0, false);
-            ended = true;
-            turn.scan(Space::Rows, &component_start(prefix, next), &end, &mut |at, _| {
-                steps += 1;
-                let component = at.get(prefix.len()).copied().and_then(Component::from_byte);
-                let Some(component) = component else {
-                    unknown = true;
-                    return false;
-                };
-                mask.add(component);
-                next = component as u8 + 1;
-                ended = steps < SMALL_ROWS;
-                ended
-            })?;
-            if unknown {
-                return Err(corrupt("a row key"));
-            }
-            total += steps;
-        }
-        let held = if total < SMALL_ROWS { Held::Nothing } else { Held::TooMuch };
-        self.objects.remember(prefix, mask, held);
-        Ok(mask)
-    }
-
     /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, turn: &Turn, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(window) = Window::of(scope) {
@@ -129,19 +67,31 @@ impl Replica {
         let mut mask = None;
         if let Some(known) = self.objects.get(&prefix) {
             match &known.held {
-                Held::All(rows) if !touched => {
-                    let mut rows = unpack(rows, scope)?;
-                    self.objects.hits += 1;
-                    scope.cut(&mut rows);
-                    return Ok(rows);
+                Held::All(rows) => {
+                    let changed = if touched { with_changes(rows, turn, &prefix)? } else { None };
+                    if !touched || changed.is_some() {
+                        let mut rows = unpack(changed.as_ref().unwrap_or(rows), scope)?;
+                        self.objects.hits += 1;
+                        scope.cut(&mut rows);
+                        return Ok(rows);
+                    }
+                    mask = self.known_mask(turn, &prefix);
                 }
-                Held::Nothing if !touched && !known.mask.is_plain() => {}
+                Held::Nothing if !touched && !known.mask.is_plain() && !is_one_row(scope, known.mask) => {}
                 _ => mask = self.known_mask(turn, &prefix),
             }
         }
         self.objects.misses += 1;
         if !self.state(turn, partition)?.mixed.has(&prefix) {
             return self.read_register(turn, &prefix, scope, touched);
+        }
+        if mask.is_none() {
+            match self.kinds.mask(&prefix) {
+                Some(kinds) if is_one_row(scope, kinds) => mask = Some(kinds),
+                Some(kinds) if kinds.is_plain() => return self.read_register(turn, &prefix, scope, touched),
+                Some(_) => {}
+                None => self.kinds.extend(turn, &prefix)?,
+            }
         }
         let mask = match mask {
             Some(mask) => mask,
@@ -188,7 +138,7 @@ impl Replica {
                 self.deadlines(turn, &prefix, mask, &mut rows)?;
                 if mask.has_any(&[Component::Member]) {
                     for member in members {
-                        point(turn, &prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
+                        self.point(turn, &prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
                     }
                 }
             }
@@ -196,7 +146,7 @@ impl Replica {
                 self.deadlines(turn, &prefix, mask, &mut rows)?;
                 for field in fields {
                     if mask.has_any(&[Component::Field]) {
-                        point(turn, &prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
+                        self.point(turn, &prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
                     }
                     for component in [Component::FieldCounter, Component::FieldRetry] {
                         if mask.has_any(&[component]) {
@@ -349,12 +299,24 @@ impl Replica {
         Ok(Some(rows))
     }
 
+    fn point(&mut self, turn: &Turn, prefix: &[u8], path: Path, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
+        let row = self.fetch_row(turn, &row_key(prefix, &path))?;
+        rows.extend(row.map(|row| (path, row)));
+        Ok(())
+    }
+
     fn deadlines(&self, turn: &Turn, prefix: &[u8], mask: Mask, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
         if mask.has_any(&[Component::Deadline]) {
             range(turn, prefix, Component::Deadline, Component::Deadline, rows)?;
         }
         Ok(())
     }
+}
+
+/// Returns true if `scope` covers at most one row of a key with the row kinds in `mask`.
+fn is_one_row(scope: &Scope, mask: Mask) -> bool {
+    matches!(scope, Scope::Members(names) | Scope::Fields(names) if names.len() == 1)
+        && !mask.has_any(&[Component::Deadline, Component::FieldCounter, Component::FieldRetry])
 }
 
 /// Decodes all rows of a cached object.
@@ -382,13 +344,6 @@ fn path_of(piece: &Piece) -> Path {
 fn unpack(packed: &Packed, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
     let paths = packed.pieces().map(|piece| (path_of(&piece), piece.row));
     paths.filter(|(path, _)| scope.covers(path)).map(|(path, row)| Ok((path, decode(row, "a row")?))).collect()
-}
-
-fn point(turn: &Turn, prefix: &[u8], path: Path, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
-    if let Some(row) = get_row(turn, &row_key(prefix, &path))? {
-        rows.push((path, row));
-    }
-    Ok(())
 }
 
 fn range(
@@ -528,6 +483,8 @@ mod tests {
             Scope::Flag,
             Scope::Siblings,
             Scope::Fields(names()),
+            Scope::Fields(names()[..1].to_vec()),
+            Scope::Members(names()[..1].to_vec()),
             Scope::AllFields,
             Scope::Members(names()),
             Scope::AllMembers,
@@ -569,7 +526,7 @@ mod tests {
         fn reads_do_not_depend_on_cache_or_commit_state(
             steps in proptest::collection::vec(step(), 1..60),
             scopes in Just(scopes()).prop_shuffle(),
-            objects_bytes in proptest::sample::select(vec![0, 2 << 10, 1 << 20]),
+            objects_bytes in proptest::sample::select(vec![0, 128, 2 << 10, 1 << 20]),
         ) {
             let keys = ["one", "two", "three"].map(Key::new);
             let store = MemoryStore::new();
@@ -612,6 +569,11 @@ mod tests {
                                     prop_assert_eq!(held, digest(&wanted.into_iter().collect()), "{:?}", scope);
                                 }
                                 let mask = replica.mask(&turn, key).unwrap();
+                                let prefix = key_prefix(replica.partition_of(key), key);
+                                for path in models.iter().flat_map(BTreeMap::keys) {
+                                    let row = replica.fetch_row(&turn, &row_key(&prefix, path)).unwrap();
+                                    prop_assert_eq!(row.as_ref(), model.get(path));
+                                }
                                 prop_assert!(model.keys().all(|path| mask.has_any(&[path.component])));
                             }
                         }

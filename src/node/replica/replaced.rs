@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::log::log_entry;
-use super::{Replica, Turn, get_row};
+use super::{Replica, Turn};
 use crate::data::clock::Now;
 use crate::data::id::OpId;
 use crate::data::mutation::{Delta, Effect, Entry};
@@ -44,13 +44,20 @@ impl Replica {
             return Ok(false);
         }
         let mask = self.mask(turn, &delta.key)?;
+        if !delta.puts_a_value() {
+            // The value of a hash field replaces only increments of that field.
+            return Ok(mask.has_any(&[Component::FieldCounter, Component::FieldRetry]));
+        }
         Ok(mask.has_any(&NON_STRING) || mask.has_any(&[Component::Counter, Component::Retry]))
     }
 
     /// Returns true if the delta's value may have entries to replace and its operation is reaching this replica for the
     /// first time. Call it before applying the delta and pass the result to [`Replica::replaced_entries`].
     pub fn is_first_arrival(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
-        if !self.may_replace_entries(turn, delta)? || delta.op_id.is_some_and(|op_id| self.recent.get(op_id).is_some())
+        let mut puts = delta.mutations.iter().flat_map(|mutation| &mutation.effects).flat_map(|effect| &effect.put);
+        if !puts.any(Put::is_value)
+            || !self.may_replace_entries(turn, delta)?
+            || delta.op_id.is_some_and(|op_id| self.recent.get(op_id).is_some())
         {
             return Ok(false);
         }
@@ -59,7 +66,7 @@ impl Replica {
         let prefix = key_prefix(partition, &delta.key);
         for effect in delta.mutations.iter().flat_map(|mutation| &mutation.effects) {
             if let Some(put) = effect.put.as_ref().filter(|put| put.is_value())
-                && get_row(turn, &row_key(&prefix, &effect.path))?.is_some_and(|row| row.stamp() == put.stamp())
+                && self.row(turn, &row_key(&prefix, &effect.path))?.is_some_and(|row| row.stamp() == put.stamp())
             {
                 return Ok(false);
             }
@@ -154,7 +161,7 @@ impl Replica {
         let prefix = key_prefix(self.partition_of(key), key);
         let mut failure = None;
         left.counts.retain(|Count { floor: Effect { path, removes, put }, .. }| {
-            match (get_row(turn, &row_key(&prefix, path)), put) {
+            match (self.row(turn, &row_key(&prefix, path)), put) {
                 (Ok(Some(Row::Counter { tally: Some(_), floor })), Some(Put::Floor { upto, .. })) => {
                     floor.is_none_or(|floor| floor.upto < *upto)
                 }

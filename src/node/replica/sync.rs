@@ -55,6 +55,7 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let me = self.incarnation;
         let mut brought = Vec::new();
+        let mut joined: BTreeMap<Vec<u8>, Option<Row>> = BTreeMap::new();
         for entry in entries {
             let state = self.state(turn, partition)?;
             let known = state.seen.contains(entry.dot);
@@ -67,6 +68,14 @@ impl Replica {
             for (path, row) in entry.rows {
                 if self.planted == InjectedBug::AbsenceRemoves && row.is_none() {
                     turn.delete(Space::Rows, row_key(&prefix, &path));
+                }
+                // Many entries of a page can carry the same latest state of a row, which needs only one join.
+                if !known
+                    && entry.removes.is_empty()
+                    && joined.insert(row_key(&prefix, &path), row.clone()).is_some_and(|last| last == row)
+                {
+                    paths.push(path);
+                    continue;
                 }
                 if !known {
                     self.join_received_row(turn, partition, &prefix, &path, row.clone(), &entry.removes)?;
@@ -112,7 +121,7 @@ impl Replica {
         removes: &[Dot],
     ) -> Result<(), StoreError> {
         let at = row_key(prefix, path);
-        let before = get_row(turn, &at)?;
+        let before = self.row(turn, &at)?;
         let mine = before.clone().and_then(|row| row.without(removes));
         let state = self.state(turn, partition)?;
         let theirs = row.and_then(|row| row.not_gone(mine.as_ref(), |dot| state.knows(dot)));

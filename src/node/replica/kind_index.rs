@@ -1,0 +1,225 @@
+//! The kind index: the row kinds of the keys that are more than a plain string, in four bytes of memory per key.
+//!
+//! The object cache holds only recently used keys, and the bitmap of `type_filter` fills up in a store of mixed types.
+//! Without this index, every write to an uncached key would scan the store on every owner, only to learn the key's type.
+//!
+//! A partition's key hashes are divided into four million buckets. The index lists each bucket that has a row other
+//! than a register. It is not stored: lookups build it a little at a time, in hash order, so it covers the buckets below
+//! a bound.
+//!
+//! Invariant: the mask of a covered bucket omits no kind that has rows. Every new row updates the mask through
+//! [`KindIndex::note`]. Deletions do not, so a partition's index is built again whenever it has doubled.
+
+use super::Turn;
+use super::keys::upper_bound;
+use super::object_cache::Mask;
+use crate::data::id::Partition;
+use crate::data::path::{Component, split_row_key};
+use crate::storage::{Space, StoreError};
+
+/// An entry holds a bucket number above one bit for each component.
+const KIND_BITS: u32 = Component::ALL.len() as u32;
+const BUCKETS: u32 = 1 << (32 - KIND_BITS);
+/// The kind bits of a bucket that was too large to examine.
+const UNKNOWN: u32 = (1 << KIND_BITS) - 1;
+
+/// The maximum number of entries of one partition, which bounds the cost of an insertion.
+const PARTITION_ENTRIES_MAX: usize = 1 << 16;
+/// The number of entries that a partition may gain, beyond doubling, before its index is built again.
+const GROWTH_MIN: usize = 1_024;
+
+/// One step of building the index reads about this many bytes of rows.
+const STEP_BYTES: usize = 16 << 10;
+
+/// One shard's kind index.
+pub(super) struct KindIndex {
+    /// The index of each partition, by partition number.
+    partitions: Vec<Buckets>,
+    entries: usize,
+    entries_max: usize,
+}
+
+#[derive(Default)]
+struct Buckets {
+    /// The entries, sorted.
+    entries: Vec<u32>,
+    /// The first bucket that the index does not cover.
+    covered: u32,
+    /// The number of entries that writes have added.
+    added: usize,
+    /// The number of lookups to let pass before the next step, because the last one met a large row.
+    pause: usize,
+}
+
+/// Returns the partition and bucket of a row key or key prefix.
+fn locate(prefix: &[u8]) -> (Partition, u32) {
+    let [p0, p1, h0, h1, h2, h3] = prefix.first_chunk().copied().unwrap_or_default();
+    (Partition(u16::from_be_bytes([p0, p1])), u32::from_be_bytes([h0, h1, h2, h3]) >> KIND_BITS)
+}
+
+fn bit(component: Component) -> u32 {
+    1 << (component as u32 - 1)
+}
+
+impl Buckets {
+    fn find(&self, bucket: u32) -> Result<usize, usize> {
+        self.entries.binary_search_by_key(&bucket, |entry| entry >> KIND_BITS)
+    }
+
+    /// Adds kind bits to a bucket. Returns true if the bucket had no entry.
+    fn add(&mut self, bucket: u32, kinds: u32) -> bool {
+        let found = self.find(bucket);
+        match found {
+            Ok(at) => self.entries[at] |= kinds,
+            Err(at) => {
+                if self.entries.len() == self.entries.capacity() {
+                    self.entries.reserve_exact(4 + self.entries.len() / 8);
+                }
+                self.entries.insert(at, bucket << KIND_BITS | kinds);
+            }
+        }
+        found.is_err()
+    }
+}
+
+impl KindIndex {
+    /// Creates an empty index that grows to about `bytes_max` bytes.
+    pub fn new(bytes_max: u64) -> Self {
+        Self { partitions: Vec::new(), entries: 0, entries_max: bytes_max as usize / size_of::<u32>() }
+    }
+
+    /// Returns the row kinds that the key with this row-key prefix may have, or `None` if the index does not know.
+    pub fn mask(&self, prefix: &[u8]) -> Option<Mask> {
+        let (partition, bucket) = locate(prefix);
+        let buckets = self.partitions.get(usize::from(partition.0)).filter(|buckets| bucket < buckets.covered)?;
+        let kinds = buckets.find(bucket).map_or(0, |at| buckets.entries[at] & UNKNOWN);
+        let mut mask = Mask::of(Component::Register);
+        Component::ALL.into_iter().filter(|component| kinds & bit(*component) != 0).for_each(|kind| mask.add(kind));
+        (kinds != UNKNOWN).then_some(mask)
+    }
+
+    /// Records that a row other than a register is being written for the key with this row-key prefix.
+    pub fn note(&mut self, prefix: &[u8], component: Component) {
+        let (partition, bucket) = locate(prefix);
+        let Some(buckets) =
+            self.partitions.get_mut(usize::from(partition.0)).filter(|buckets| bucket < buckets.covered)
+        else {
+            return;
+        };
+        if !buckets.add(bucket, bit(component)) {
+            return;
+        }
+        buckets.added += 1;
+        self.entries += 1;
+        let count = buckets.entries.len();
+        let has_doubled = buckets.added > count - buckets.added + GROWTH_MIN;
+        if has_doubled || count > PARTITION_ENTRIES_MAX || self.entries > self.entries_max {
+            self.entries -= count;
+            *buckets = Buckets::default();
+        }
+    }
+
+    /// Extends the index of a key's partition by one step, after a lookup of the key has failed. Building stops short of
+    /// the size limits, so that writes can add entries.
+    pub fn extend(&mut self, turn: &Turn, prefix: &[u8]) -> Result<(), StoreError> {
+        if self.entries >= self.entries_max / 4 * 3 {
+            return Ok(());
+        }
+        let (partition, _) = locate(prefix);
+        let number = usize::from(partition.0);
+        if self.partitions.len() <= number {
+            self.partitions.resize_with(number + 1, Buckets::default);
+        }
+        let buckets = &mut self.partitions[number];
+        if buckets.covered == BUCKETS || buckets.entries.len() >= PARTITION_ENTRIES_MAX / 4 * 3 {
+            return Ok(());
+        }
+        if buckets.pause > 0 {
+            buckets.pause -= 1;
+            return Ok(());
+        }
+        let (start, first) = (partition.0.to_be_bytes(), buckets.covered);
+        let from = [&start[..], &(first << KIND_BITS).to_be_bytes()].concat();
+        let (mut found, mut bytes, mut end) = (Vec::new(), 0, BUCKETS);
+        turn.scan(Space::Rows, &from, &upper_bound(&start), &mut |at, value| {
+            let (_, bucket) = locate(at);
+            if bytes >= STEP_BYTES {
+                end = bucket;
+                return false;
+            }
+            bytes += at.len() + value.len();
+            match split_row_key(at) {
+                Some((_, Component::Register, _)) => {}
+                Some((_, component, _)) => found.push((bucket, bit(component))),
+                None => found.push((bucket, UNKNOWN)),
+            }
+            true
+        })?;
+        // The next step starts at the bucket in which this one stopped, unless that bucket alone exceeds a step.
+        if end == first {
+            found.push((first, UNKNOWN));
+            end += 1;
+        }
+        for (bucket, kinds) in found.into_iter().filter(|(bucket, _)| *bucket < end) {
+            self.entries += usize::from(buckets.add(bucket, kinds));
+        }
+        buckets.covered = end;
+        buckets.pause = (bytes / STEP_BYTES).saturating_sub(1);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::Key;
+    use crate::data::path::{KeyPrefix, Path, key_prefix, row_key};
+    use crate::storage::{MemoryStore, Storage};
+
+    fn prefix(name: impl ToString) -> KeyPrefix {
+        key_prefix(Partition(3), &Key::new(name.to_string()))
+    }
+
+    fn put(turn: &mut Turn, prefix: &[u8], component: Component, member: usize) {
+        turn.put(Space::Rows, row_key(prefix, &Path::new(component, member.to_string())), vec![0; 100]);
+    }
+
+    #[test]
+    fn lookups_build_the_index_in_steps_and_writes_keep_it_current() {
+        let store = MemoryStore::new();
+        let mut turn = Turn::new(&store as &dyn Storage);
+        let kind = |number: usize| [Component::Register, Component::Counter, Component::Member][number % 3];
+        (0..900).for_each(|number| put(&mut turn, &prefix(number), kind(number), 0));
+        (0..1_000).for_each(|member| put(&mut turn, &prefix("large"), Component::Field, member));
+        let mut index = KindIndex::new(1 << 20);
+        let known = |index: &KindIndex| (0..900).filter(|number| index.mask(&prefix(number)).is_some()).count();
+        index.extend(&turn, &prefix(0)).unwrap();
+        assert!((1..200).contains(&known(&index)), "one step reads only a part");
+        (0..20).for_each(|_| index.extend(&turn, &prefix(0)).unwrap());
+        for number in 0..900 {
+            let mut wanted = Mask::of(Component::Register);
+            wanted.add(kind(number));
+            assert_eq!(index.mask(&prefix(number)), Some(wanted));
+        }
+        assert_eq!(index.mask(&prefix("large")), None);
+        assert!(index.mask(&prefix("new")).is_some_and(Mask::is_plain));
+        index.note(&prefix("new"), Component::Deadline);
+        assert!(index.mask(&prefix("new")).is_some_and(|mask| mask.has_any(&[Component::Deadline])));
+    }
+
+    #[test]
+    fn keys_that_come_and_go_do_not_fill_the_index() {
+        let store = MemoryStore::new();
+        let turn = Turn::new(&store as &dyn Storage);
+        for (bytes_max, entries_max) in [(1 << 20, GROWTH_MIN), (400, 100)] {
+            let mut index = KindIndex::new(bytes_max);
+            for number in 0..10_000 {
+                index.extend(&turn, &prefix(number)).unwrap();
+                assert!(index.mask(&prefix(number)).is_some());
+                index.note(&prefix(number), Component::Member);
+                assert!(index.mask(&prefix(number)).is_none_or(|mask| !mask.is_plain()));
+                assert!(index.entries <= entries_max);
+            }
+        }
+    }
+}

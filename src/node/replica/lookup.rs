@@ -1,0 +1,162 @@
+//! Answers questions about one key from memory where possible: which row kinds it has, and what one of its rows holds.
+//!
+//! Every owner asks these for every write, so they avoid range scans, which cost several times as much as a point
+//! lookup. The sources are the bitmap of `type_filter`, the object cache and the kind index.
+
+use bytes::Bytes;
+
+use super::keys::{after_components, component_start};
+use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
+use super::packed::Packed;
+use super::{Replica, Turn, corrupt, decode, get_row};
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
+use crate::data::row::Row;
+use crate::storage::{Space, StoreError};
+
+impl Replica {
+    /// Returns true if in-memory state alone proves that a key has no row other than a register (a string value), and
+    /// so no expiry row either. False proves nothing.
+    pub fn is_plain_text(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
+        let partition = self.partition_of(key);
+        let prefix = key_prefix(partition, key);
+        Ok(!self.state(turn, partition)?.mixed.has(&prefix)
+            || self.remembered_mask(&prefix).is_some_and(Mask::is_plain))
+    }
+
+    /// Returns the set of row kinds (register, counter, set members and so on) that a key may have. It can include
+    /// kinds without rows, but never omits one that has rows.
+    pub fn mask(&mut self, turn: &Turn, key: &Key) -> Result<Mask, StoreError> {
+        let partition = self.partition_of(key);
+        let prefix = key_prefix(partition, key);
+        if let Some(mask) = self.known_mask(turn, &prefix) {
+            return Ok(mask);
+        }
+        if !self.state(turn, partition)?.mixed.has(&prefix) {
+            return Ok(Mask::of(Component::Register));
+        }
+        self.kinds.extend(turn, &prefix)?;
+        self.find_mask(turn, &prefix)
+    }
+
+    /// Returns false if a key certainly has no row of one of `components`.
+    pub(crate) fn may_have(&mut self, turn: &Turn, key: &Key, components: &[Component]) -> Result<bool, StoreError> {
+        let mask = self.mask(turn, key)?;
+        if components.iter().any(|component| *component != Component::Register && mask.has_any(&[*component])) {
+            return Ok(true);
+        }
+        // The kind index does not record registers.
+        let register = || row_key(&key_prefix(self.partition_of(key), key), &Path::new(Component::Register, ""));
+        match mask.has_any(components).then(register) {
+            Some(at) => Ok(self.fetch_row(turn, &at)?.is_some()),
+            None => Ok(false),
+        }
+    }
+
+    /// Returns the row kinds that the key may have, or `None` if only the store can tell. Includes `Register` if the
+    /// current batch has changed the key's rows.
+    pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
+        let mut mask = self.remembered_mask(prefix)?;
+        if !mask.has_any(&[Component::Register]) && turn.touches(Space::Rows, prefix) {
+            mask.add(Component::Register);
+        }
+        Some(mask)
+    }
+
+    /// Returns the row kinds that the key may have, apart from a register that the current batch has written.
+    fn remembered_mask(&self, prefix: &[u8]) -> Option<Mask> {
+        self.objects.get(prefix).map(|known| known.mask).or_else(|| self.kinds.mask(prefix))
+    }
+
+    /// Finds a key's row kinds in the store, and caches them.
+    pub(super) fn find_mask(&mut self, turn: &Turn, prefix: &[u8]) -> Result<Mask, StoreError> {
+        let mut mask = Mask::default();
+        let mut next = Component::Register as u8;
+        let end = after_components(prefix);
+        // Most objects are small, and advancing an iterator is cheaper than creating one. So step through the first
+        // rows, and seek to the next component only in a large object.
+        let (mut ended, mut total) = (false, 0);
+        while !ended {
+            let (mut steps, mut unknown) = (0, false);
+            ended = true;
+            turn.scan(Space::Rows, &component_start(prefix, next), &end, &mut |at, _| {
+                steps += 1;
+                let component = at.get(prefix.len()).copied().and_then(Component::from_byte);
+                let Some(component) = component else {
+                    unknown = true;
+                    return false;
+                };
+                mask.add(component);
+                next = component as u8 + 1;
+                ended = steps < SMALL_ROWS;
+                ended
+            })?;
+            if unknown {
+                return Err(corrupt("a row key"));
+            }
+            total += steps;
+        }
+        let held = if total < SMALL_ROWS { Held::Nothing } else { Held::TooMuch };
+        self.objects.remember(prefix, mask, held);
+        Ok(mask)
+    }
+
+    /// Returns the row with the storage key `at`, like [`get_row`], but reads the store only if memory cannot answer.
+    pub(super) fn row(&self, turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError> {
+        match self.remembered_row(turn, at) {
+            Some(row) => decode_row(row),
+            None => get_row(turn, at),
+        }
+    }
+
+    /// Like [`Replica::row`], but also caches a row that came from the store. An owner that serves no reads of a key
+    /// thus looks its rows up once, and not for every write.
+    pub(super) fn fetch_row(&mut self, turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError> {
+        if let Some(row) = self.remembered_row(turn, at) {
+            return decode_row(row);
+        }
+        let row = turn.get(Space::Rows, at)?;
+        if let Some((prefix, component, member)) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at)) {
+            match self.remembered_mask(prefix) {
+                Some(mask) => self.objects.remember_row(prefix, mask, component, member, row.as_deref()),
+                None => self.kinds.extend(turn, prefix)?,
+            }
+        }
+        decode_row(row.as_deref())
+    }
+
+    /// Returns the encoded row with the storage key `at`, or `Some(None)` if that row is absent. Returns `None` if memory
+    /// cannot tell.
+    fn remembered_row(&self, turn: &Turn, at: &[u8]) -> Option<Option<&[u8]>> {
+        let (prefix, component, member) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at))?;
+        match self.objects.get(prefix) {
+            Some(known) => known.row(component, member),
+            None if component == Component::Register => None,
+            None => (!self.kinds.mask(prefix)?.has_any(&[component])).then_some(None),
+        }
+    }
+}
+
+fn decode_row(row: Option<&[u8]>) -> Result<Option<Row>, StoreError> {
+    row.map(|row| decode(row, "a row")).transpose()
+}
+
+/// Returns the cached rows of the key with this row-key prefix as the current batch has changed them, or `None` if the
+/// changes are too many or too large.
+pub(super) fn with_changes(cached: &Packed, turn: &Turn, prefix: &[u8]) -> Result<Option<Packed>, StoreError> {
+    if turn.deleted_ranges(Space::Rows).next().is_some()
+        || turn.written_keys(Space::Rows, prefix).nth(SMALL_ROWS).is_some()
+    {
+        return Ok(None);
+    }
+    let mut rows = cached.clone();
+    for at in turn.written_keys(Space::Rows, prefix) {
+        let (_, component, member) = split_row_key(at).ok_or_else(|| corrupt("a row key"))?;
+        let row: Option<Bytes> = turn.get(Space::Rows, at)?;
+        if member.len() + row.as_ref().map_or(0, Bytes::len) > SMALL_BYTES {
+            return Ok(None);
+        }
+        rows = rows.with(component, member, row.as_deref());
+    }
+    Ok(Some(rows))
+}
