@@ -12,8 +12,6 @@ mod admit;
 mod observer;
 mod outbound;
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,11 +22,12 @@ use tokio::task::{self, JoinHandle};
 use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
-use crate::data::id::{NodeId, hash64, mix64};
+use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::control::ControlPort;
+use crate::host::fast_hash::FastMap;
 use crate::host::inbox::{Attachment, Inbox, LaneInput, LaneSender, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::shared::LaneShared;
@@ -80,24 +79,6 @@ impl Timer {
     }
 }
 
-/// A fast hasher without a secret key, for values where forced collisions are impossible (tickets) or harmless.
-#[derive(Default)]
-struct FastHasher(u64);
-
-impl Hasher for FastHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = mix64(self.0) ^ hash64(bytes);
-    }
-
-    fn write_u64(&mut self, value: u64) {
-        self.0 = mix64(self.0 ^ value);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 /// Aborts the process if the lane panics. A node with a dead lane would look healthy to its peers while ignoring
 /// requests. Committed data is intact, so aborting is equivalent to a crash, and the supervisor restarts the node.
 struct AbortOnPanic;
@@ -143,8 +124,8 @@ pub struct Lane {
     inputs: Inbox,
     timer: Timer,
     admission: Admission,
-    replies: HashMap<u64, RunningRequest, BuildHasherDefault<FastHasher>>,
-    scans: HashMap<u64, ScanReplyTo, BuildHasherDefault<FastHasher>>,
+    replies: FastMap<u64, RunningRequest>,
+    scans: FastMap<u64, ScanReplyTo>,
     next: u64,
     failed: Option<String>,
     view: Arc<View>,
@@ -172,8 +153,8 @@ impl Lane {
             inputs,
             timer: Timer::new(),
             admission: Admission::new(sender.requests.clone()),
-            replies: HashMap::default(),
-            scans: HashMap::default(),
+            replies: FastMap::default(),
+            scans: FastMap::default(),
             next: 0,
             failed: None,
             unsent: Vec::new(),

@@ -21,6 +21,7 @@ pub mod breaker;
 pub mod clock;
 pub(crate) mod control;
 pub mod disk_monitor;
+pub(crate) mod fast_hash;
 pub mod faults;
 pub mod gossip;
 pub mod handle;
@@ -185,7 +186,7 @@ impl Host {
             first = start.first,
             "starting"
         );
-        let engine = open_store(&folder.store_path(), memory_shares(config).store_bytes)?;
+        let engine = open_store(&folder.store_path(), memory_shares(config).store_bytes, spare_files(config))?;
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let store_id = store_id(&*store)?;
         // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
@@ -368,7 +369,7 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     let placement = config.first_layout().map(Layout::placement);
     match open(placement.as_deref()) {
         Err(FolderError::OtherLayout { path, differences }) => {
-            let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
+            let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes, 0)?;
             let (state, is_empty) = (ControlState::load(&*store)?, control::is_store_empty(&*store)?);
             drop(store);
             if state.as_ref().is_some_and(control::overrides_configured_layout) {
@@ -505,15 +506,24 @@ fn lane_count(config: &NodeConfig) -> u16 {
     }
 }
 
+/// The number of file descriptors that the open-file limit leaves for the store's tables, after Redis clients and 512 for
+/// all other uses.
+fn spare_files(config: &NodeConfig) -> u64 {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to a live local. On failure the limit stays 0.
+    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) };
+    limit.rlim_cur.saturating_sub(u64::from(config.resp.connections_max) + 512)
+}
+
 #[cfg(feature = "rocks")]
-fn open_store(path: &Path, memory_bytes: u64) -> Result<SharedStorage, StoreError> {
+fn open_store(path: &Path, memory_bytes: u64, spare_files: u64) -> Result<SharedStorage, StoreError> {
     let options = crate::storage::RocksOptions { memory_bytes: memory_bytes as usize };
-    Ok(Arc::new(crate::storage::RocksStore::open(path, options)?))
+    Ok(Arc::new(crate::storage::RocksStore::open_with_files(path, options, spare_files)?))
 }
 
 /// Without the `rocks` feature a node keeps its data in memory, which is only useful for trying out the frontends.
 #[cfg(not(feature = "rocks"))]
-fn open_store(_: &Path, _: u64) -> Result<SharedStorage, StoreError> {
+fn open_store(_: &Path, _: u64, _: u64) -> Result<SharedStorage, StoreError> {
     tracing::warn!("built without RocksDB: data is kept in memory and lost when the process exits");
     Ok(Arc::new(crate::storage::MemoryStore::default()))
 }

@@ -52,7 +52,7 @@ pub(crate) async fn restore_member(
         drop(open_read_only(&store_path)?);
     }
     blocking(move || {
-        let store = crate::host::open_store(&store_path, STORE_BYTES)?;
+        let store = crate::host::open_store(&store_path, STORE_BYTES, 0)?;
         store.commit(&restore_batch(&*store, record), true)?;
         Ok(store.flush()?)
     })

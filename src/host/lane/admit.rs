@@ -1,6 +1,5 @@
 //! Applies admission control to a lane's requests: starts them, queues them or refuses them.
 
-use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LargeReads, Slot};
 use crate::host::clock;
+use crate::host::fast_hash::{FastHasher, FastMap};
 use crate::host::inbox::LaneInput;
 use crate::host::reply::{ReplyTo, reply_bytes};
 use crate::host::request_metrics::RequestMetrics;
@@ -50,7 +50,7 @@ pub(super) struct Admission {
     queue: ClientQueue<ClientRequest>,
     large: LargeReads<LargeRead>,
     /// Reads running on behalf of peers, with the monotonic time at which each started.
-    peer_reads: HashMap<(NodeId, Ticket), (RunningRead, u64)>,
+    peer_reads: FastMap<(NodeId, Ticket), (RunningRead, u64)>,
     /// The shard's request metrics, through which its concurrency limit is published to the frontends.
     metrics: Arc<RequestMetrics>,
     /// The monotonic time of the next check for expired requests.
@@ -112,7 +112,7 @@ impl Admission {
             limit: ConcurrencyLimit::new(),
             queue: ClientQueue::new(),
             large: LargeReads::new(),
-            peer_reads: HashMap::new(),
+            peer_reads: FastMap::default(),
             metrics,
             poll_us: 0,
             queue_used_us: 0,
@@ -510,7 +510,7 @@ fn request_fingerprint(request: &Request) -> Option<u64> {
 /// Hashes a key and a kind of read, to identify reads that probably have replies of the same size. A collision only
 /// misjudges one size.
 fn fingerprint(key: &Key, kind: impl Hash) -> u64 {
-    let mut hasher = super::FastHasher::default();
+    let mut hasher = FastHasher::default();
     (key, kind).hash(&mut hasher);
     hasher.finish()
 }

@@ -19,6 +19,8 @@ use crate::wire::peer_frame::PeerFrame;
 
 /// Messages to the same peer are packed into frames of about this size.
 const FRAME_MESSAGES_BYTES: usize = 128 << 10;
+/// The most messages for which a new frame reserves memory.
+const FRAME_CAPACITY: usize = 128;
 /// Large replies use their own stream, so that they neither delay small messages nor fill their queue.
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
 /// The reply to a large read is replaced by a refusal, without being encoded, while more than this waits in that stream.
@@ -68,7 +70,8 @@ impl Lane {
     /// Groups messages into frames by peer and stream.
     fn pack(&mut self, sends: Vec<(NodeId, Traffic, PeerMessage)>) -> VecDeque<Frame> {
         let mut frames: VecDeque<Frame> = VecDeque::new();
-        for (to, traffic, mut message) in sends {
+        let count = sends.len();
+        for (at, (to, traffic, mut message)) in sends.into_iter().enumerate() {
             let is_read = self.admission.finish_peer_read(to, &message);
             let mut bytes = encoded_size(&message.body);
             let mut route = match traffic {
@@ -94,7 +97,11 @@ impl Lane {
                     frame.messages.push(message);
                     frame.bytes += bytes;
                 }
-                _ => frames.push_back(Frame { to, route, messages: vec![message], bytes }),
+                _ => {
+                    let mut messages = Vec::with_capacity(FRAME_CAPACITY.min(count - at));
+                    messages.push(message);
+                    frames.push_back(Frame { to, route, messages, bytes });
+                }
             }
         }
         frames

@@ -1,5 +1,7 @@
 //! The read phase: chooses the replicas to read, hedges slow ones, and decides when the replies are sufficient.
 
+use smallvec::SmallVec;
+
 use super::errors::too_many_entries;
 use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
@@ -273,7 +275,7 @@ impl Coordinator {
     fn choose_owners(&self, cx: &CoordinatorContext, running: &InFlightRequest, reads: &mut ReadPhase) -> Vec<NodeId> {
         let now_us = cx.now.mono_us;
         let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
-        let mut candidates: Vec<NodeId> = cx.view.owners(running.partition).filter(is_free).collect();
+        let mut candidates: SmallVec<[NodeId; 8]> = cx.view.owners(running.partition).filter(is_free).collect();
         candidates.sort_by_key(|node| (self.peers.is_silent(*node, now_us), reads.quorum.is_far(*node)));
         let mut expected_acks = reads.acks.clone();
         expected_acks.extend(reads.expected().map(|node| (node, reads.ack_of(cx, node))));

@@ -1,0 +1,233 @@
+//! The options with which RocksDB is opened, and the pacing of its compactions.
+
+use std::ffi::CStr;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rocksdb::compaction_filter::CompactionFilter;
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, CompactionDecision, DBCompressionType, DBRecoveryMode, LogLevel,
+    LruCacheOptions, Options, SliceTransform, WriteBufferManager,
+};
+
+use super::{COMPACTION_BYTES_MAX, ROW_PREFIX_BYTES};
+use crate::storage::contract::Space;
+
+/// The RocksDB option that remembers a memtable insert position per log prefix, `partition u16 | incarnation u64`.
+const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
+
+/// A compaction pauses after this many bytes, unless there is a backlog. It then uses a few percent of a core for a
+/// long time, instead of a whole core in 100 ms bursts on all owners of the same rows at once.
+const PACING_BYTES: usize = 32 << 10;
+pub(super) const PACING_PAUSE: Duration = Duration::from_millis(3);
+/// The number of level-0 tables that counts as a compaction backlog. RocksDB starts compacting at 4 and throttles
+/// writes at 20.
+const LEVEL0_TABLES_MAX: u64 = 8;
+/// The number of level-0 tables that triggers a compaction of the replication log, twice the default. By then most of
+/// their entries have been trimmed and need not be rewritten. Twice this number counts as a backlog.
+const LOG_TABLES: u64 = 8;
+
+/// The format of RocksDB's table files. RocksDB raises its default over time; with the default, a dependency update
+/// could write tables that earlier Tidewater releases cannot read. Version 7 needs RocksDB 10.4 or later.
+const TABLE_FORMAT_VERSION: i32 = 7;
+
+/// Lowers the scheduling priority of RocksDB's compaction threads. Failure is ignored.
+///
+/// A compaction burst takes a core for 100 ms, which causes most of the tail latency at half of peak load. RocksDB
+/// itself offers only normal or minimal priority, and minimal is too low: on a busy machine compaction must still keep
+/// up, or writes stall. The flush thread keeps its priority, because lanes stop when the write buffers are full;
+/// lowering it caused request timeouts on a busy machine.
+#[cfg(target_os = "linux")]
+pub(super) fn lower_compaction_priority() {
+    const NICE: libc::c_int = 10;
+    let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return };
+    for thread in threads.flatten() {
+        let compacts =
+            std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim_end() == "rocksdb:low");
+        let id = thread.file_name().to_str().and_then(|id| id.parse::<libc::id_t>().ok());
+        if let Some(id) = id.filter(|_| compacts) {
+            // SAFETY: setpriority takes only integers and accesses no memory.
+            unsafe { libc::setpriority(libc::PRIO_PROCESS, id, NICE) };
+        }
+    }
+}
+
+/// Paces compactions with a compaction filter that keeps every row and sleeps at intervals. RocksDB's own rate limiter
+/// has one fixed rate and would also slow the flushes that lanes wait for.
+pub(super) struct PacerFactory {
+    pub(super) backlog: Arc<AtomicBool>,
+}
+
+/// The pacing filter of one compaction.
+pub(super) struct Pacer {
+    backlog: Arc<AtomicBool>,
+    /// Bytes processed since the last pause.
+    moved_bytes: usize,
+}
+
+const PACER_NAME: &CStr = c"tidewater.walk";
+
+impl CompactionFilterFactory for PacerFactory {
+    type Filter = Pacer;
+
+    fn create(&mut self, _: CompactionFilterContext) -> Pacer {
+        Pacer { backlog: self.backlog.clone(), moved_bytes: 0 }
+    }
+
+    fn name(&self) -> &CStr {
+        PACER_NAME
+    }
+}
+
+impl CompactionFilter for Pacer {
+    fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
+        self.moved_bytes += key.len() + value.len();
+        if self.moved_bytes >= PACING_BYTES {
+            self.moved_bytes = 0;
+            if !self.backlog.load(Ordering::Relaxed) {
+                std::thread::sleep(PACING_PAUSE);
+            }
+        }
+        CompactionDecision::Keep
+    }
+
+    fn name(&self) -> &CStr {
+        PACER_NAME
+    }
+}
+
+/// Creates the block cache with one shard per 16 MiB. A smaller shard rejects blocks when its pinned entries fill it,
+/// and a few lanes cause little contention.
+pub(super) fn block_cache(memory_bytes: usize) -> Cache {
+    let shards = (memory_bytes / (16 << 20)).clamp(1, 64);
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(memory_bytes);
+    options.set_num_shard_bits(shards.ilog2() as i32);
+    Cache::new_lru_cache_opts(&options)
+}
+
+pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> Options {
+    let mut options = Options::default();
+    options.create_missing_column_families(true);
+    options.set_write_buffer_manager(buffers);
+
+    // After a power cut, replay up to the first incomplete record and no further. Together with `torn_log`, this yields
+    // a prefix of the batches.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    // Record synced logs in the manifest, so that a missing log fails the open instead of silently losing rows.
+    options.set_track_and_verify_wals_in_manifest(true);
+    // A rarely written space keeps old logs alive. Beyond this size it is flushed, which also bounds replay time.
+    options.set_max_total_wal_size((memory_bytes as u64).clamp(64 << 20, 1 << 30));
+
+    // One thread flushes and one compacts. A second compaction thread starts when level-0 tables pile up, because the
+    // first may be busy with deeper levels until writes stall.
+    options.set_max_background_jobs(3);
+    // Have the kernel write steadily, because bursts make an fsync wait. Durability does not depend on this.
+    options.set_bytes_per_sync(1 << 20);
+    options.set_wal_bytes_per_sync(1 << 20);
+    // A lane that drops the last iterator on an obsolete file does not wait for the file's deletion.
+    options.set_avoid_unnecessary_blocking_io(true);
+
+    options.set_log_level(LogLevel::Warn);
+    options.set_max_log_file_size(4 << 20);
+    options.set_keep_log_file_num(4);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options
+}
+
+/// Picks a random fraction of the write buffer size to use, in 256ths and above 60%. Owners of the same rows fill their
+/// buffers at the same pace, and if all flushed at once, none would answer quickly.
+pub(super) fn buffer_share() -> usize {
+    256 - (RandomState::new().hash_one(0) % 96) as usize
+}
+
+pub(super) fn space_options(
+    space: Space,
+    memory_bytes: usize,
+    buffer_share: usize,
+    cache: &Cache,
+    buffers: &WriteBufferManager,
+) -> Options {
+    let mut tables = BlockBasedOptions::default();
+    tables.set_format_version(TABLE_FORMAT_VERSION);
+    tables.set_block_cache(cache);
+    // Indexes and filters grow with the data, so they live in the cache and count against the budget. They are evicted
+    // after data blocks, because without them a read costs a block per table. Those of level 0, which every read
+    // checks, are pinned.
+    tables.set_cache_index_and_filter_blocks(true);
+    tables.set_cache_index_and_filter_blocks_with_high_priority(true);
+    tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Partition indexes and filters. Whole, they take a megabyte per table, which a small cache would evict and reload
+    // for every row.
+    tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    tables.set_partition_filters(true);
+    tables.set_metadata_block_size(8 << 10);
+    tables.set_pin_top_level_index_and_filter(true);
+    // Rows are small and read by key. An 8 KiB block compresses almost as well as a 16 KiB one and costs half as much
+    // to read.
+    tables.set_block_size(8 << 10);
+
+    let mut options = match space {
+        // Log entries arrive in key order per partition and incarnation, so each can be inserted after the previous one
+        // without a search.
+        Space::Log => Options::default().get_options_from_string(LOG_HINTS).expect("a valid RocksDB option"),
+        _ => Options::default(),
+    };
+    options.set_write_buffer_manager(buffers);
+    // Log entries are trimmed within seconds, usually unread, so compressing them is wasted work.
+    options.set_compression_type(if space == Space::Log { DBCompressionType::None } else { DBCompressionType::Lz4 });
+    // Normally one buffer is being filled and at most one flushed. RocksDB throttles writers at five and stops them at
+    // six, so a briefly busy machine causes no stall.
+    options.set_max_write_buffer_number(6);
+    options.set_level_compaction_dynamic_level_bytes(true);
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
+    // Any compaction filter, even the pacer, would otherwise make RocksDB rewrite every table each 30 days.
+    options.set_periodic_compaction_seconds(0);
+    // Compact a table early if half of any 10,000 consecutive entries are tombstones, so that scans need not skip them.
+    options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
+
+    let write_buffer_bytes = match space {
+        Space::Rows => memory_bytes / 8,
+        Space::Log => memory_bytes / 16,
+        Space::Hints | Space::Meta => memory_bytes / 32,
+    };
+    let write_buffer_bytes = write_buffer_bytes.clamp(1 << 20, 64 << 20);
+    options.set_write_buffer_size(write_buffer_bytes / 256 * buffer_share);
+    // Keys are hashed, so every four flushed tables are merged with the whole first sorted level. That level must
+    // therefore be no larger than they are. RocksDB's default of 256 MiB suits only the largest write buffers.
+    if space != Space::Log {
+        options.set_max_bytes_for_level_base(4 * write_buffer_bytes as u64);
+    }
+
+    match space {
+        Space::Rows => {
+            // Ten bits per key give 1% false positives. Filter both whole keys (for an absent row, such as each new set
+            // member) and prefixes (for an absent object).
+            tables.set_bloom_filter(10.0, false);
+            tables.set_whole_key_filtering(true);
+            options.set_prefix_extractor(SliceTransform::create_fixed_prefix(ROW_PREFIX_BYTES));
+            options.set_memtable_prefix_bloom_ratio(0.1);
+            options.set_memtable_whole_key_filtering(true);
+        }
+        // Small and read by key.
+        Space::Meta => tables.set_bloom_filter(10.0, false),
+        // Read in order, so no Bloom filter.
+        Space::Log => {
+            options.set_level_zero_file_num_compaction_trigger(LOG_TABLES as i32);
+            options.set_level_zero_slowdown_writes_trigger(5 * LOG_TABLES as i32);
+            options.set_level_zero_stop_writes_trigger(9 * LOG_TABLES as i32);
+        }
+        Space::Hints => {}
+    }
+    options.set_block_based_table_factory(&tables);
+    options
+}
+
+/// Returns the number of level-0 tables at which a space has a compaction backlog.
+pub(super) fn level0_tables_max(space: Space) -> u64 {
+    if space == Space::Log { 2 * LOG_TABLES } else { LEVEL0_TABLES_MAX }
+}
