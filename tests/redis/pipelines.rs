@@ -195,3 +195,39 @@ fn any_node_answers_for_any_key() {
         assert_eq!(next(format!("TYPE any:{key}")), "+none");
     }
 }
+
+#[test]
+fn pipelined_increments_of_one_key_get_the_replies_of_sequential_execution() {
+    let cluster = Cluster::shared();
+    let mut resp = cluster.resp(1);
+    let mut check = |steps: Vec<(String, String)>| {
+        let bytes = steps.iter().flat_map(|(line, _)| format!("{line}\r\n").into_bytes()).collect();
+        for (reply, (line, wanted)) in pipelined(&mut resp, bytes, steps.len()).iter().zip(&steps) {
+            assert!(reply == wanted || wanted.starts_with('-') && reply.starts_with(wanted), "{line}: {reply}");
+        }
+    };
+    let (mut steps, mut sum) = (Vec::new(), 0);
+    for at in 0..500_i64 {
+        let by = if at % 50 < 40 { at % 7 + 1 } else { -at };
+        sum += by;
+        steps.push((format!("INCRBY hot:counter {by}"), format!(":{sum}")));
+        steps.push((format!("HINCRBY hot:hash f {by}"), format!(":{sum}")));
+        if at % 90 == 0 {
+            steps.push(("GET hot:counter".into(), sum.to_string()));
+        }
+    }
+    check(steps);
+
+    let (max, overflow) = (i64::MAX, "-ERR increment or decrement would overflow");
+    let near_the_limit = [
+        (format!("SET hot:limit {}", max - 3), "+OK".into()),
+        ("INCR hot:limit".into(), format!(":{}", max - 2)),
+        ("INCRBY hot:limit 5".into(), overflow.into()),
+        ("INCR hot:limit".into(), format!(":{}", max - 1)),
+        ("INCR hot:limit".into(), format!(":{max}")),
+        ("INCR hot:limit".into(), overflow.into()),
+        ("GET hot:limit".into(), max.to_string()),
+    ];
+    check(near_the_limit.to_vec());
+    check(vec![("INCR hot:hash".into(), "-WRONGTYPE".into()); 3]);
+}

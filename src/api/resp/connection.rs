@@ -13,6 +13,7 @@
 //! after they have sent a whole pipeline. All buffers also count against a node-wide budget (see `buffers`).
 
 mod buffers;
+mod combine;
 mod jobs;
 mod pacing;
 mod pushes;
@@ -60,6 +61,7 @@ use crate::host::clock;
 use crate::host::reply::{HungUp, reply_bytes};
 use crate::host::telemetry::{Phases, Scope, in_scope};
 
+use combine::Groups;
 use jobs::{Extra, Job};
 use pacing::Pacing;
 
@@ -170,6 +172,7 @@ struct Connection<S> {
     out_peak: usize,
     /// Reads whose large result arrived out of order and was dropped, by ticket. Each runs again when its reply is next.
     deferred: BTreeMap<u64, Work>,
+    groups: Groups,
     /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
     overflow: Option<u64>,
     cluster_client: ClusterClient,
@@ -222,6 +225,7 @@ where
         reply_bytes: 0,
         out_peak: 0,
         deferred: BTreeMap::new(),
+        groups: Groups::new(),
         overflow: None,
         cluster_client,
         observer,
@@ -267,7 +271,7 @@ where
             in_flight.hung_up.give_up();
         }
         connection.dispatch(&backend, &mut started);
-        started.drain(..).for_each(|(ticket, work)| in_flight.start(ticket, work));
+        in_flight.start_all(&mut connection, &mut started);
         connection.encode_replies(&backend);
         if let Some((ticket, work)) = connection.next_deferred() {
             in_flight.start(ticket, work);
@@ -316,7 +320,7 @@ where
             if progress && !in_flight.is_empty() {
                 in_flight.answered_us = clock::mono_us();
             }
-            started.drain(..).for_each(|(ticket, work)| in_flight.start(ticket, work));
+            in_flight.start_all(&mut connection, &mut started);
             if progress {
                 return Poll::Ready(true);
             }
@@ -389,6 +393,17 @@ impl<F, B: Backend> Drop for InFlight<'_, F, B> {
 }
 
 impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B> {
+    fn start_all<S: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        connection: &mut Connection<S>,
+        started: &mut Vec<(u64, Work)>,
+    ) {
+        for (ticket, mut work) in started.drain(..) {
+            connection.combine(ticket, &mut work);
+            self.start(ticket, work);
+        }
+    }
+
     fn start(&mut self, ticket: u64, work: Work) {
         if self.is_empty() {
             self.answered_us = clock::mono_us();
@@ -653,6 +668,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn receive<B: Backend>(&mut self, delivered: Delivered<RequestTag>, backend: &B, started: &mut Vec<(u64, Work)>) {
         let (PendingReply { ticket, shape, style: RequestTag { style, read, phases }, mutation }, response) = delivered;
         let response = response.unwrap_or_else(|| backend.lost(mutation));
+        if let Some(group) = self.groups.remove(&ticket) {
+            return self.finish_group(group, (ticket, shape, style), response, phases, started);
+        }
         let bytes = response.result.as_ref().map_or(0, reply_bytes);
         if let Some((key, op, terms)) = read
             && ticket != self.queue.first_ticket()

@@ -4,7 +4,11 @@
 //! Two reads of one key may run concurrently. A write waits for every earlier command on its keys and blocks every
 //! later one. Keys are compared by hash: a collision causes an unnecessary wait, never a wrong order.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+
+use crate::host::fast_hash::FastMap;
 
 /// The keys that one command accesses, each as a hash and a flag that is true if the command may write the key.
 #[derive(Debug)]
@@ -46,7 +50,7 @@ impl Iterator for Keys<'_> {
 #[derive(Default)]
 struct Holders {
     writer: Option<u64>,
-    readers: Vec<u64>,
+    readers: SmallVec<[u64; 2]>,
 }
 
 enum State<W, A> {
@@ -60,7 +64,7 @@ struct Slot<W, A> {
     state: State<W, A>,
     touched: Touched,
     /// The sequence numbers (tickets) of the later commands that wait for this one.
-    dependents: Vec<u64>,
+    dependents: SmallVec<[u64; 2]>,
 }
 
 /// The commands of one connection in arrival order, from the oldest whose reply has not been removed. `W` is a
@@ -68,7 +72,7 @@ struct Slot<W, A> {
 pub struct Queue<W, A> {
     first: u64,
     slots: VecDeque<Slot<W, A>>,
-    keys: HashMap<u64, Holders>,
+    keys: FastMap<u64, Holders>,
     unfinished: usize,
     /// The sequence number of the unfinished command, if it has been the only one since it started. Its keys are added
     /// to the `keys` map only when a second command arrives, so a client that does not pipeline never pays for the map.
@@ -77,7 +81,7 @@ pub struct Queue<W, A> {
 
 impl<W, A> Default for Queue<W, A> {
     fn default() -> Self {
-        Self { first: 0, slots: VecDeque::new(), keys: HashMap::new(), unfinished: 0, alone: None }
+        Self { first: 0, slots: VecDeque::new(), keys: FastMap::default(), unfinished: 0, alone: None }
     }
 }
 
@@ -106,7 +110,7 @@ impl<W, A> Queue<W, A> {
         self.slots.push_back(Slot {
             state: State::Answered(answer),
             touched: Touched::Many(Vec::new()),
-            dependents: Vec::new(),
+            dependents: SmallVec::new(),
         });
     }
 
@@ -117,7 +121,7 @@ impl<W, A> Queue<W, A> {
         self.unfinished += 1;
         if self.unfinished == 1 {
             self.alone = Some(ticket);
-            self.slots.push_back(Slot { state: State::Running, touched, dependents: Vec::new() });
+            self.slots.push_back(Slot { state: State::Running, touched, dependents: SmallVec::new() });
             return Some((ticket, work));
         }
         if let Some(other) = self.alone.take() {
@@ -131,7 +135,7 @@ impl<W, A> Queue<W, A> {
             0 => (State::Running, Some((ticket, work))),
             blockers => (State::Waiting(work, blockers), None),
         };
-        self.slots.push_back(Slot { state, touched, dependents: Vec::new() });
+        self.slots.push_back(Slot { state, touched, dependents: SmallVec::new() });
         start
     }
 
@@ -155,6 +159,17 @@ impl<W, A> Queue<W, A> {
             }
         }
         blockers
+    }
+
+    /// Iterates over the chain of commands behind command `ticket` in which each command is the only one that waits for
+    /// its predecessor, and waits for nothing else.
+    pub(super) fn successors(&self, mut ticket: u64) -> impl Iterator<Item = &W> {
+        std::iter::from_fn(move || {
+            let [next] = self.slots[(ticket - self.first) as usize].dependents[..] else { return None };
+            let State::Waiting(work, 1) = &self.slots[(next - self.first) as usize].state else { return None };
+            ticket = next;
+            Some(work)
+        })
     }
 
     /// Stores the reply of command `ticket` and calls `start` for each command that is now unblocked.
@@ -199,7 +214,7 @@ impl<W, A> Queue<W, A> {
         if self.slots.is_empty() && self.slots.capacity() > 64 {
             // Free the memory of a deep pipeline while the connection is idle.
             self.slots = VecDeque::new();
-            self.keys = HashMap::new();
+            self.keys = FastMap::default();
         }
         match slot.state {
             State::Answered(answer) => Some(answer),

@@ -1,5 +1,6 @@
 //! Tests of whole connections over an in-memory pipe, against a mock node with injectable failures.
 
+mod combine;
 mod failover;
 mod memory;
 
