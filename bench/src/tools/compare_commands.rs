@@ -261,6 +261,8 @@ async fn compare(arguments: &Arguments) -> Outcome<()> {
 
 async fn measure_case(tidewater: &System<'_>, redis: &System<'_>, case: Case, rounds: usize) -> Outcome<Row> {
     let (mut ours, mut theirs, mut theirs_waiting) = (Vec::new(), Vec::new(), Vec::new());
+    // An unmeasured run replaces the previous case's keys in Tidewater's caches.
+    tidewater.measure(Case { depth: PIPELINE, ..case }, false, rounds as u64).await?;
     for round in 0..rounds as u64 {
         ours.push(tidewater.measure(case, false, round).await?);
         theirs.push(redis.measure(case, false, round).await?);
