@@ -6,11 +6,11 @@ use std::hash::{BuildHasherDefault, Hasher};
 use crate::data::id::{hash64, mix64};
 
 /// A map whose keys are hashed with [`FastHasher`].
-pub(crate) type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
+pub(super) type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 /// A fast hasher without a secret key, for values where forced collisions are impossible (tickets) or harmless.
 #[derive(Default)]
-pub(crate) struct FastHasher(u64);
+pub(super) struct FastHasher(u64);
 
 impl Hasher for FastHasher {
     fn write(&mut self, bytes: &[u8]) {

@@ -21,7 +21,7 @@ pub mod breaker;
 pub mod clock;
 pub(crate) mod control;
 pub mod disk_monitor;
-pub(crate) mod fast_hash;
+mod fast_hash;
 pub mod faults;
 pub mod gossip;
 pub mod handle;

@@ -578,7 +578,9 @@ mod tests {
             let latest = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
             let written = fs::read_to_string(latest).unwrap();
             assert!(written.contains(&format!("max_open_files={tables}\n")), "{written}");
-            assert_eq!(written.matches("periodic_compaction_seconds=0\n").count(), Space::ALL.len(), "{written}");
+            let periods = written.lines().filter_map(|line| line.trim().strip_prefix("periodic_compaction_seconds="));
+            // RocksDB adds a default column family to those of the spaces.
+            assert_eq!(periods.collect::<Vec<_>>(), ["0"; Space::ALL.len() + 1]);
         }
     }
 

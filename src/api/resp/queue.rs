@@ -4,11 +4,9 @@
 //! Two reads of one key may run concurrently. A write waits for every earlier command on its keys and blocks every
 //! later one. Keys are compared by hash: a collision causes an unnecessary wait, never a wrong order.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use smallvec::SmallVec;
-
-use crate::host::fast_hash::FastMap;
 
 /// The keys that one command accesses, each as a hash and a flag that is true if the command may write the key.
 #[derive(Debug)]
@@ -72,7 +70,7 @@ struct Slot<W, A> {
 pub struct Queue<W, A> {
     first: u64,
     slots: VecDeque<Slot<W, A>>,
-    keys: FastMap<u64, Holders>,
+    keys: HashMap<u64, Holders>,
     unfinished: usize,
     /// The sequence number of the unfinished command, if it has been the only one since it started. Its keys are added
     /// to the `keys` map only when a second command arrives, so a client that does not pipeline never pays for the map.
@@ -81,7 +79,7 @@ pub struct Queue<W, A> {
 
 impl<W, A> Default for Queue<W, A> {
     fn default() -> Self {
-        Self { first: 0, slots: VecDeque::new(), keys: FastMap::default(), unfinished: 0, alone: None }
+        Self { first: 0, slots: VecDeque::new(), keys: HashMap::new(), unfinished: 0, alone: None }
     }
 }
 
@@ -214,7 +212,7 @@ impl<W, A> Queue<W, A> {
         if self.slots.is_empty() && self.slots.capacity() > 64 {
             // Free the memory of a deep pipeline while the connection is idle.
             self.slots = VecDeque::new();
-            self.keys = FastMap::default();
+            self.keys = HashMap::new();
         }
         match slot.state {
             State::Answered(answer) => Some(answer),

@@ -907,14 +907,14 @@ async fn commands_sent_just_before_a_disconnect_are_executed() {
     assert_eq!(node.state().requests.len(), 2);
 }
 
-/// Both writes go to one key, and the first is slow.
+/// Both writes go to one key, and the first is slow. `KEEPTTL` keeps the second from sharing the first one's request.
 #[tokio::test]
 async fn writes_queued_behind_an_abandoned_write_are_not_executed() {
     for (waited, done) in [(Duration::ZERO, 2), (Duration::from_millis(150), 1)] {
         let node = Node::new([]);
         node.state().waiting = Some(Vec::new());
         let mut client = TestClient::with(&node);
-        client.stream.write_all(b"SET a 1\r\nSET a 2\r\n").await.unwrap();
+        client.stream.write_all(b"SET a 1\r\nSET a 2 KEEPTTL\r\n").await.unwrap();
         while node.state().waiting.as_ref().is_none_or(Vec::is_empty) {
             tokio::task::yield_now().await;
         }

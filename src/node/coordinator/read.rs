@@ -26,6 +26,10 @@ use crate::storage::StoreError;
 use crate::wire::message::{GLANCE, Scope};
 use crate::wire::typed::TypedOp;
 
+/// The most rows of fields and members that a type check examines. Without a limit, every command on a large expired
+/// collection would scan all of it and block the shard.
+const TYPE_CHECK_ROWS_MAX: usize = 4_096;
+
 /// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
 /// `None` if `object` is sufficient. `is_short` is true if a read of the key's first rows reached its row limit.
 fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool, as_of: AsOf) -> Option<Reach> {
@@ -362,7 +366,7 @@ impl Coordinator {
         });
         // The first rows may all be removed or expired, while later ones are live.
         if !replaces && plan::hides_some(&local, wall_ms) {
-            local = Object::new(cx.replica.read_visible(cx.turn, key, wall_ms, GLANCE)?);
+            local = Object::new(cx.replica.read_visible_among(cx.turn, key, wall_ms, GLANCE, TYPE_CHECK_ROWS_MAX)?);
         }
         for (path, row) in plan::typed::foreign_rows(&request.op, &local, wall_ms).rows {
             // The removal must cover the dots that either side knows.

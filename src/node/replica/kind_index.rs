@@ -114,9 +114,14 @@ impl KindIndex {
         let count = buckets.entries.len();
         let has_doubled = buckets.added > count - buckets.added + GROWTH_MIN;
         if has_doubled || count > PARTITION_ENTRIES_MAX || self.entries > self.entries_max {
-            self.entries -= count;
-            *buckets = Buckets::default();
+            self.forget(partition);
         }
+    }
+
+    /// Drops the index of a partition.
+    pub fn forget(&mut self, partition: Partition) {
+        let dropped = self.partitions.get_mut(usize::from(partition.0)).map(std::mem::take);
+        self.entries -= dropped.map_or(0, |buckets| buckets.entries.len());
     }
 
     /// Extends the index of a key's partition by one step, after a lookup of the key has failed. Building stops short of

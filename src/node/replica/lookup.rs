@@ -1,4 +1,4 @@
-//! Answers questions about one key from memory where possible: which row kinds it has, and what one of its rows holds.
+//! Looks up the row kinds and single rows of one key, from memory where possible.
 //!
 //! Every owner asks these for every write, so they avoid range scans, which cost several times as much as a point
 //! lookup. The sources are the bitmap of `type_filter`, the object cache and the kind index.
@@ -9,6 +9,7 @@ use super::keys::{after_components, component_start};
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::Packed;
 use super::{Replica, Turn, corrupt, decode, get_row};
+use crate::data::id::Partition;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::Row;
@@ -53,7 +54,7 @@ impl Replica {
         }
     }
 
-    /// Returns the row kinds that the key may have, or `None` if only the store can tell. Includes `Register` if the
+    /// Returns the row kinds that the key may have, or `None` if a scan is needed. Includes `Register` if the
     /// current batch has changed the key's rows.
     pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
         let mut mask = self.remembered_mask(prefix)?;
@@ -119,14 +120,21 @@ impl Replica {
         if let Some((prefix, component, member)) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at)) {
             match self.remembered_mask(prefix) {
                 Some(mask) => self.objects.remember_row(prefix, mask, component, member, row.as_deref()),
-                None => self.kinds.extend(turn, prefix)?,
+                None if self.may_be_mixed(prefix) => self.kinds.extend(turn, prefix)?,
+                None => {}
             }
         }
         decode_row(row.as_deref())
     }
 
+    /// Returns false if the bitmap of a loaded partition proves that the key is at most a plain string.
+    fn may_be_mixed(&self, prefix: &[u8]) -> bool {
+        let partition = prefix.first_chunk().map(|bytes| Partition(u16::from_be_bytes(*bytes)));
+        partition.and_then(|partition| self.loaded(partition)).is_none_or(|state| state.mixed.has(prefix))
+    }
+
     /// Returns the encoded row with the storage key `at`, or `Some(None)` if that row is absent. Returns `None` if memory
-    /// cannot tell.
+    /// has no answer.
     fn remembered_row(&self, turn: &Turn, at: &[u8]) -> Option<Option<&[u8]>> {
         let (prefix, component, member) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at))?;
         match self.objects.get(prefix) {

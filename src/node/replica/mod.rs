@@ -21,8 +21,8 @@
 //! 2. `seen` contains a dot only if *all* its effects were applied here, or a completed full sync proved it superseded.
 //! 3. `newest` is at least the timestamp of every row in the partition, so a register write with a later timestamp
 //!    needs no read.
-//! 4. Every write of a new row calls `Replica::record_component` in the same batch, so `mixed` and the kind index cover every key
-//!    that may have a row other than a register.
+//! 4. Every write of a new row calls `Replica::record_component` in the same batch, so `mixed` and the kind index
+//!    cover every key that may have a row other than a register.
 //! 5. Only this replica allocates dots of its incarnation, each as the successor of the greatest one used so far.
 
 mod aliases;
@@ -177,6 +177,7 @@ impl Replica {
                 state.rows_version += 1;
             }
             self.objects.clear();
+            self.kinds.forget(Partition(partition));
         }
         self.write_checkpoints(turn);
     }

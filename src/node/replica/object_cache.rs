@@ -128,7 +128,7 @@ impl Known {
 /// miss.
 type Prefix = SmallVec<[u8; 48]>;
 
-/// One shard's cache of which row kinds each key has, and of all rows of small keys. It is keyed by row-key prefix.
+/// One shard's cache of which row kinds each key has, and of its rows. It is keyed by row-key prefix.
 pub struct Objects {
     cache: Cache<Prefix, Known, Weight, Seeded, DefaultLifecycle<Prefix, Known>>,
     hasher: Seeded,
@@ -196,7 +196,7 @@ impl Objects {
     }
 
     /// Updates the cache after a row has been set to `row`, or deleted if that is `None`. `is_all` is true if the
-    /// object has no other row. A write only uses free capacity; only reads evict other entries.
+    /// object has no other row. This uses only free capacity; only rows read from the store evict other entries.
     pub fn changed(&mut self, prefix: &[u8], component: Component, member: &[u8], row: Option<&[u8]>, is_all: bool) {
         let room = self.cache.capacity().saturating_sub(self.cache.weight()) as usize;
         if let Some(mut known) = self.cache.peek_mut(prefix) {

@@ -179,10 +179,22 @@ impl Replica {
         wall_ms: u64,
         most: usize,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
+        self.read_visible_among(turn, key, wall_ms, most, usize::MAX)
+    }
+
+    /// Like [`Replica::read_visible`], but examines only the first `examined_max` rows of fields and members.
+    pub(crate) fn read_visible_among(
+        &mut self,
+        turn: &Turn,
+        key: &Key,
+        wall_ms: u64,
+        most: usize,
+        examined_max: usize,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
         let mut object = Object::new(self.read(turn, key, &Scope::Rest)?);
         let from = component_start(&prefix, Component::Field as u8);
-        let (mut visible, mut failure) = (Vec::new(), None);
+        let (mut visible, mut failure, mut examined) = (Vec::new(), None, 0);
         turn.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
             match (parse_row_key(at), decode::<Row>(value, "a row")) {
                 (Some((.., path)), Ok(mut row)) if object.path_is_visible(&path, &row, wall_ms) => {
@@ -193,7 +205,8 @@ impl Replica {
                 (None, _) => failure = Some(corrupt("a row key")),
                 (_, Err(error)) => failure = Some(error),
             }
-            failure.is_none() && visible.len() < most
+            examined += 1;
+            failure.is_none() && visible.len() < most && examined < examined_max
         })?;
         if let Some(error) = failure {
             return Err(error);

@@ -2,7 +2,8 @@
 //!
 //! Writes to one key run in order, so a pipeline of them would otherwise take one replication round trip each. When such
 //! a write starts, the writes that wait directly behind it join its request. They stay in the queue, and each gets the
-//! reply that it would have had alone. An error of the request is the reply to all of them.
+//! reply that it would have had alone. After an overflow the first command runs again alone; any other error of the
+//! request is the reply to all of them.
 
 use std::collections::BTreeMap;
 
