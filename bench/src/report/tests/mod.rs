@@ -432,7 +432,8 @@ fn page_explains_how_latency_is_measured() {
 
 #[test]
 fn results_of_the_released_version_can_be_compared() {
-    let kept = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("bench/runs/canonical")).expect("the kept run");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/version-6/bench-run");
+    let kept = read(&released).expect("the run of the released version");
     let page = page_of(&[kept, sample::outage("new", 110, 1.0)]);
     assert_drawn_well(&parse(&page));
     assert!(page.contains("2 runs compared") && page.contains("kill n2"));
