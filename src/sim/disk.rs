@@ -21,6 +21,8 @@ pub struct SimDisk {
     durable: RefCell<Spaces>,
     unsynced: RefCell<Vec<Batch>>,
     broken: Cell<Broken>,
+    /// The latest injected error that [`SimDisk::take_error`] has not returned.
+    error: RefCell<Option<StoreError>>,
     /// An injected bug: if true, a failed read returns "not found" instead of an error.
     pub hides_errors: Cell<bool>,
     /// A copy of the durable state at an earlier time, with the number of commits that it contains.
@@ -74,6 +76,11 @@ impl SimDisk {
         self.broken.replace(broken)
     }
 
+    /// Returns the latest error that an operation has reported since the previous call.
+    pub(crate) fn take_error(&self) -> Option<StoreError> {
+        self.error.take()
+    }
+
     /// Silently corrupts a row: overwrites it, or deletes it if `value` is `None`.
     pub fn damage(&self, key: Bytes, value: Option<Bytes>) {
         for spaces in [&self.live, &self.durable] {
@@ -107,7 +114,9 @@ impl SimDisk {
 
     fn check_broken(&self, doing: &'static str, reads: bool) -> Result<(), StoreError> {
         if self.broken.get() == Broken::Everything || reads && self.broken.get() == Broken::Reads {
-            return Err(StoreError::Io { doing, message: "the simulated disk is broken".into() });
+            let error = || StoreError::Io { doing, message: "the simulated disk is broken".into() };
+            self.error.replace(Some(error()));
+            return Err(error());
         }
         Ok(())
     }

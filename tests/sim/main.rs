@@ -160,6 +160,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
         Aim::Backups,
         &[2564968245041],
     ),
+    ("the simulator committed a batch after a read for its score index had failed", Aim::SortedSets, &[3657581209008]),
 ];
 
 /// Number of new seeds for the general scenario family.

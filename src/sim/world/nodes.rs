@@ -160,6 +160,8 @@ impl World {
         let broken = node.disk.set_broken(Broken::Nothing);
         let facts = Facts::gather(&node.disk, &inputs).expect("injected errors are disabled");
         node.disk.set_broken(broken);
+        // Only errors of this batch may fail it.
+        node.disk.take_error();
         let Lane { shard, incarnation, handovers, .. } = &mut node.lanes[lane];
         let incarnation = *incarnation;
         let mut turn = Turn::new(&node.disk as &dyn Storage);
@@ -186,6 +188,11 @@ impl World {
         shard.finish(&mut turn, &mut out);
         let (epoch, handovers) = (shard.epoch(), shard.take_handover_sends());
         let batch = turn.into_batch();
+        // A real store is wrapped in `FailStop`, which refuses the commit after any failed read. `finish` relies on that,
+        // because it cannot return an error.
+        if let Some(error) = node.disk.take_error() {
+            return self.fail(at, &error);
+        }
         let crash = !self.healed && self.chaos.chance(self.plan.crash_at_turn_ppm);
         if crash && self.planted == InjectedBug::RepliesBeforeCommit {
             self.flush_outbox(at, out);
