@@ -1,6 +1,6 @@
 //! `SELECT`, flushes, key scans and the commands that count keys.
 
-use crate::harness::{Cluster, Resp};
+use crate::harness::{Cluster, Resp, until};
 
 fn in_database(cluster: &Cluster, node: u16, database: u16) -> Resp {
     let mut resp = cluster.resp(node);
@@ -32,6 +32,8 @@ fn scan(resp: &mut Resp, count: usize) -> Vec<String> {
 fn databases_need_a_finalized_upgrade() {
     let cluster = Cluster::start("");
     let mut resp = cluster.resp(1);
+    // A new node refuses data commands until it has the other members' access rules.
+    until("the node has started", || resp.line("GET a") == "(nil)");
     for line in ["SELECT 1", "COPY a b DB 1", "MOVE a 1"] {
         let reply = resp.line(line);
         assert!(reply.starts_with("-ERR DB index is out of range") && reply.contains("upgrade finalize"), "{reply}");
