@@ -1,7 +1,7 @@
 # Run `make` for a list of targets.
 #
 # Only Rust, make and a C++ compiler must be installed beforehand. On Debian and Ubuntu, `setup` installs the rest if it
-# is missing. Set CARGO_TARGET_DIR to a persistent directory to compile RocksDB only once.
+# is missing. Checkouts that share a CARGO_TARGET_DIR also share one build of RocksDB.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
@@ -10,14 +10,14 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 VENV := $(abspath $(TARGET_DIR))/redis-py
 export TIDEWATER_PYTHON := $(VENV)/bin/python
 
-BENCH := $(TARGET_DIR)/debug/tidewater-bench
+BENCH := $(TARGET_DIR)/release/tidewater-bench
 
 # Benchmark results record the last commit that changed the programs' sources. It is empty outside a git checkout.
 SOURCES := Cargo.toml Cargo.lock src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
-.PHONY: help setup setup-build setup-test build release demo lint test test-install test-upgrade clean
+.PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint test test-install test-upgrade clean
 .PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 
 help: ## list the targets
@@ -25,10 +25,11 @@ help: ## list the targets
 
 setup: setup-build setup-test ## install missing build and test dependencies
 
+setup-build: setup-compilers
+	@packaging/rocksdb/use.sh $(TARGET_DIR)
+
 # RocksDB needs a C++ compiler, and generating its bindings needs libclang.
-setup-build:
-	@ls $(TARGET_DIR)/debug/build/librocksdb-sys-*/out/librocksdb.a >/dev/null 2>&1 \
-		|| echo "The first build compiles RocksDB and takes about 31 minutes on two cores. Later builds reuse it."
+setup-compilers:
 	@command -v cargo >/dev/null || { echo "cargo is missing: install Rust from https://rustup.rs, then try again"; exit 1; }
 	@missing=""; \
 	command -v g++ >/dev/null || command -v clang++ >/dev/null || missing="$$missing g++"; \
@@ -56,10 +57,16 @@ if [ -n "$(strip $(1))" ]; then \
 fi
 endef
 
-build: setup-build ## build tidewater and tidewater-bench
+build: setup-build ## build tidewater and tidewater-bench for development
 	cargo build --bins
 
-release: build ## production build with profile-guided optimization (about 15 minutes)
+optimized: setup-build ## build both programs fully optimized, as benchmarks and installations use them
+	cargo build --release --bins
+
+install: setup-build ## install both programs, fully optimized, in Cargo's bin directory (ARGS="--root DIR" for another)
+	cargo install --locked --path . --target-dir $(TARGET_DIR) $(ARGS)
+
+release: setup-build ## production build with profile-guided optimization (about 15 minutes)
 	deploy/release.sh $(TARGET_DIR)
 
 demo: setup-build ## load data into a three-node cluster, kill a node and watch it recover (a minute after the build)
@@ -80,30 +87,30 @@ test-install: setup-build ## install from git and from a package archive, and ru
 test-upgrade: setup-build ## upgrade a loaded cluster from the first release, which is built from git history
 	released=$$(tests/upgrade/build-release.sh $(TARGET_DIR)) && TIDEWATER_RELEASED=$$released cargo test $(ARGS) --test upgrade -- --nocapture
 
-bench: build ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
+bench: optimized ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)
 
-bench-compare: build ## the same loads on Tidewater and Redis Cluster (about 25 minutes; needs redis-server)
+bench-compare: optimized ## the same loads on Tidewater and Redis Cluster (about 25 minutes; needs redis-server)
 	@command -v redis-server >/dev/null || { echo "redis-server is missing: apt-get install redis-server"; exit 1; }
 	$(BENCH) compare-commands $(ARGS)
 	$(BENCH) compare-redis $(ARGS)
 
-bench-micro: build ## microbenchmarks of single calls
+bench-micro: optimized ## microbenchmarks of single calls
 	$(BENCH) micro $(ARGS)
 
-bench-floor: build ## lower bound on the CPU cost of a request
+bench-floor: optimized ## lower bound on the CPU cost of a request
 	$(BENCH) floor $(ARGS)
 
-bench-outage: build ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
+bench-outage: optimized ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
 	$(BENCH) outage $(ARGS)
 
-bench-deletes: build ## 100,000 deletes while an owner is down (about 3 minutes)
+bench-deletes: optimized ## 100,000 deletes while an owner is down (about 3 minutes)
 	$(BENCH) deletes $(ARGS)
 
-bench-growth: build ## CPU, memory and start-up time with ten million keys and a large set (about 10 minutes)
+bench-growth: optimized ## CPU, memory and start-up time with ten million keys and a large set (about 10 minutes)
 	$(BENCH) growth $(ARGS)
 
-bench-overload: build ## goodput and recovery when clients offer more than the cluster's capacity
+bench-overload: optimized ## goodput and recovery when clients offer more than the cluster's capacity
 	$(BENCH) overload $(ARGS)
 
 clean: ## remove build output

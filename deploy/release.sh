@@ -4,7 +4,7 @@
 #
 #   deploy/release.sh [TARGET_DIR]      leaves tidewater and tidewater-bench in TARGET_DIR/dist
 #
-# Run `make build` first, because its RocksDB library is reused. The profiled cluster uses loopback ports 18101 to 18303.
+# `make release` runs this script after it has built RocksDB. The profiled cluster uses loopback ports 18101 to 18303.
 set -euo pipefail
 target=$(realpath "${1:-${CARGO_TARGET_DIR:-$(dirname "$0")/../target}}")
 cd "$(dirname "$0")/.."
@@ -17,11 +17,6 @@ work="$CARGO_TARGET_DIR/work"
 merge="$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata"
 [ -x "$merge" ] || rustup component add llvm-tools || true
 [ -x "$merge" ] || merge=$(command -v llvm-profdata) || { echo "llvm-profdata is missing: rustup component add llvm-tools"; exit 1; }
-
-library=$(ls -t "$target"/debug/build/librocksdb-sys-*/out/librocksdb.a 2>/dev/null | head -n 1) || true
-[ -n "$library" ] || { echo "RocksDB has not been compiled in $target: run make build first"; exit 1; }
-ROCKSDB_LIB_DIR=$(dirname "$library")
-export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 
 # ARM kernels use pages of 4 to 64 KiB, and jemalloc must be built for the largest page size it may meet.
 [[ $host != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16

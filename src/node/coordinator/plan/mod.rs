@@ -280,8 +280,11 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let (life, deadline_ms) = match (expiry, kept) {
         (SetExpiry::Keep, Some(kept)) => kept,
         (SetExpiry::At(at_ms), _) => (out.new_life(), Some(at_ms)),
-        // The replaced value was of another type.
-        (SetExpiry::Keep, None) if let Some(at_ms) = deadline(facts.others, wall_ms) => (out.new_life(), Some(at_ms)),
+        // The replaced value may have been of another type.
+        (SetExpiry::Keep, None) => match deadline(facts.others, wall_ms) {
+            Some(at_ms) => (out.new_life(), Some(at_ms)),
+            None => (endless_life(out, facts, None), None),
+        },
         _ => (endless_life(out, facts, kept.map(|(life, _)| life)), None),
     };
     let stamp = out.mint.stamp;
