@@ -148,7 +148,7 @@ pub enum FolderError {
         "data directory {} was filled under another layout, which places keys differently: {differences}; set [layout] \
          back to its previous values. If only this node's layout was wrong, empty its data directory and it resyncs \
          from the others, but writes that only this node acknowledged are lost (\"A wrong layout\" in \
-         docs/operations.md explains how to save them). To change the layout of the whole cluster, leave [layout] as \
+         docs/repair.md explains how to save them). To change the layout of the whole cluster, leave [layout] as \
          it was and use `tidewater layout`",
         path.display()
     )]

@@ -19,7 +19,7 @@ import grammar
 import servers
 from resp import Connection, Reply
 
-MANUAL = Path(__file__).parents[2] / "docs/redis-compatibility.md"
+MANUAL = Path(__file__).parents[2] / "docs/redis-commands.md"
 # The commands whose array replies have no defined order, with the number of elements that belong together.
 UNORDERED = {"SMEMBERS": 1, "SUNION": 1, "SINTER": 1, "SDIFF": 1, "HKEYS": 1, "HVALS": 1, "KEYS": 1, "HGETALL": 2}
 SCANS = {"SCAN": 1, "SSCAN": 1, "HSCAN": 2, "ZSCAN": 2}

@@ -30,7 +30,7 @@ pub const COMMANDS: &[Command] = &[
     barrier(plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset)),
     plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", readonly),
     plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
-    plain("asking", 1, FAST, "cluster", "Accepted: no node ever redirects", accept),
+    plain("asking", 1, FAST, "cluster", "Accepted: no node replies ASK", accept),
     barrier(plain("wait", 3, NOSCRIPT, "generic", "Wait until replicas have the recent writes", wait)),
     plain("time", 1, LOADING | STALE | FAST, "server", "Get the node's time", time),
     plain("lolwut", -1, READ | FAST, "server", "Show the version", lolwut),
