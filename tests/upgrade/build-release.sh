@@ -1,31 +1,50 @@
 #!/usr/bin/env bash
-# Builds the first release from git history, unless it is cached, and prints the path of its binary.
-# Usage: build-release.sh TARGET_DIR
+# Builds a release from git history, unless it is cached, and prints the path of its binary.
+# Usage: build-release.sh TARGET_DIR COMMIT
+#
+# The build shares the target directory and the profiles of this checkout, so that it reuses the compiled dependencies.
 set -euo pipefail
 
-commit=20b9660
-mkdir -p "$1"
-target=$(cd "$1" && pwd)
-binary=$target/released-$commit/tidewater
+usage="usage: build-release.sh TARGET_DIR COMMIT"
+target=$(realpath -m "${1:?$usage}")
+revision=${2:?$usage}
+# Cargo finds RocksDB through `.cargo/config.toml` in its working directory.
+cd "$(dirname "$0")/../.."
+commit=$(git rev-parse --quiet --verify "$revision^{commit}") || {
+	echo "commit $revision is not in this checkout; in a shallow clone, run 'git fetch --unshallow'" >&2
+	exit 1
+}
+name=released-${commit:0:7}
+binary=$target/$name/tidewater
+
+mkdir -p "$target/$name"
+exec 9>"$target/$name/lock"
+flock 9
 if [ ! -x "$binary" ]; then
-	cd "$(dirname "$0")/../.."
-	git cat-file -e "$commit^{commit}" 2>/dev/null || {
-		echo "commit $commit is not in this checkout; in a shallow clone, run 'git fetch --unshallow'" >&2
-		exit 1
-	}
-	source=$target/released-$commit/source
-	rm -rf "$source" && mkdir -p "$source"
-	# With the commit's old modification times, cargo could take another build in the target directory for this one.
+	# Cargo identifies a package's artifacts by its name, its version and its path within the workspace. All releases
+	# have the same name and version, so each one is built in a folder of its own within a new workspace.
+	workspace=$target/$name/workspace
+	source=$workspace/$name
+	rm -rf "$workspace" && mkdir -p "$source"
 	git archive "$commit" | tar -x -m -C "$source"
-	# The build shares the target directory, so that RocksDB is not compiled again. Under its own name, the program
-	# would replace the current one there.
-	sed -i '/^default-run = /d' "$source/Cargo.toml"
-	printf '\n[[bin]]\nname = "tidewater-released"\npath = "src/main.rs"\n' >>"$source/Cargo.toml"
-	# The test needs no speed, and an unoptimised build is several times shorter.
-	profile=profile.dev.package.tidewater
-	cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target" --locked --bin tidewater-released \
-		--config $profile.opt-level=0 --config $profile.codegen-units=256 --config $profile.debug=false >&2
-	mv "$target/debug/tidewater-released" "$binary"
-	rm -rf "$source"
+	mv "$source/Cargo.lock" "$workspace"
+	{
+		printf '[workspace]\nresolver = "3"\nmembers = ["%s", "%s/bench"]\n\n' "$name" "$name"
+		awk '/^\[/ { keep = /^\[profile\./ } keep' Cargo.toml
+	} >"$workspace/Cargo.toml"
+	# Under its own name, the program would replace the current one in the target directory.
+	{
+		git show "$commit:Cargo.toml" | awk '/^\[/ { skip = /^\[(profile\.|workspace\])/ } !skip && !/^default-run = /'
+		printf '\n[[bin]]\nname = "tidewater-%s"\npath = "src/main.rs"\n' "$name"
+	} >"$source/Cargo.toml"
+	# The test needs no speed, and an unoptimized build is several times shorter. Releases have no debug assertions.
+	settings=()
+	for setting in opt-level=0 debug=false debug-assertions=false incremental=false; do
+		settings+=(--config "profile.dev.package.tidewater.$setting")
+	done
+	cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target" --locked --bin "tidewater-$name" \
+		"${settings[@]}" >&2 9>&-
+	mv "$target/debug/tidewater-$name" "$binary"
+	rm -rf "$workspace" "$target/debug/tidewater-$name.d"
 fi
 echo "$binary"

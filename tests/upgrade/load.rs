@@ -1,7 +1,8 @@
 //! A checked load at quorum from one client of each release.
 //!
 //! In each round a client increments its counter, writes a key that stays, and writes and deletes another key. The
-//! old client is the command line of the first release, and the new one is the library.
+//! old client is the command line of the old release, and the new one is the library. If the cluster has sorted
+//! sets, the new client also adds a member to one, and removes every second member again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use tidewater::Client;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::Outcome;
+use tidewater::data::sorted::{Range, Selection};
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cli, Cluster, Release, until};
@@ -28,6 +30,8 @@ enum Write {
     DeleteAtOwners,
 }
 
+const SORTED_SET: &str = "New:sorted";
+
 /// The writes of one client, and their outcomes.
 #[derive(Default)]
 struct Ledger {
@@ -36,6 +40,8 @@ struct Ledger {
     unknown_increments: u64,
     /// For each key whose last write has a known outcome, true if the key must exist.
     keys: BTreeMap<String, bool>,
+    /// The same for the members of the sorted set. Each member is a number, which is also its score.
+    members: BTreeMap<u32, bool>,
     writes: u64,
     failures: u64,
 }
@@ -44,6 +50,7 @@ struct Writer {
     release: Release,
     cli: Cli,
     client: Client,
+    writes_sorted_set: bool,
     ledger: Ledger,
 }
 
@@ -64,11 +71,31 @@ impl Writer {
                 let result = self.write(Write::DeleteAtOwners, &deleted).await;
                 self.expect(deleted, result, false);
             }
+            if self.writes_sorted_set {
+                self.write_member(number).await;
+            }
             rounds.fetch_add(u64::from(self.ledger.failures == failures_before), Ordering::Relaxed);
             // Leave CPU time for the nodes' background work.
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.ledger
+    }
+
+    /// Adds a member to the sorted set, and removes it again if its number is odd.
+    async fn write_member(&mut self, number: u32) {
+        let at_owners = self.client.with(Consistency { owners_only: true, ..Consistency::default() });
+        let mut exists = true;
+        let mut result = at_owners.add_to_sorted_set(SORTED_SET, [(number.to_string(), f64::from(number))]).await;
+        self.ledger.writes += 1;
+        if result.is_ok() && number % 2 == 1 {
+            exists = false;
+            result = at_owners.remove_from_sorted_set(SORTED_SET, [number.to_string()]).await;
+            self.ledger.writes += 1;
+        }
+        self.ledger.failures += u64::from(result.is_err());
+        if !result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
+            self.ledger.members.insert(number, result.is_ok() == exists);
+        }
     }
 
     /// Records the state of a key after a write that, if applied, makes its existence `exists`.
@@ -130,11 +157,23 @@ pub struct Load {
 
 impl Load {
     pub fn start(cluster: &Cluster) -> Self {
+        Self::spawn(cluster, false)
+    }
+
+    /// Starts the load on a finalized cluster.
+    pub fn start_with_sorted_set(cluster: &Cluster) -> Self {
+        Self::spawn(cluster, true)
+    }
+
+    fn spawn(cluster: &Cluster, has_sorted_sets: bool) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let start = |release| {
             let (cli, client) = (cluster.cli.clone(), cluster.client.within(Duration::from_secs(TIMEOUT_S)));
-            let (writer, rounds) =
-                (Writer { release, cli, client, ledger: Ledger::default() }, Arc::<AtomicU64>::default());
+            let writes_sorted_set = has_sorted_sets && release == Release::New;
+            let (writer, rounds) = (
+                Writer { release, cli, client, writes_sorted_set, ledger: Ledger::default() },
+                Arc::<AtomicU64>::default(),
+            );
             (release, rounds.clone(), tokio::spawn(writer.run(rounds, stop.clone())))
         };
         Self { writers: [Release::Old, Release::New].map(start).into(), stop }
@@ -163,13 +202,22 @@ impl Load {
             let value = reader.get(key).await.expect("all owners answer").value;
             value.map(|value| String::from_utf8_lossy(&value).into_owned())
         };
-        for (release, Ledger { increments, unknown_increments, keys, writes, failures }) in ledgers {
+        for (release, Ledger { increments, unknown_increments, keys, members, writes, failures }) in ledgers {
             println!("the {release:?} client made {writes} writes, of which {failures} failed");
             let count: u64 = read(&counter_key(release)).await.expect("it exists").parse().expect("a number");
             let allowed = increments..=increments + unknown_increments;
             assert!(allowed.contains(&count), "the {release:?} client's counter is {count}, not in {allowed:?}");
             for (key, exists) in keys {
                 assert_eq!(read(&key).await, exists.then(|| key.clone()), "{key}");
+            }
+            if !members.is_empty() {
+                // A range is read from the index by score, so this checks the index as well as the members.
+                let range = reader.sorted_range(SORTED_SET, Selection::new(Range::ALL)).await;
+                let scores: BTreeMap<_, _> = range.expect("all owners answer").value.into_iter().collect();
+                for (number, exists) in members {
+                    let score = scores.get(number.to_string().as_bytes()).copied();
+                    assert_eq!(score, exists.then_some(f64::from(number)), "member {number}");
+                }
             }
         }
     }
