@@ -8,12 +8,12 @@
 #![allow(clippy::all, reason = "the signatures are copied from the release")]
 
 /// Stands for an arbitrary value of type `T`.
-fn any<T>() -> T {
+pub(crate) fn any<T>() -> T {
     unreachable!("this module is only compiled")
 }
 
 /// Names the output type of a future.
-trait Awaited: Future + Sized {
+pub(crate) trait Awaited: Future + Sized {
     fn awaited(self) -> Self::Output {
         any()
     }
@@ -22,7 +22,7 @@ trait Awaited: Future + Sized {
 impl<F: Future> Awaited for F {}
 
 /// Names the item type of an iterator.
-trait Item: Iterator + Sized {
+pub(crate) trait Item: Iterator + Sized {
     fn item(self) -> <Self as Iterator>::Item {
         any()
     }
