@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use crate::client::{Client, ClientError};
 use crate::data::id::NodeId;
 use crate::net::entropy;
+use crate::net::task;
 use crate::ring::layout::Member;
 use crate::wire::status::{LAYOUT_HASH, NodeStatus, WALL_CLOCK};
 
@@ -37,7 +38,7 @@ impl ClusterStatus {
         if cluster.nodes.iter().any(|(_, status)| status.as_ref().is_ok_and(|status| status.layout > cluster.layout)) {
             // The fetch outlives this call if an unreachable member has used up the time.
             let client = client.clone();
-            let fetch = tokio::spawn(async move { drop(client.refresh_layout().await) });
+            let fetch = task::spawn(async move { drop(client.refresh_layout().await) });
             drop(tokio::time::timeout_at(until, fetch).await);
         }
         cluster

@@ -12,6 +12,7 @@
 pub mod backend;
 pub mod http;
 pub mod resp;
+mod stream;
 
 // Module path used by the first release.
 #[doc(hidden)]

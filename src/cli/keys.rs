@@ -3,7 +3,7 @@
 //! `--explain` prints the receipt to standard error, so standard output holds only the value. `--output json` prints
 //! both in one object.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
@@ -320,7 +320,7 @@ async fn set_contains(client: &Client, args: &MembersArgs) -> Result<ExitCode, C
 
 async fn hash_set(client: &Client, args: &HsetArgs) -> Result<ExitCode, CliError> {
     let fields: Vec<_> = args.pairs.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-    let distinct = fields.iter().map(|(field, _)| field).collect::<BTreeSet<_>>().len() as i64;
+    let distinct = fields.iter().map(|(field, _)| field).collect::<HashSet<_>>().len() as i64;
     let op = Op::HashSet { fields, absent_only: args.if_absent };
     let answer = ask(client, &args.request, &args.key, op).await?;
     let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };

@@ -29,6 +29,7 @@ use super::config::usage_error;
 use super::log::Log;
 use super::process::ReadyFile;
 use super::{CliError, print};
+use crate::net::task;
 use log_reload::SettingsSource;
 
 /// Length of the TCP accept queue.
@@ -102,7 +103,7 @@ async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource)
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
-    tokio::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source));
+    task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
     let mut stop = pin!(async {
@@ -203,13 +204,13 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
     };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));
-    let http = tokio::spawn(http::serve_with(http_listener, host.handle().clone(), http_options, api, closed.clone()));
+    let http = task::spawn(http::serve_with(http_listener, host.handle().clone(), http_options, api, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;
-        tokio::spawn(resp::serve_both(listener, Tls(acceptor), handle, options, settings, closed))
+        task::spawn(resp::serve_both(listener, Tls(acceptor), handle, options, settings, closed))
     } else {
-        tokio::spawn(resp::serve_both(listener, Plain, handle, options, settings, closed))
+        task::spawn(resp::serve_both(listener, Plain, handle, options, settings, closed))
     };
     tracing::info!(node = name, quic = %config.quic.listen, resp = %config.resp.listen, "ready");
     Ok(Running { host, resp, http, close })

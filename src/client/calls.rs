@@ -28,6 +28,7 @@ use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::net::entropy;
+use crate::net::task;
 use crate::ring::layout::{Layout, Member};
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::status::TIME;
@@ -142,7 +143,7 @@ impl Calls {
             learning: tokio::sync::Mutex::new(()),
             options,
         });
-        tokio::spawn(refresh_while_idle(Arc::downgrade(&calls), idle_check));
+        task::spawn(refresh_while_idle(Arc::downgrade(&calls), idle_check));
         Ok(calls)
     }
 
@@ -415,7 +416,7 @@ impl Calls {
         }
         *self.refreshed() = entropy::instant();
         let calls = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Err(cause) = calls.refresh().await {
                 tracing::debug!("the layout could not be refreshed: {cause}");
             }
@@ -434,7 +435,7 @@ impl Calls {
                 break;
             };
             let limits = WaitLimits::alone(self.options.first_try_timeout);
-            match self.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, limits).await {
+            match self.ask_member(member, layout_request, limits).await {
                 Ok(ServerMessage::Layout { layout, up, .. }) => return self.learn(layout, up),
                 Ok(_) | Err(_) => *failures.entry(member.id).or_insert(0) += 1,
             }
@@ -640,7 +641,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<ServerMessage, FailedAttempt> {
         let began = entropy::instant();
         let brief = WaitLimits { longest: limits.longest.min(self.calls.options.first_try_timeout / 2), ..limits };
-        match self.calls.ask_member(member, |ticket, _| ClientMessage::Layout { ticket }, brief).await {
+        match self.calls.ask_member(member, layout_request, brief).await {
             Ok(ServerMessage::Layout { layout, up, .. }) => {
                 // An invalid layout still shows that the node is reachable.
                 let _ = self.calls.learn(layout, up);
@@ -849,6 +850,11 @@ pub(crate) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientErr
 pub(crate) fn unknown(map: &ClusterMap, node: &str) -> ClientError {
     let names: Vec<&str> = map.layout.members.iter().map(|member| member.name.as_str()).collect();
     ClientError::UnknownNode { node: node.to_owned(), members: names.join(", ") }
+}
+
+/// Builds a request for the layout. A closure in each caller would compile [`Calls::ask_member`] once more.
+fn layout_request(ticket: u64, _: Duration) -> ClientMessage {
+    ClientMessage::Layout { ticket }
 }
 
 /// Returns the first usable layout from any seed, or else each seed's error. Seeds are contacted at staggered times and

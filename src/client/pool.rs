@@ -16,6 +16,7 @@ use super::link::{Link, LinkState, Transport};
 use super::routing::backoff;
 use crate::data::id::NodeId;
 use crate::net::entropy;
+use crate::net::task;
 
 const AVOID_BASE: Duration = Duration::from_millis(250);
 const AVOID_MAX: Duration = Duration::from_secs(5);
@@ -129,7 +130,7 @@ impl Pool {
                     slot.state = State::Dialling(result.clone());
                     let (pool, name, address) = (self.clone(), name.to_owned(), address.to_owned());
                     // Dial in a separate task, so that other callers still get the link if this one is cancelled.
-                    tokio::spawn(async move {
+                    task::spawn(async move {
                         let dialled = dial(&pool, &address, Some(&name)).await.map(|(_, link)| Arc::new(link));
                         let _ = sender.send(Some(pool.settle(node, dialled)));
                     });

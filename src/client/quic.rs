@@ -12,6 +12,7 @@ use crate::net::endpoint::{Endpoint, NetError};
 use crate::net::link::{CloseCode, Link, LinkEnd, SendError, Sink};
 use crate::net::options::NetOptions;
 use crate::net::resolve::LOOKUP_TIMEOUT;
+use crate::net::task;
 use crate::wire::frame::{Class, FrameError};
 
 /// The time allowed for notifying nodes that the client is closing.
@@ -58,7 +59,9 @@ impl Transport for Quic {
         let endpoint = self.endpoint.clone();
         // Without a runtime the close notification cannot be sent.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { endpoint.close(CloseCode::Done, "the client is done", CLOSE_WAIT_MS).await });
+            runtime.spawn(task::boxed(async move {
+                endpoint.close(CloseCode::Done, "the client is done", CLOSE_WAIT_MS).await
+            }));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! There is no separate schema: a setting is known because the caller reads it. Keys left unread are reported as
 //! unknown, with a suggested spelling.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::ops::Range;
 
@@ -102,7 +102,7 @@ pub struct Reader<'a> {
     problems: Vec<Problem>,
     /// Names of all settings and sections requested so far, without list indices.
     known: Vec<String>,
-    places: BTreeMap<String, Place>,
+    places: HashMap<String, Place>,
     meanings: Vec<Meaning>,
 }
 
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
             overrides: BTreeMap::new(),
             problems: Vec::new(),
             known: Vec::new(),
-            places: BTreeMap::new(),
+            places: HashMap::new(),
             meanings: Vec::new(),
         };
         for (variable, text) in environment {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::task;
 
+use crate::net::task::spawn;
 use crate::storage::{FailStop, SharedStorage, Storage, StoreError};
 
 /// Time for the logging thread to write its last lines before the process aborts.
@@ -104,7 +105,7 @@ pub(super) async fn run_blocking_watched<T: Send + 'static>(
                 store.check()?;
                 if detector.is_over(progress(&**store)) {
                     let came_back = came_back.clone();
-                    task::spawn(async move {
+                    spawn(async move {
                         if matches!(work.await, Ok(Ok(_))) {
                             came_back.store(true, Ordering::Relaxed);
                         }

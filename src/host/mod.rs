@@ -75,6 +75,7 @@ use crate::net::endpoint::{Endpoint, NetError};
 use crate::net::fault::FaultControl;
 use crate::net::link::CloseCode;
 use crate::net::options::NetOptions;
+use crate::net::task;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
@@ -267,13 +268,13 @@ impl Host {
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
         // The gossip task takes the members from the record, and starts accepting connections.
         let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
-        tokio::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
+        task::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
-        tokio::spawn(watch_certificate(endpoint.identity().clone()));
+        task::spawn(watch_certificate(endpoint.identity().clone()));
         Ok(Self {
             handle,
             folder,

@@ -4,7 +4,7 @@
 //! [`NodeConfig::new`] is the only source of defaults. [`NodeConfig::faults`] checks that the settings are consistent
 //! with each other.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -308,8 +308,8 @@ impl NodeConfig {
             let message = format!("'{}' is not among the members of the layout: {}", self.name, names.join(", "));
             faults.add("name", message);
         }
-        let mut ids = BTreeMap::new();
-        let mut addresses = BTreeMap::new();
+        let mut ids = HashMap::new();
+        let mut addresses = HashMap::new();
         for member in members {
             let field = |name: &str| format!("layout.members.{}.{name}", member.name);
             if let Some(other) = ids.insert(NodeId::from_name(&member.name), &member.name) {

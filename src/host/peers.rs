@@ -34,6 +34,7 @@ use crate::data::id::NodeId;
 use crate::net::endpoint::{Arrival, Endpoint, NetError};
 use crate::net::link::{self, CloseCode, Link, LinkEnd, Route, Sink};
 use crate::net::stats::NetCounts;
+use crate::net::task;
 use crate::net::tls::{PeerIdentity, Protocol, TlsError};
 use crate::wire::frame::{Class, FrameError};
 
@@ -246,7 +247,7 @@ impl Peers {
         });
         for (id, member) in wanted {
             let peer = Arc::new(Peer::new(member, self.0.me, &self.0.options));
-            tokio::spawn(maintain_link(Arc::downgrade(&self.0), peer.clone()));
+            task::spawn(maintain_link(Arc::downgrade(&self.0), peer.clone()));
             peers.insert(id, peer);
         }
         drop(peers);
@@ -257,7 +258,7 @@ impl Peers {
         for (peer, link) in promoted {
             self.0.join(&peer, link);
         }
-        let accept = || tokio::spawn(accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
+        let accept = || task::spawn(accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
         lock(&self.0.acceptor).get_or_insert_with(accept);
     }
 

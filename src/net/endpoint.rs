@@ -22,6 +22,7 @@ use super::options::NetOptions;
 use super::resolve::Resolver;
 use super::socket::{self, Segmented};
 use super::stats::{NetStats, add};
+use super::task;
 use super::tls::{Identity, PeerIdentity, Protocol, Role, TlsError, is_admin, user_of};
 
 /// Placeholder for the expected node name when any node of the cluster is acceptable.
@@ -165,7 +166,7 @@ impl Endpoint {
         let (mismatch, layout_mismatches) = mpsc::channel(options.handshakes_max);
         let listens = server.is_some();
         if let Some(server) = server {
-            tokio::spawn(accept(
+            task::spawn(accept(
                 quinn.clone(),
                 server,
                 identity.clone(),
@@ -416,7 +417,7 @@ async fn accept(
         };
         let (identity, stats, arrivals) = (identity.clone(), stats.clone(), arrivals.clone());
         let (server, layout_mismatches) = (server.clone(), layout_mismatches.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _slot = slot;
             let remote = incoming.remote_address();
             let outcome = match timeout(limit, handshake(incoming, server, &identity, &layout_mismatches)).await {

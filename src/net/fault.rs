@@ -18,6 +18,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::task;
 use super::{entropy, socket};
 use crate::data::id::mix64;
 pub use crate::wire::fault::FaultCounts;
@@ -171,7 +172,7 @@ impl FaultSocket {
     pub fn wrap(socket: UdpSocket, buffer_bytes: usize, control: Arc<FaultControl>) -> io::Result<Arc<Self>> {
         let inner = socket::wrap(socket, buffer_bytes)?;
         let (late, packets) = mpsc::unbounded_channel();
-        tokio::spawn(send_delayed(inner.clone(), control.clone(), packets));
+        task::spawn(send_delayed(inner.clone(), control.clone(), packets));
         Ok(Arc::new(Self { inner, control, late }))
     }
 

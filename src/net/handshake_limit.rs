@@ -3,7 +3,7 @@
 //! Any host that reaches the port can start handshakes and never finish them, even without a certificate. Each one
 //! holds a slot until it times out, so the per-host limit keeps slots free for nodes and clients elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,7 +18,7 @@ pub(super) struct HandshakeLimit {
 #[derive(Default)]
 struct Usage {
     all: usize,
-    by_host: BTreeMap<IpAddr, usize>,
+    by_host: HashMap<IpAddr, usize>,
 }
 
 /// The slot of one handshake. Dropping it frees the slot.

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use super::entropy;
 use super::options::NetOptions;
 use super::stats::{NetStats, add};
+use super::task;
 use super::tls::{PeerIdentity, Protocol};
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 use crate::wire::transit::TransitDelay;
@@ -399,9 +400,9 @@ impl Link {
             opened: entropy::instant(),
             transit: Mutex::default(),
         }));
-        tokio::spawn(write(link.clone()));
-        tokio::spawn(read_datagrams(link.clone(), sink.clone()));
-        tokio::spawn(supervise(link.clone(), welcomed, sink));
+        task::spawn(write(link.clone()));
+        task::spawn(read_datagrams(link.clone(), sink.clone()));
+        task::spawn(supervise(link.clone(), welcomed, sink));
         link
     }
 }
@@ -417,12 +418,12 @@ impl Inner {
 async fn supervise(link: Link, welcomed: Option<RecvStream>, sink: Arc<dyn Sink>) {
     let mut readers = tokio::task::JoinSet::new();
     if let Some(stream) = welcomed {
-        readers.spawn(read(link.clone(), Class::Foreground, stream, sink.clone()));
+        readers.spawn(task::boxed(read(link.clone(), Class::Foreground, stream, sink.clone())));
     }
     // quinn yields streams in index order, and the transport settings allow no more than `STREAMS_MAX`.
     while let Ok(stream) = link.0.connection.accept_uni().await {
         let class = Class::ALL.get(stream.id().index() as usize).copied().unwrap_or(Class::Background);
-        readers.spawn(read(link.clone(), class, stream, sink.clone()));
+        readers.spawn(task::boxed(read(link.clone(), class, stream, sink.clone())));
     }
     let end = link.closed().await;
     let writer = {

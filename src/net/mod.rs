@@ -41,6 +41,7 @@ pub(crate) mod resolve;
 pub mod socket;
 #[doc(hidden)]
 pub mod stats;
+pub(crate) mod task;
 pub mod tls;
 mod udp;
 

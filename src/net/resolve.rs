@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::task;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -95,7 +96,7 @@ impl Resolver {
         let entry = names.entry(name.to_owned()).or_default();
         let pending = entry.pending.get_or_insert_with(|| {
             let (sender, receiver) = watch::channel(None);
-            tokio::spawn(self.clone().look_up(name.to_owned(), sender));
+            task::spawn(self.clone().look_up(name.to_owned(), sender));
             receiver
         });
         (pending.clone(), entry.last_good.is_some())

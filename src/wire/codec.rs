@@ -14,7 +14,8 @@
 
 use std::cell::Cell;
 
-use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::de::{BorrowDecode, BorrowDecoder};
+use bincode::serde::BorrowCompat;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,11 +32,11 @@ const VERSION_6: u8 = 6;
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 // bincode's limit counts decoded size, and a one-byte varint can decode to a 16-byte i128. The budget is therefore 16
-// times the input, rounded up to one of three sizes because bincode needs it as a constant.
-type Budget<const BYTES: usize> = Configuration<LittleEndian, Varint, Limit<BYTES>>;
+// times the input, rounded up to one of three sizes.
 const SMALL: usize = 4 << 10;
 const MEDIUM: usize = 256 << 10;
 const MEMORY_PER_BYTE: usize = 16;
+const BUDGET_MAX: usize = 256 << 20;
 
 /// The reason why bytes could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -125,6 +126,17 @@ pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Resu
 }
 
 fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    let body = body(expected, bytes, limit)?;
+    let config = bincode::config::standard().with_limit::<BUDGET_MAX>();
+    match bincode::borrow_decode_from_slice_with_context::<usize, Budgeted<T>, _>(body, config, budget(body.len())) {
+        Ok((Budgeted(value), read)) if read == body.len() => Ok(value),
+        Ok((_, read)) => Err(DecodeError::Trailing { left: body.len() - read }),
+        Err(error) => Err(convert_error(error)),
+    }
+}
+
+/// Checks the size and the version byte, and returns the bytes after the version.
+fn body(expected: u8, bytes: &[u8], limit: usize) -> Result<&[u8], DecodeError> {
     let limit = limit.min(MESSAGE_BYTES_MAX);
     if bytes.len() > limit {
         return Err(DecodeError::TooLarge { size: bytes.len(), limit });
@@ -135,26 +147,44 @@ fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> R
     if version != expected {
         return Err(DecodeError::WrongVersion { theirs: version, ours: expected });
     }
-    let decoded = if body.len() <= SMALL {
-        bincode::serde::decode_from_slice(body, budget::<{ SMALL * MEMORY_PER_BYTE }>())
-    } else if body.len() <= MEDIUM {
-        bincode::serde::decode_from_slice(body, budget::<{ MEDIUM * MEMORY_PER_BYTE }>())
+    Ok(body)
+}
+
+/// Returns the memory budget in bytes for decoding `input_bytes` bytes.
+fn budget(input_bytes: usize) -> usize {
+    if input_bytes <= SMALL {
+        SMALL * MEMORY_PER_BYTE
+    } else if input_bytes <= MEDIUM {
+        MEDIUM * MEMORY_PER_BYTE
     } else {
-        bincode::serde::decode_from_slice(body, budget::<{ 256 << 20 }>())
-    };
-    let (value, read) = decoded.map_err(|error| match error {
-        bincode::error::DecodeError::UnexpectedEnd { .. } => DecodeError::Truncated,
-        bincode::error::DecodeError::LimitExceeded => DecodeError::Oversized,
-        other => DecodeError::Malformed { detail: other.to_string() },
-    })?;
-    match body.len() - read {
-        0 => Ok(value),
-        left => Err(DecodeError::Trailing { left }),
+        BUDGET_MAX
     }
 }
 
-fn budget<const BYTES: usize>() -> Budget<BYTES> {
-    bincode::config::standard().with_limit::<BYTES>()
+/// A value that is decoded within the budget that the decoder's context holds.
+///
+/// bincode's limit is part of the decoder's type, so each limit would need its own copy of every type's decoding code.
+/// The limit is therefore always [`BUDGET_MAX`], and the part above the budget is claimed before decoding starts.
+struct Budgeted<T>(T);
+
+impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Budgeted<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = usize>>(
+        decoder: &mut D,
+    ) -> Result<Self, bincode::error::DecodeError> {
+        let budget = *decoder.context();
+        decoder.claim_bytes_read(BUDGET_MAX - budget)?;
+        let BorrowCompat(value) = <BorrowCompat<T> as BorrowDecode<'de, usize>>::borrow_decode(decoder)?;
+        Ok(Self(value))
+    }
+}
+
+#[cold]
+fn convert_error(error: bincode::error::DecodeError) -> DecodeError {
+    match error {
+        bincode::error::DecodeError::UnexpectedEnd { .. } => DecodeError::Truncated,
+        bincode::error::DecodeError::LimitExceeded => DecodeError::Oversized,
+        other => DecodeError::Malformed { detail: other.to_string() },
+    }
 }
 
 #[cfg(test)]
@@ -294,6 +324,18 @@ mod tests {
             assert!(decode::<String>(&bytes, LIMIT).is_err());
             assert!(decode::<Vec<String>>(&bytes, LIMIT).is_err());
             assert!(decode::<std::collections::BTreeMap<String, u64>>(&bytes, LIMIT).is_err());
+        }
+    }
+
+    #[test]
+    fn the_budget_follows_the_size_of_the_input() {
+        for (size, budget) in [(SMALL, 64 << 10), (SMALL + 1, 4 << 20), (MEDIUM, 4 << 20), (MEDIUM + 1, 256 << 20)] {
+            // The declared length itself takes eight bytes of the budget.
+            for (claimed, error) in [(budget - 8, DecodeError::Truncated), (budget - 7_u64, DecodeError::Oversized)] {
+                let mut bytes = encode(&claimed).to_vec();
+                bytes.resize(1 + size, 0);
+                assert_eq!(decode::<String>(&bytes, usize::MAX), Err(error), "{claimed} bytes declared in {size}");
+            }
         }
     }
 

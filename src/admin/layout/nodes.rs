@@ -1,6 +1,6 @@
 //! Sends admin requests to many nodes at once, and finds a cluster's members from a few seed addresses.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use thiserror::Error;
@@ -88,7 +88,7 @@ impl Nodes {
     /// Asks the seeds for their status, and also the members of each newer record that a reply contains. Returns as soon
     /// as all members have answered, without waiting for a seed that is gone.
     pub(crate) async fn survey(&mut self) -> Result<Survey, ChangeError> {
-        let (mut tasks, mut asked, mut replies) = (JoinSet::new(), BTreeSet::new(), Replies::new());
+        let (mut tasks, mut asked, mut replies) = (JoinSet::new(), HashSet::new(), Replies::new());
         loop {
             let members = || self.record.iter().flat_map(Record::active).map(|member| &member.quic);
             if self.record.is_some() && members().all(|address| replies.get(address).is_some_and(Result::is_ok)) {

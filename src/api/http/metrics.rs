@@ -5,7 +5,7 @@
 
 mod telemetry;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fmt::{Display, Write};
 
 use axum::extract::State;
@@ -160,7 +160,7 @@ enum Kind {
 #[derive(Default)]
 struct Page {
     text: String,
-    names: BTreeSet<String>,
+    names: HashSet<String>,
 }
 
 /// A metric family whose header has been written. Its samples follow.

@@ -45,13 +45,15 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::api::backend::Backend;
+use crate::api::stream::AnyStream;
+use crate::net::task;
 use crate::net::tls::{TlsAcceptor, resp_server_config};
 use connection::Connection;
 pub(crate) use v1::{Api, ApiSettings};
@@ -135,15 +137,15 @@ pub(crate) async fn serve_with<B: Backend>(
             Ok((stream, peer)) => {
                 if let Ok(slot) = slots.clone().try_acquire_owned() {
                     let server = server.clone();
-                    connections.spawn(async move {
+                    connections.spawn(task::boxed(async move {
                         server.accept(stream, peer).await;
                         drop(slot);
-                    });
+                    }));
                 } else if let Ok(slot) = reject_slots.clone().try_acquire_owned() {
-                    connections.spawn(async move {
+                    connections.spawn(task::boxed(async move {
                         reject(stream).await;
                         drop(slot);
-                    });
+                    }));
                 }
             }
             Err(error) => {
@@ -182,23 +184,23 @@ impl Server {
         // Responses are written in one piece, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let mut connection = Connection::new(&stream, peer);
-        let Some(tls) = self.tls.clone() else { return self.serve(stream, connection).await };
+        let Some(tls) = self.tls.clone() else { return self.serve(AnyStream::new(stream), connection).await };
         let mut first = [0];
         if !matches!(timeout(self.timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
             return;
         }
         if first != [TLS_HANDSHAKE] {
-            return self.serve(stream, connection).await;
+            return self.serve(AnyStream::new(stream), connection).await;
         }
         connection.is_tls = true;
         match timeout(self.timeout, tls.accept(stream)).await {
-            Ok(Ok(stream)) => self.serve(stream, connection).await,
+            Ok(Ok(stream)) => self.serve(AnyStream::new(stream), connection).await,
             Ok(Err(error)) => tracing::debug!(%error, %peer, "TLS handshake with an HTTP client failed"),
             Err(_) => tracing::debug!(%peer, "TLS handshake with an HTTP client timed out"),
         }
     }
 
-    async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self, stream: S, connection: Connection) {
+    async fn serve(self, stream: AnyStream, connection: Connection) {
         let Self { router, timeout: limit, request_time_max, mut stop, .. } = self;
         let (connection, router) = (Arc::new(connection), TowerToHyperService::new(router));
         let service = service_fn(move |mut request: Request<Incoming>| {

@@ -15,6 +15,7 @@ use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::net::task;
 
 /// The number of keys that the first pages of all partitions hold together.
 const SAMPLED_KEYS: u32 = 32_768;
@@ -82,7 +83,7 @@ impl KeyCounter {
         let counted = async move {
             let turn = self.turn.clone().lock_owned().await;
             if !is_recent(&self.lock()) {
-                let counting = tokio::spawn(async move {
+                let counting = task::spawn(async move {
                     self.update(node, scope, terms).await;
                     drop(turn);
                 });

@@ -77,8 +77,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::api::backend::Backend;
+use crate::api::stream::AnyStream;
 use crate::data::consistency::Consistency;
 use crate::net::socket::keep_alive;
+use crate::net::task;
 pub(crate) use unit::UnitSettings;
 
 /// Settings of the RESP server.
@@ -243,7 +245,13 @@ pub(crate) async fn serve_both<A: Accept, B: Backend>(
         };
         match accepted {
             Ok((stream, _)) => {
-                connections.spawn(serve_one(stream, accept.clone(), backend.clone(), server.clone(), stop.clone()));
+                connections.spawn(task::boxed(serve_one(
+                    stream,
+                    accept.clone(),
+                    backend.clone(),
+                    server.clone(),
+                    stop.clone(),
+                )));
             }
             Err(error) => {
                 tracing::warn!(%error, "a RESP connection could not be accepted");
@@ -294,7 +302,7 @@ async fn serve_one<A: Accept, B: Backend>(
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
     match tokio::time::timeout(server.options.stranger_wait, accept.accept(stream)).await {
-        Ok(Ok(stream)) => connection::run(stream, backend, server.clone(), client.clone(), stop).await,
+        Ok(Ok(stream)) => connection::run(AnyStream::new(stream), backend, server.clone(), client.clone(), stop).await,
         Ok(Err(error)) => tracing::debug!(%error, peer = client.peer, "TLS handshake with a RESP client failed"),
         Err(_) => tracing::debug!(peer = client.peer, "TLS handshake with a RESP client timed out"),
     }

@@ -14,6 +14,7 @@ use crate::admin::progress::Progress;
 use crate::client::{Client, ClientError};
 use crate::data::op::Outcome;
 use crate::net::entropy;
+use crate::net::task;
 
 /// The time budget for the write phase. On a slow machine the demo writes fewer files to stay within it.
 const WRITING_MAX: Duration = Duration::from_secs(150);
@@ -179,7 +180,7 @@ impl Writing {
         let mut workers = JoinSet::new();
         for _ in 0..WORKERS {
             let work = work.clone();
-            workers.spawn(async move { work.write_all().await });
+            workers.spawn(task::boxed(async move { work.write_all().await }));
         }
         Self { work: work.clone(), workers }
     }

@@ -1,6 +1,6 @@
 //! The task that drives [`UserSync`]. After each call it fsyncs the state, publishes the users, and only then sends.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::host::handle::Handle;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
+use crate::net::task;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
 use crate::ring::record::FIRST_VERSION;
 use crate::storage::Storage;
@@ -46,7 +47,7 @@ pub(in crate::host) struct UsersTask {
     sync: UserSync,
     inputs: mpsc::Receiver<Input>,
     /// The clients that wait for confirmations, by ticket, each with the number of users to report.
-    waiting: BTreeMap<u64, (Reply, usize)>,
+    waiting: HashMap<u64, (Reply, usize)>,
 }
 
 pub(in crate::host) struct RunningUsersTask {
@@ -88,14 +89,14 @@ impl UsersTask {
         let access = Access::new(settings.restores_default_user, Some(sender), audit).with_passwords(&passwords);
         access.publish(&state);
         let (cluster, sync) = (config.cluster.clone(), UserSync::new(state, clock::random_u64()));
-        Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: BTreeMap::new() }))
+        Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: HashMap::new() }))
     }
 
     /// Starts the task. A node without peers has its complete table when this returns.
     pub(in crate::host) async fn start(mut self, handle: Handle, shared: Arc<LaneShared>) -> RunningUsersTask {
         self.step(None, &handle, &shared).await;
         let (stop, mut stopped) = oneshot::channel();
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_micros(TICK_US));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {

@@ -1,6 +1,6 @@
 //! Coordinates one backup: locks the target, leads the members through their steps, and writes the manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,7 +189,7 @@ impl Job<'_> {
     async fn collect(&self, members: &[Member]) -> Result<BTreeMap<String, MemberFiles>, BackupError> {
         let (mut pending, mut uploaded) = (members.to_vec(), BTreeMap::new());
         // For each member that has answered: the monotonic time of its last answer, and its finished and total bytes.
-        let mut progress: BTreeMap<NodeId, (u64, u64, u64)> = BTreeMap::new();
+        let mut progress: HashMap<NodeId, (u64, u64, u64)> = HashMap::new();
         let began_us = clock::mono_us();
         while !pending.is_empty() {
             self.lock.check()?;

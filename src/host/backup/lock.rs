@@ -5,7 +5,7 @@
 //! lock well before others may treat the file as stale, so a killed holder delays the next one by at most
 //! [`STALE_MS`]. File ages are measured by the target's clock. The files are empty, so that pruning works on a full disk.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use super::target::{Entry, Folder};
 use super::{BackupError, Target};
 use crate::host::clock;
+use crate::net::task;
 
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// The holder gives up the lock if it could not renew it for this long.
@@ -42,7 +43,7 @@ impl TargetLock {
     pub(super) async fn acquire(target: &Target, name: &str) -> Result<Self, BackupError> {
         let give_up_us = clock::boot_us() + WAIT_US_MAX;
         // For each other lock file, its last modification time and the number of times that this has changed.
-        let mut watched: BTreeMap<String, (i64, u32)> = BTreeMap::new();
+        let mut watched: HashMap<String, (i64, u32)> = HashMap::new();
         loop {
             let written_us = clock::boot_us();
             target.write(Folder::Locks, name, Bytes::new()).await?;
@@ -53,7 +54,7 @@ impl TargetLock {
             };
             if rivals.as_ref().is_ok_and(Vec::is_empty) {
                 let trusted_until_us = Arc::new(AtomicU64::new(written_us + TRUSTED_US));
-                let renewal = tokio::spawn(renew(target.clone(), name.to_owned(), trusted_until_us.clone()));
+                let renewal = task::spawn(renew(target.clone(), name.to_owned(), trusted_until_us.clone()));
                 return Ok(Self { target: target.clone(), name: name.to_owned(), trusted_until_us, renewal });
             }
             target.delete(Folder::Locks, name).await?;

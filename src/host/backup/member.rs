@@ -14,6 +14,7 @@ use super::service::{Service, locked};
 use super::target::Folder;
 use super::{BackupError, Target, blocking, read_inventory};
 use crate::host::clock;
+use crate::net::task;
 use crate::node::backup::{HintLease, LEASE_US};
 use crate::storage::Storage as _;
 use crate::wire::backup::{MemberFiles, MemberStatus, Step};
@@ -69,7 +70,7 @@ impl Service {
                 if step == Step::Checkpoint && session.task.is_none() {
                     let Session { id, epoch, target, progress, .. } = &*session;
                     let work = self.clone().work(id.clone(), *epoch, target.clone(), progress.clone());
-                    session.task = Some(tokio::spawn(work));
+                    session.task = Some(task::spawn(work));
                 }
                 session.progress.polled.notify_one();
                 locked(&session.progress.status).clone()

@@ -18,6 +18,7 @@ use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
 use crate::net::link::Link;
+use crate::net::task;
 use crate::net::tls::{Identity, Role};
 use crate::node::backup::HintLease;
 use crate::ring::record::Record;
@@ -92,9 +93,9 @@ impl Backups {
             runtime: runtime.handle().clone(),
         });
         let _ = port.service.set(Arc::downgrade(&service));
-        runtime.spawn(service.clone().follow_target());
+        runtime.spawn(task::boxed(service.clone().follow_target()));
         if settings.interval_ms > 0 {
-            runtime.spawn(service.clone().run_schedule());
+            runtime.spawn(task::boxed(service.clone().run_schedule()));
         }
         Ok(Self(Some((runtime, service))))
     }
@@ -181,7 +182,7 @@ impl Service {
             }
             BackupRequest::Create => {
                 let job = self.new_job()?;
-                tokio::spawn(self.clone().run_job(job.id.clone(), false));
+                task::spawn(self.clone().run_job(job.id.clone(), false));
                 BackupReply::Job(job)
             }
             BackupRequest::Job { id } => {

@@ -1,6 +1,6 @@
 //! Checks a backup against its manifest: by the sizes of its objects, by their contents, or after a restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const PROBLEMS_LISTED_MAX: usize = 10;
 
 /// Describes each file of a backup whose object is missing from `objects` or has the wrong size.
 pub(super) fn size_problems(manifest: &Manifest, objects: &[Entry]) -> Vec<String> {
-    let sizes: BTreeMap<&String, u64> = objects.iter().map(|entry| (&entry.name, entry.bytes)).collect();
+    let sizes: HashMap<&String, u64> = objects.iter().map(|entry| (&entry.name, entry.bytes)).collect();
     manifest.files().filter_map(|file| size_problem(file, sizes.get(&file.sha256).copied())).collect()
 }
 

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use super::handle::Handle;
 use super::options::NodeConfig;
 use super::shared::LaneShared;
+use crate::net::task::spawn;
 use crate::node::control::ControlState;
 use crate::storage::DataFolder;
 
@@ -58,10 +59,8 @@ impl ControlTasks {
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
         let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, is_first_start);
         let admin = admin::AdminTask::new(config, handle.clone(), shared.clone(), command_sender);
-        let tasks = [
-            tokio::spawn(control.run(messages, commands, control_stopped)),
-            tokio::spawn(admin.run(requests, admin_stopped)),
-        ];
+        let tasks =
+            [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         Self { stop_signals: [stop_control, stop_admin], tasks }
     }
 

@@ -15,7 +15,7 @@
 mod plan;
 mod process;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -30,6 +30,7 @@ use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::net::fault::FaultControl;
 use crate::net::link::Link;
+use crate::net::task;
 use crate::ring::view::View;
 use crate::storage::wipe;
 use crate::wire::fault::{Doom, FaultOrder, FaultStatus, PeerFault};
@@ -64,7 +65,7 @@ pub struct Faults {
 struct State {
     plan: Plan,
     /// The addresses of the peers that have an active network fault.
-    addresses: BTreeMap<NodeId, BTreeSet<SocketAddr>>,
+    addresses: HashMap<NodeId, HashSet<SocketAddr>>,
     /// The offset most recently applied to the clock.
     clock_offset_ms: i64,
 }
@@ -83,7 +84,7 @@ impl Faults {
             state: Mutex::default(),
             changed: changed.clone(),
         });
-        tokio::spawn(expire_faults(Arc::downgrade(&faults), changed));
+        task::spawn(expire_faults(Arc::downgrade(&faults), changed));
         faults
     }
 
@@ -92,7 +93,7 @@ impl Faults {
     /// after sending the reply.
     pub async fn take(&self, order: FaultOrder, client: &str, view: &View) -> Result<FaultStatus, RequestError> {
         let refuse = |why: String| RequestError::FaultRefused(format!("{}: {why}", self.name));
-        let mut found = BTreeMap::new();
+        let mut found = HashMap::new();
         if let FaultOrder::Network { peers, .. } = &order {
             for member in view.peers_of(self.me).filter(|member| peers.contains(&member.id)) {
                 found.insert(member.id, self.find(member.id, &member.quic).await.map_err(refuse)?);
@@ -127,8 +128,8 @@ impl Faults {
     }
 
     /// Returns a peer's addresses, from name resolution and from its current links.
-    async fn find(&self, peer: NodeId, quic: &str) -> Result<BTreeSet<SocketAddr>, String> {
-        let mut addresses: BTreeSet<SocketAddr> = self.peers.remotes(peer).into_iter().collect();
+    async fn find(&self, peer: NodeId, quic: &str) -> Result<HashSet<SocketAddr>, String> {
+        let mut addresses: HashSet<SocketAddr> = self.peers.remotes(peer).into_iter().collect();
         let found = match tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(quic)).await {
             Ok(Ok(found)) => {
                 addresses.extend(found.take(ADDRESSES_MAX));

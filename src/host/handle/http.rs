@@ -3,6 +3,7 @@
 use super::Handle;
 use crate::data::op::RequestError;
 use crate::host::faults;
+use crate::net::task;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 
 impl Handle {
@@ -17,7 +18,7 @@ impl Handle {
     pub(crate) async fn inject(&self, order: FaultOrder, client: &str) -> Result<FaultStatus, RequestError> {
         let status = self.fault(order, client).await?;
         if let Some(doom) = status.soon {
-            tokio::spawn(faults::carry_out(doom));
+            task::spawn(faults::carry_out(doom));
         }
         Ok(status)
     }

@@ -3,7 +3,7 @@
 //! None of it is stored or resent. It travels in the transfer class, whose priority is below that of replication, and
 //! it may fill only a fraction of that class's queue.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -53,7 +53,7 @@ type Contexts = Vec<Option<Context>>;
 pub(super) struct Relay {
     subscribers: Mutex<Option<Weak<dyn Subscribers>>>,
     /// The requests for causal contexts that wait for a reply, by peer and ticket.
-    pending: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<Contexts>>>,
+    pending: Mutex<HashMap<(NodeId, u64), oneshot::Sender<Contexts>>>,
     serving: Arc<Semaphore>,
     unsent: AtomicU64,
 }

@@ -4,7 +4,7 @@
 //! lost when the layout is corrected and the data directory is replaced. A node cannot know which layout is right, so
 //! the larger group keeps serving and the other nodes refuse requests.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,7 +20,7 @@ pub struct Layouts {
     /// For each member contacted since start-up, whether its layout matched at the last contact. Unreachable members
     /// still count: a node with the wrong layout must not start serving because it is partitioned, and a node with the
     /// right one must not stop because its peers are down.
-    met: Mutex<BTreeMap<NodeId, bool>>,
+    met: Mutex<HashMap<NodeId, bool>>,
     outvoted: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ impl Layouts {
 ///
 /// One misconfigured member cannot stop a node that has ever contacted a matching one. It does stop a node that has
 /// contacted no other member, as in a two-node cluster; this costs little, because a single node rarely forms a quorum.
-fn is_outvoted(met: &BTreeMap<NodeId, bool>) -> bool {
+fn is_outvoted(met: &HashMap<NodeId, bool>) -> bool {
     let alike = met.values().filter(|alike| **alike).count();
     met.len() - alike > alike
 }

@@ -21,6 +21,7 @@ use super::span::{Span, SpanKind, Value};
 use crate::host::clock;
 use crate::host::options::Password;
 use crate::net::http_post::{HttpPoster, PostError};
+use crate::net::task;
 
 /// The most spans that wait to be sent, and the most in one post.
 const QUEUE_MAX: usize = 8_192;
@@ -65,7 +66,7 @@ impl Exporter {
         let resource = Resource { attributes, ..Resource::default() };
         let (queue, inputs) = mpsc::channel(QUEUE_MAX);
         let counts = Arc::<Counts>::default();
-        tokio::spawn(ExportTask { poster, resource, counts: counts.clone(), is_failing: false }.run(inputs));
+        task::spawn(ExportTask { poster, resource, counts: counts.clone(), is_failing: false }.run(inputs));
         Ok(Self { queue, counts })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! If later items were written, a repeated import would apply the failed item after them and could overwrite them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -18,8 +18,8 @@ const TRACKED_KEYS_MAX: usize = 8_192;
 #[derive(Default)]
 pub struct KeyOrder {
     /// For each key, a channel that closes when the key's most recently queued item finishes.
-    last: BTreeMap<u64, oneshot::Receiver<()>>,
-    failed: Arc<Mutex<BTreeSet<u64>>>,
+    last: HashMap<u64, oneshot::Receiver<()>>,
+    failed: Arc<Mutex<HashSet<u64>>>,
 }
 
 /// An item's position in its key's queue. Dropping it lets the key's next item start.
@@ -27,7 +27,7 @@ pub struct Ticket {
     key: u64,
     /// Closes when the key's previous item finishes.
     before: Option<oneshot::Receiver<()>>,
-    failed: Arc<Mutex<BTreeSet<u64>>>,
+    failed: Arc<Mutex<HashSet<u64>>>,
     _end: oneshot::Sender<()>,
 }
 

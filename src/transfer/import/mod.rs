@@ -14,7 +14,7 @@ pub mod sources;
 mod stream;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -340,7 +340,7 @@ struct InFlight {
     order: KeyOrder,
     /// Maps the hash of each key that this run of the import has written to whether any of those writes overwrites
     /// data, so that its order matters. Maintained only while the journal has completed items left to skip.
-    written: BTreeMap<u64, bool>,
+    written: HashMap<u64, bool>,
 }
 
 fn hash_of(namespace: Namespace, item: &Item) -> u64 {

@@ -13,7 +13,6 @@ use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -22,7 +21,9 @@ use super::call::{Call, IDEMPOTENCY_KEY};
 use super::problem::Problem;
 use super::query::VIA;
 use super::{Api, TRACEPARENT, body};
+use crate::api::stream::AnyStream;
 use crate::data::op::RequestError;
+use crate::net::task;
 use crate::net::tls::Identity;
 use crate::ring::layout::Member;
 
@@ -103,19 +104,16 @@ pub(super) async fn connect(member: &Member, tls: Option<&Identity>) -> io::Resu
     let stream = TcpStream::connect(&member.http).await?;
     stream.set_nodelay(true)?;
     match tls {
-        Some(identity) => handshake(identity.connect_to_node(stream, &member.name).await?).await,
-        None => handshake(stream).await,
+        Some(identity) => handshake(AnyStream::new(identity.connect_to_node(stream, &member.name).await?)).await,
+        None => handshake(AnyStream::new(stream)).await,
     }
 }
 
-async fn handshake<S>(stream: S) -> io::Result<(SendRequest<Body>, JoinSet<()>)>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+async fn handshake(stream: AnyStream) -> io::Result<(SendRequest<Body>, JoinSet<()>)> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let mut driver = JoinSet::new();
     // The sender reports the connection's errors.
-    driver.spawn(async move { drop(connection.await) });
+    driver.spawn(task::boxed(async move { drop(connection.await) }));
     Ok((sender, driver))
 }
 

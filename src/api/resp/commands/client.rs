@@ -1,6 +1,6 @@
 //! `CLIENT`: connection names, reply modes and the list of connections.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use super::{
@@ -110,20 +110,20 @@ fn set_info(own: &Client, option: &[u8], value: &[u8]) -> Result<(), Refusal> {
 
 fn list(call: &Call<'_>, options: &[bytes::Bytes]) -> Result<Frame, Refusal> {
     let mut wants_subscribers = None;
-    let ids: Option<BTreeSet<u64>> = match options {
+    let ids: Option<HashSet<u64>> = match options {
         [] => None,
         [option, kind] if is(option, "TYPE") => match word(kind).as_str() {
             kind @ ("NORMAL" | "PUBSUB") => {
                 wants_subscribers = Some(kind == "PUBSUB");
                 None
             }
-            "MASTER" | "REPLICA" | "SLAVE" => Some(BTreeSet::new()),
+            "MASTER" | "REPLICA" | "SLAVE" => Some(HashSet::new()),
             other => return Err(format!("ERR Unknown client type '{other}'").into()),
         },
         [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => Some(
             ids.iter()
                 .map(|id| integer_or(id, "ERR Invalid client ID").map(|id| id as u64))
-                .collect::<Result<BTreeSet<u64>, Refusal>>()?,
+                .collect::<Result<HashSet<u64>, Refusal>>()?,
         ),
         _ => return Err(SYNTAX.into()),
     };
