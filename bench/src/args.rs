@@ -28,6 +28,9 @@ Examples:
 
 Developer tools (see docs/benchmarking.md):
   compare-commands, compare-redis, deletes, floor, growth, micro, outage, overload
+
+Help files:
+  man-pages DIR, completions SHELL
 ";
 
 /// Generate load on a cluster, inject faults, check every reply and report the results

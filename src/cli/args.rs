@@ -6,6 +6,7 @@ pub(super) mod doctor;
 pub mod faults;
 pub mod keys;
 pub(super) mod layout;
+pub(super) mod man_pages;
 pub mod sim;
 pub mod start;
 pub mod tls;
@@ -358,7 +359,7 @@ pub(super) fn command() -> Command {
         .about(about)
         .long_about(None);
     let command = database::add_flags(command);
-    let command = command.subcommand(doctor::command());
+    let command = command.subcommand(doctor::command()).subcommand(man_pages::command());
     command
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("dev", |dev| backup::DevRestore::add_flags(start::Resize::add_flags(dev)))

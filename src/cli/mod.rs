@@ -25,6 +25,7 @@ mod import_redis;
 pub mod keys;
 mod layout;
 pub mod log;
+mod man_pages;
 pub mod node;
 pub mod render;
 pub mod scrub;
@@ -66,6 +67,7 @@ pub fn main() -> ExitCode {
         Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),
         Some((name, _)) if BackupVerb::has_subcommand(name) => wait(backup::run(parsed(&matches))),
         Some(("doctor", args)) => wait(doctor::run(parsed(args))),
+        Some(("man-pages", args)) => man_pages::run(parsed(args)),
         _ => run(parsed::<Cli>(&matches).verb, &matches),
     };
     match result {

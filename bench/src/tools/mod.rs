@@ -1,4 +1,4 @@
-//! The developer tools. Each answers one question about performance and parses its own options.
+//! The developer tools. Each parses its own options, and all but `help_files` answer one question about performance.
 //!
 //! They are subcommands of `tidewater-bench` so that `cargo install` adds no programs with generic names.
 
@@ -8,6 +8,7 @@ mod compare_redis;
 mod deletes;
 mod floor;
 mod growth;
+mod help_files;
 mod micro;
 mod outage;
 mod overload;
@@ -21,10 +22,12 @@ type Main = fn(&[String]) -> Outcome<()>;
 const TOOLS: &[(&str, Main)] = &[
     ("compare-commands", compare_commands::main),
     ("compare-redis", compare_redis::main),
+    ("completions", help_files::completions),
     #[cfg(feature = "rocks")]
     ("deletes", deletes::main),
     ("floor", floor::main),
     ("growth", growth::main),
+    ("man-pages", help_files::man_pages),
     ("micro", micro::main),
     ("outage", outage::main),
     ("overload", overload::main),
