@@ -12,6 +12,8 @@ name: tidewater
 
 x-node: &node
   image: tidewater
+  # The service `tls` builds the image. A registry may have an unrelated one of that name.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
   depends_on:
@@ -33,6 +35,7 @@ services:
   # Creates the authority and the certificates once. The authority's key stays in a volume that no node mounts.
   tls:
     image: tidewater
+    pull_policy: never
     build:
       context: ..
       dockerfile: deploy/Dockerfile
@@ -94,6 +97,7 @@ services:
   # The command line, inside the network: docker compose run --rm client get a
   client:
     image: tidewater
+    pull_policy: never
     profiles: [client]
     healthcheck:
       disable: true
@@ -104,36 +108,9 @@ services:
     volumes: ["tls-client:/etc/tidewater/tls:ro"]
 
 configs:
-  # Shared by all nodes. Environment variables set each node's name and certificate.
+  # Compose refuses inline `content` in a read-only service, so this must be a file.
   node:
-    content: |
-      cluster = "compose"
-      data = "/var/lib/tidewater"
-      [tls]
-      authority = "/etc/tidewater/tls/ca.crt"
-      [quic]
-      listen = "0.0.0.0:9001"
-      [resp]
-      listen = "0.0.0.0:7001"
-      [http]
-      listen = "0.0.0.0:8001"
-      [layout]
-      replicas = 3
-      [[layout.members]]
-      name = "n1"
-      quic = "n1:9001"
-      resp = "n1:7001"
-      http = "n1:8001"
-      [[layout.members]]
-      name = "n2"
-      quic = "n2:9001"
-      resp = "n2:7001"
-      http = "n2:8001"
-      [[layout.members]]
-      name = "n3"
-      quic = "n3:9001"
-      resp = "n3:7001"
-      http = "n3:8001"
+    file: ./compose.node.toml
 
 volumes:
   tls-ca:

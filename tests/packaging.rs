@@ -1,6 +1,6 @@
-//! Checks that one `cargo install` command installs both programs, from git and from a `cargo package` archive.
+//! Checks the inputs of each way to install: `cargo install`, the Debian package and the image.
 //!
-//! These tests only inspect Cargo's metadata. `make test-install` performs the installations.
+//! These tests install nothing. `make test-install` and the nightly workflow perform the installations.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -83,4 +83,37 @@ fn archive_has_every_file_that_the_programs_need_and_no_benchmark_results() {
         }
     }
     assert!(!list.contains("results.json"), "benchmark results do not belong in the archive");
+}
+
+#[test]
+fn each_subcommand_has_a_man_page() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let dir = scratch.path().join("man/man1");
+    let write_to = |dir: &Path| {
+        Command::new(env!("CARGO_BIN_EXE_tidewater")).arg("man-pages").arg(dir).output().expect("tidewater runs")
+    };
+    assert!(write_to(&dir).status.success());
+    for name in ["tidewater", "tidewater-get", "tidewater-doctor", "tidewater-layout-add", "tidewater-backup-create"] {
+        let page = fs::read_to_string(dir.join(format!("{name}.1"))).expect(name);
+        assert!(page.contains(".SH SYNOPSIS"), "{page}");
+    }
+
+    let refused = write_to(&dir.join("tidewater.1"));
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot write man pages to"));
+}
+
+#[test]
+fn the_compose_file_mounts_its_configuration_from_a_file() {
+    let compose = include_str!("../deploy/compose.yaml");
+    let values = |key: &'static str| compose.lines().filter_map(move |line| line.trim().strip_prefix(key));
+    assert_eq!(values("content:").count(), 0, "Compose refuses an inline configuration in a read-only service");
+    let file = values("file: ").next().expect("a configuration file");
+    assert!(Path::new(ROOT).join("deploy").join(file).is_file(), "deploy/{file} is missing");
+}
+
+#[test]
+fn the_image_has_certificate_authorities() {
+    let (_, last_stage) = include_str!("../deploy/Dockerfile").rsplit_once("\nFROM ").expect("a stage");
+    assert!(last_stage.lines().any(|line| line.contains("apt-get install") && line.contains("ca-certificates")));
 }
