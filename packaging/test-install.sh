@@ -4,13 +4,23 @@
 #   packaging/test-install.sh [TARGET_DIR] [git|archive]...
 #
 # `git` installs the last commit from a file:// URL. `archive` installs the working tree from a `cargo package` archive.
-# Both use the dev profile and TARGET_DIR, so that an earlier build of RocksDB is reused.
+# Both use the dev profile and TARGET_DIR, so that the builds of RocksDB and of the dependencies are reused.
 set -euo pipefail
 checkout=$(realpath "$(dirname "$0")/..")
 CARGO_TARGET_DIR=$(realpath -m "${1:-${CARGO_TARGET_DIR:-$checkout/target}}")
 export CARGO_TARGET_DIR
 sources=("${@:2}")
 [ ${#sources[@]} -gt 0 ] || sources=(git archive)
+# `make` names its build of RocksDB in the checkout's Cargo configuration, which does not apply outside the checkout.
+# The path must be the same as there, or Cargo would generate the bindings and compile their dependents again.
+if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
+	"$checkout/packaging/rocksdb/use.sh" "$CARGO_TARGET_DIR"
+	library=$(sed -n 's/^ROCKSDB_LIB_DIR *=[^"]*"\([^"]*\)".*/\1/p' "$checkout/.cargo/config.toml")
+	[ -n "$library" ] || { echo "cannot read ROCKSDB_LIB_DIR from .cargo/config.toml: set it in the environment" >&2; exit 1; }
+	[[ $library == /* ]] || library=$checkout/$library
+	export ROCKSDB_LIB_DIR=$library
+fi
+
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
