@@ -1,0 +1,108 @@
+# `make test` on every push, and the slow suites every night.
+name: test
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  # A runner never builds twice, so incremental state would only fill its disk.
+  CARGO_INCREMENTAL: "0"
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: make test
+
+  slow:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    name: ${{ matrix.suite }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        suite:
+          - test-upgrade
+          - test-install
+          - test-apps
+          - test-differential
+          - test-dashboard
+          - test-openapi
+          - test-monitoring
+          - test-backup
+          - fuzz
+    env:
+      # Ubuntu has Chromium only as a snap, and the runner comes with Chrome.
+      CHROMIUM: google-chrome
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds earlier releases from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+      - if: matrix.suite == 'test-backup'
+        uses: mamba-org/setup-micromamba@v2
+      - run: make ${{ matrix.suite }}
+
+  oldest-rust:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - name: Check the code with the declared rust-version
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          cargo "+$version" check --locked --workspace
+
+  package:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: make deb
+      - name: Install the package, run the demo from it and purge it
+        run: |
+          sudo apt-get install -y ./target/debian/tidewater_*.deb
+          test "$(systemctl is-active tidewater)" = inactive
+          test "$(systemctl is-enabled tidewater)" = disabled
+          /usr/bin/tidewater demo
+          sudo apt-get purge -y tidewater
+
+  image:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      COMPOSE_FILE: deploy/compose.yaml
+      TIDEWATER_PASSWORD: only-for-this-job
+    steps:
+      - uses: actions/checkout@v4
+      - name: Start three nodes, and write and read a key
+        run: |
+          docker compose build
+          docker compose up --detach --wait --wait-timeout 120 n1 n2 n3
+          docker compose run --rm client status --wait in-sync --timeout 60s
+          docker compose run --rm client put greeting hello
+          docker compose run --rm client get greeting | grep hello
+      - if: failure()
+        run: docker compose logs
