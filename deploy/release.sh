@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds production binaries with profile-guided optimisation: build with instrumentation, run a load, and build again
-# with the profile. This takes about a quarter of an hour; docs/performance.md has the gain.
+# with the profile. This takes about a quarter of an hour.
 #
 #   deploy/release.sh [TARGET_DIR]      leaves tidewater and tidewater-bench in TARGET_DIR/dist
 #

@@ -30,6 +30,7 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("bincode", &["wire/codec.rs"]),
     ("clap", &["cli"]),
     ("clap_complete", &["cli"]),
+    ("clap_mangen", &["cli"]),
     ("crdts", &["data"]),
     ("flate2", &["transfer/import/decode.rs"]),
     ("foca", &["node/membership"]),

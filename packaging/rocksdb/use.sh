@@ -12,12 +12,20 @@ target=$(realpath -m "${1:?usage: use.sh TARGET_DIR}")
 cd "$here/../.."
 
 marker="# Written by make. Delete the .cargo directory to let Cargo compile RocksDB itself."
-if [ -e .cargo/config.toml ] && [ "$(head -n 1 .cargo/config.toml)" != "$marker" ]; then
-	grep -q ROCKSDB_LIB_DIR .cargo/config.toml && exit
-	echo ".cargo/config.toml is your own file, so make leaves it alone. Add this to it, and try again:" >&2
-	printf '[env]\nROCKSDB_LIB_DIR = "%s"\n' "$("$here/build.sh" "$target/rocksdb")" >&2
-	exit 1
-fi
+is_ours() { [ ! -s "$1" ] || [ "$(head -n 1 "$1")" = "$marker" ]; }
+
+# Cargo merges the files in CARGO_HOME and in every parent directory. A setting in one of them is the user's own.
+folders=("${CARGO_HOME:-$HOME/.cargo}")
+for ((up = 0; up <= $(tr -cd / <<<"$PWD" | wc -c); up++)); do
+	folders+=("${parents:-}.cargo")
+	parents=${parents:-}../
+done
+for file in "${folders[@]/%//config.toml}" "${folders[@]/%//config}"; do
+	if ! is_ours "$file" && grep -qE '^[^#]*ROCKSDB_LIB_DIR' "$file" && ! grep -qF '.cargo/rocksdb-' "$file"; then
+		! is_ours .cargo/config.toml || rm -f .cargo/config.toml
+		exit
+	fi
+done
 
 built=$("$here/build.sh" "$target/rocksdb")
 # The directory's name changes with the build, which makes Cargo link the programs again.
@@ -30,4 +38,11 @@ if [ ! -f "$copy/librocksdb.a" ]; then
 fi
 # The directory holds no shared library, so the link is static. ROCKSDB_STATIC stays unset, because it would also apply
 # to a user's own ROCKSDB_LIB_DIR.
-printf '%s\n[env]\nROCKSDB_LIB_DIR = { value = "%s", relative = true }\n' "$marker" "$copy" >.cargo/config.toml
+setting=$(printf '[env]\nROCKSDB_LIB_DIR = { value = "%s", relative = true }' "$copy")
+if ! is_ours .cargo/config.toml; then
+	grep -qF "$copy" .cargo/config.toml && exit
+	printf '.cargo/config.toml is your own file, so make leaves it alone. Put this in it, and try again:\n%s\n' "$setting" >&2
+	exit 1
+fi
+printf '%s\n# Remove the line above before you edit this file, or make overwrites your changes.\n%s\n' "$marker" "$setting" >".cargo/config.$$"
+mv ".cargo/config.$$" .cargo/config.toml
