@@ -89,6 +89,9 @@ pub async fn subject(args: &RunArgs) -> Outcome<SystemUnderTest> {
         Some(client) => versions_from_status(client).await,
         None => versions_from_info(&addresses, args.timeout).await,
     };
+    // A local cluster runs the program beside this one, which comes from the same build.
+    let build = if cfg!(debug_assertions) { "development build" } else { "optimized build" };
+    let servers = if local.is_some() { format!("{servers} ({build})") } else { servers };
     let (door, is_tidewater) = match args.protocol() {
         Protocol::Native => {
             let options = options.ok_or("--target quic:// needs --tls-dir")?;

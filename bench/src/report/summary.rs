@@ -33,6 +33,9 @@ fn head(text: &mut String, results: &Results) {
     let title = &facts::labels(std::slice::from_ref(results))[0];
     let target = if setting.target.is_empty() { "unknown target" } else { setting.target.as_str() };
     let _ = writeln!(text, "{title}: {target}");
+    if !results.made.servers.is_empty() {
+        let _ = writeln!(text, "measured {}", results.made.servers);
+    }
     let _ = writeln!(text, "{}\n", asked(setting));
 }
 
