@@ -129,6 +129,11 @@ impl Cluster {
         };
         let cluster = Self { nodes, client, options, program, _namespaces: namespaces, folder };
         cluster.until_level().await?;
+        // The resizer knows only the loopback addresses.
+        if !apart {
+            Resizer::open(&data)?.finalize().await?;
+            cluster.until_level().await?;
+        }
         Ok(cluster)
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod layout;
 pub(crate) mod lock;
 pub(crate) mod progress;
 pub(crate) mod status;
+pub(crate) mod sync_barrier;
 
 pub use error::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
 pub use status::ClusterStatus;

@@ -27,12 +27,12 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::OpId;
 use crate::net::tls::PROTOCOL;
 use crate::ring::record::LATEST_VERSION;
-use crate::storage::folder::{FORMAT, FORMAT_WITH_RECORD};
+use crate::storage::folder::{FORMAT, LATEST_FORMAT};
 
 /// The `--version` text. It includes the store format and protocol versions, which determine how nodes can be upgraded.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{} (store format {FORMAT}, protocol {PROTOCOL}); after `upgrade finalize`: store format {FORMAT_WITH_RECORD}, \
+        "{} (store format {FORMAT}, protocol {PROTOCOL}); after `upgrade finalize`: store format {LATEST_FORMAT}, \
          protocol {LATEST_VERSION}",
         env!("CARGO_PKG_VERSION")
     )
@@ -210,7 +210,7 @@ impl ConsistencyArgs {
 #[command(after_help = "\
 Examples:
   tidewater status
-  tidewater status --wait in-sync --timeout 60s   wait until all replicas have converged
+  tidewater status --wait in-sync --timeout 60s   wait until all owners have every earlier write
   tidewater status --output json | jq '.nodes[].hints'
 
 UP          up; down (no reply); or failed (the node's store failed and no longer serves requests)
@@ -257,7 +257,7 @@ pub struct ScrubArgs {
 pub enum StatusWait {
     /// Every node replies and is healthy
     Up,
-    /// Every node is up and in sync: no pending hints or missing writes (alias: in-sync)
+    /// Every node is up, and all owners have every write from before the command (alias: in-sync)
     #[value(alias = "in-sync")]
     Level,
 }

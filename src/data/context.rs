@@ -1,60 +1,92 @@
-//! The causal context: a version vector plus the dots received out of order.
+//! The causal context: a version vector plus the intervals of dots received after a gap.
 //!
 //! Each replica keeps one causal context per partition, following DottedDB (Gonçalves et al., SRDS 2017). A dot that is
 //! in the context but not in the rows was superseded or removed at that replica. Removing an entry therefore needs no
 //! tombstone, and a context must never contain a dot whose effects were not applied.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod encoding;
+
+use std::collections::BTreeMap;
 
 use crdts::{CmRDT, CvRDT, VClock};
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::id::{Dot, Incarnation};
+pub(crate) use encoding::with_interval_encoding;
 
-/// A set of dots, stored as a version vector of each writer's (incarnation's) gap-free prefix, plus the individual dots
-/// after gaps.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// A set of dots, stored as a version vector of each writer's (incarnation's) gap-free prefix, plus the intervals of
+/// dots after gaps. Its size and the cost of its operations depend on the number of gaps, not on the number of dots.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context {
     clock: VClock<Incarnation>,
-    cloud: BTreeSet<Dot>,
+    /// Maps the first dot of each interval to its last counter. An interval touches neither another interval nor the
+    /// prefix, so equal sets have equal representations.
+    intervals: BTreeMap<Dot, u64>,
+}
+
+/// The consecutive dots of one incarnation from counter `first` to counter `last`, both included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Interval {
+    pub incarnation: Incarnation,
+    pub first: u64,
+    pub last: u64,
+}
+
+impl Interval {
+    fn dot(self, counter: u64) -> Dot {
+        Dot { incarnation: self.incarnation, counter }
+    }
+
+    pub(crate) fn count(self) -> u64 {
+        self.last - self.first + 1
+    }
 }
 
 impl Context {
     /// Returns true if the set contains `dot`.
     pub fn contains(&self, dot: Dot) -> bool {
-        dot.counter <= self.clock.get(&dot.incarnation) || (!self.cloud.is_empty() && self.cloud.contains(&dot))
+        dot.counter <= self.clock.get(&dot.incarnation)
+            || self.interval_from_below(dot).is_some_and(|interval| dot.counter <= interval.last)
+    }
+
+    /// Returns the last interval of the dot's incarnation that starts at or before the dot.
+    fn interval_from_below(&self, dot: Dot) -> Option<Interval> {
+        let (first, last) = self.intervals.range(..=dot).next_back()?;
+        let Dot { incarnation, counter: first } = *first;
+        (incarnation == dot.incarnation).then_some(Interval { incarnation, first, last: *last })
     }
 
     /// Adds one dot. Returns false if it was already present.
     pub fn insert(&mut self, dot: Dot) -> bool {
-        let upto = self.clock.get(&dot.incarnation);
-        if dot.counter <= upto {
-            return false;
+        let is_new = !self.contains(dot);
+        if is_new {
+            self.insert_interval(Interval { incarnation: dot.incarnation, first: dot.counter, last: dot.counter });
         }
-        if dot.counter > upto + 1 {
-            return self.cloud.insert(dot);
-        }
-        self.advance(dot);
-        true
+        is_new
     }
 
     /// Adds every dot of `incarnation` up to and including `counter`.
     pub fn insert_upto(&mut self, incarnation: Incarnation, counter: u64) {
-        if counter > self.clock.get(&incarnation) {
-            self.advance(Dot { incarnation, counter });
-        }
+        self.insert_interval(Interval { incarnation, first: 1, last: counter });
     }
 
-    fn advance(&mut self, dot: Dot) {
-        let mut upto = dot.counter;
-        if !self.cloud.is_empty() {
-            self.cloud.retain(|held| held.incarnation != dot.incarnation || held.counter > upto);
-            while self.cloud.remove(&Dot { incarnation: dot.incarnation, counter: upto + 1 }) {
-                upto += 1;
-            }
+    fn insert_interval(&mut self, mut new: Interval) {
+        let upto = self.clock.get(&new.incarnation);
+        if new.last <= upto {
+            return;
         }
-        self.clock.apply(crdts::Dot::new(dot.incarnation, upto));
+        // Absorb every interval that overlaps or touches the new one, from the highest down.
+        while let Some(old) = self.interval_from_below(new.dot(new.last.saturating_add(1)))
+            && old.last.saturating_add(1) >= new.first
+        {
+            self.intervals.remove(&old.dot(old.first));
+            (new.first, new.last) = (new.first.min(old.first), new.last.max(old.last));
+        }
+        if new.first <= upto + 1 {
+            self.clock.apply(crdts::Dot::new(new.incarnation, new.last));
+        } else {
+            self.intervals.insert(new.dot(new.first), new.last);
+        }
     }
 
     /// Returns the greatest n such that the set contains dots 1 to n of `incarnation`.
@@ -64,10 +96,8 @@ impl Context {
 
     /// Returns the greatest counter of `incarnation` in the set, even if there are gaps below it.
     pub fn greatest(&self, incarnation: Incarnation) -> u64 {
-        let last = Dot { incarnation, counter: u64::MAX };
-        let first = Dot { incarnation, counter: 0 };
-        let above = self.cloud.range(first..=last).next_back().map_or(0, |dot| dot.counter);
-        above.max(self.upto(incarnation))
+        let highest = self.interval_from_below(Dot { incarnation, counter: u64::MAX });
+        highest.map_or_else(|| self.upto(incarnation), |interval| interval.last)
     }
 
     /// Returns the version vector: for each writer (incarnation), the counter up to which the set contains all of its
@@ -78,58 +108,102 @@ impl Context {
 
     /// Returns the dots that the version vector does not cover, because an earlier dot of the same writer is missing.
     pub fn cloud(&self) -> impl Iterator<Item = Dot> + '_ {
-        self.cloud.iter().copied()
+        self.after_gaps().flat_map(|interval| (interval.first..=interval.last).map(move |at| interval.dot(at)))
+    }
+
+    /// Returns the intervals that the version vector does not cover, in order.
+    fn after_gaps(&self) -> impl Iterator<Item = Interval> + '_ {
+        self.intervals.iter().map(|(dot, last)| Interval {
+            incarnation: dot.incarnation,
+            first: dot.counter,
+            last: *last,
+        })
+    }
+
+    /// Returns all dots as disjoint intervals: first the prefixes, then the intervals after gaps.
+    pub(crate) fn intervals(&self) -> impl Iterator<Item = Interval> + '_ {
+        let prefixes = self.vector().filter(|(_, last)| *last > 0);
+        prefixes.map(|(incarnation, last)| Interval { incarnation, first: 1, last }).chain(self.after_gaps())
+    }
+
+    /// Returns the gaps: the missing dots that precede a dot of the same writer in the set.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Interval> + '_ {
+        self.after_gaps().map(|above| {
+            let below = self.interval_from_below(above.dot(above.first - 1));
+            let first = below.map_or_else(|| self.upto(above.incarnation), |below| below.last) + 1;
+            Interval { incarnation: above.incarnation, first, last: above.first - 1 }
+        })
+    }
+
+    /// Returns the parts of `interval` that the set does not contain, in order.
+    pub(crate) fn missing_in(&self, interval: Interval) -> impl Iterator<Item = Interval> + '_ {
+        let mut next = self.upto(interval.incarnation).checked_add(1).map(|above| above.max(interval.first));
+        std::iter::from_fn(move || {
+            let mut first = next?;
+            if let Some(held) = self.interval_from_below(interval.dot(first)).filter(|held| held.last >= first) {
+                first = held.last.checked_add(1)?;
+            }
+            if first > interval.last {
+                return None;
+            }
+            let above = self.intervals.range(interval.dot(first)..=interval.dot(interval.last)).next();
+            next = above.map(|(dot, _)| dot.counter);
+            Some(Interval { first, last: next.map_or(interval.last, |above| above - 1), ..interval })
+        })
+    }
+
+    /// Returns the dots that are in `other` but not in `self`.
+    pub(crate) fn missing<'a>(&'a self, other: &'a Context) -> impl Iterator<Item = Interval> + 'a {
+        other.intervals().flat_map(|interval| self.missing_in(interval))
     }
 
     /// Returns true if the set contains no dots.
     pub fn is_empty(&self) -> bool {
-        self.clock.is_empty() && self.cloud.is_empty()
+        self.clock.is_empty() && self.intervals.is_empty()
     }
 
     /// Adds every dot of `other`.
     pub fn join(&mut self, other: &Context) {
-        for (incarnation, upto) in other.vector() {
-            self.insert_upto(incarnation, upto);
-        }
-        for dot in other.cloud() {
-            self.insert(dot);
-        }
+        other.intervals().for_each(|interval| self.insert_interval(interval));
     }
 
-    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them.
+    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them. It visits every dot after a
+    /// gap.
     pub fn digest(&self) -> u128 {
-        let mut words = Vec::with_capacity(1 + 2 * (self.clock.dots.len() + self.cloud.len()));
-        words.push(self.clock.dots.len() as u64);
-        let vector = self.vector().map(|(incarnation, upto)| (incarnation.0, upto));
-        let cloud = self.cloud().map(|dot| (dot.incarnation.0, dot.counter));
-        words.extend(vector.chain(cloud).flat_map(|(incarnation, counter)| [incarnation, counter]));
-        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+        self.digest_with(self.cloud().flat_map(|dot| [dot.incarnation.0, dot.counter]))
+    }
+
+    /// Like [`Context::digest`], at a cost that depends only on the number of gaps. The two are equal without gaps.
+    pub(crate) fn digest_of_intervals(&self) -> u128 {
+        // No dot has the counter 0, so these words never equal those of `digest` for another set.
+        self.digest_with(self.after_gaps().flat_map(|one| [one.incarnation.0, 0, one.first, one.last]))
+    }
+
+    fn digest_with(&self, after_gaps: impl Iterator<Item = u64>) -> u128 {
+        let vector = self.vector().flat_map(|(incarnation, upto)| [incarnation.0, upto]);
+        let mut bytes = Vec::with_capacity(8 + 16 * self.clock.dots.len() + 32 * self.intervals.len());
+        for word in [self.clock.dots.len() as u64].into_iter().chain(vector).chain(after_gaps) {
+            bytes.extend_from_slice(&word.to_le_bytes());
+        }
         xxh3_128(&bytes)
     }
 
     /// Returns the number of dots that are in `other` but not in `self`.
     pub fn lacks(&self, other: &Context) -> u64 {
-        let mut count = 0;
-        for (incarnation, upto) in other.vector() {
-            let mine = self.upto(incarnation);
-            if upto > mine {
-                let first = Dot { incarnation, counter: mine + 1 };
-                let last = Dot { incarnation, counter: upto };
-                count += upto - mine - self.cloud.range(first..=last).count() as u64;
-            }
-        }
-        count + other.cloud().filter(|dot| !self.contains(*dot)).count() as u64
+        self.missing(other).fold(0, |count, interval| interval.count().saturating_add(count))
     }
 
     /// Returns true if `self` is a superset of `other`.
     pub fn covers(&self, other: &Context) -> bool {
-        other.vector().all(|(incarnation, upto)| {
-            upto <= self.upto(incarnation) || {
-                let first = Dot { incarnation, counter: self.upto(incarnation) + 1 };
-                let last = Dot { incarnation, counter: upto };
-                self.cloud.range(first..=last).count() as u64 == upto - self.upto(incarnation)
-            }
-        }) && other.cloud().all(|dot| self.contains(dot))
+        self.missing(other).next().is_none()
+    }
+
+    /// Returns the dots that both sets contain.
+    pub(crate) fn intersection(&self, other: &Context) -> Context {
+        let (mut outside, mut both) = (Context::default(), Context::default());
+        other.missing(self).for_each(|interval| outside.insert_interval(interval));
+        outside.missing(self).for_each(|interval| both.insert_interval(interval));
+        both
     }
 
     /// Returns the pointwise minimum of the two version vectors. Dots after a gap are left out.
@@ -141,7 +215,7 @@ impl Context {
                 dots.insert(incarnation, both);
             }
         }
-        Context { clock: VClock { dots }, cloud: BTreeSet::new() }
+        Context { clock: VClock { dots }, intervals: BTreeMap::new() }
     }
 }
 
@@ -169,6 +243,8 @@ impl FromIterator<Dot> for Context {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -178,6 +254,16 @@ mod tests {
             (0..3_u64, 1..12_u64).prop_map(|(actor, counter)| Dot { incarnation: Incarnation(actor), counter }),
             0..30,
         )
+    }
+
+    #[test]
+    fn the_size_depends_on_the_gaps_and_not_on_the_dots() {
+        let dot = |counter| Dot { incarnation: Incarnation(1), counter };
+        let mut context: Context = (1..=10).chain(100_000..300_000).map(dot).collect();
+        assert_eq!(context.intervals().count(), 2);
+        assert_eq!(context.gaps().map(|gap| (gap.first, gap.last)).collect::<Vec<_>>(), [(11, 99_999)]);
+        (11..100_000).rev().for_each(|counter| assert!(context.insert(dot(counter))));
+        assert_eq!((context.intervals().count(), context.upto(Incarnation(1))), (1, 299_999));
     }
 
     proptest! {
@@ -202,6 +288,13 @@ mod tests {
             prop_assert_eq!(&joined, &union);
             prop_assert_eq!(one.lacks(&two), set_right.difference(&set_left).count() as u64);
             prop_assert_eq!(one.covers(&two), set_right.is_subset(&set_left));
+            let expand = |interval: Interval| (interval.first..=interval.last).map(move |at| interval.dot(at));
+            let missing: BTreeSet<Dot> = one.missing(&two).flat_map(expand).collect();
+            prop_assert_eq!(missing, &set_right - &set_left);
+            let below = set_left.iter().flat_map(|dot| (1..dot.counter).map(|counter| Dot { counter, ..*dot }));
+            let gaps: BTreeSet<Dot> = below.filter(|dot| !set_left.contains(dot)).collect();
+            prop_assert_eq!(one.gaps().flat_map(expand).collect::<BTreeSet<_>>(), gaps);
+            prop_assert_eq!(one.digest_of_intervals() == two.digest_of_intervals(), set_left == set_right);
             prop_assert!(one.covers(&one.meet(&two)) && two.covers(&one.meet(&two)));
         }
     }

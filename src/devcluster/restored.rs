@@ -53,7 +53,7 @@ pub(crate) async fn create_restored(
         zones.push(member.zone.clone());
     }
     let random_text = || hex::encode(entropy::random_bytes::<16>());
-    let record = restored_record(&manifest.id, &random_text(), manifest.epoch, &layout);
+    let record = restored_record(&manifest.id, &random_text(), (manifest.epoch, manifest.cluster_version), &layout);
     let password = (purpose == Purpose::Drill).then(random_text);
     for (node, zone) in nodes.iter().zip(zones) {
         if node.store.exists() {

@@ -17,9 +17,18 @@ pub fn mono_us() -> u64 {
 
 /// Monotonic microseconds that, unlike [`mono_us`], keep counting while the machine is suspended.
 pub fn boot_us() -> u64 {
+    read_us(libc::CLOCK_BOOTTIME)
+}
+
+/// The CPU time that the calling thread has used, in microseconds.
+pub(super) fn thread_cpu_us() -> u64 {
+    read_us(libc::CLOCK_THREAD_CPUTIME_ID)
+}
+
+fn read_us(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the pointer is to a live local. It cannot fail: every kernel that this runs on has the clock.
-    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut time) };
+    // SAFETY: the pointer is to a live local. It cannot fail: every kernel that this runs on has the clocks used here.
+    unsafe { libc::clock_gettime(clock, &mut time) };
     time.tv_sec.cast_unsigned() * 1_000_000 + time.tv_nsec.cast_unsigned() / 1_000
 }
 

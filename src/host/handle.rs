@@ -19,12 +19,14 @@ use crate::host::control::ControlPort;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{Awaited, HungUp, Reply, ReplyTo, ScanReplyTo};
+use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
 use crate::host::telemetry::{NativeObservation, Telemetry, scoped_reply};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::shard::ShardStatus;
+use crate::ring::record::RECORD_VERSION;
 use crate::ring::view::View;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
@@ -79,6 +81,7 @@ struct Inner {
     control: Arc<ControlPort>,
     access: Access,
     telemetry: Arc<Telemetry>,
+    scheduler: Scheduler,
     requests_max: usize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
@@ -99,7 +102,7 @@ impl Handle {
         lanes: Vec<LaneSender>,
         control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
-        (access, telemetry): (Access, Arc<Telemetry>),
+        (access, telemetry, scheduler): (Access, Arc<Telemetry>, Scheduler),
         (requests_max, waiting_bytes_max): (usize, usize),
     ) -> Self {
         let view = Arc::new(control.snapshot().view.with_up(me, true));
@@ -115,6 +118,7 @@ impl Handle {
             control,
             access,
             telemetry,
+            scheduler,
             requests_max,
             waiting_bytes_max,
             starting: AtomicBool::new(true),
@@ -123,6 +127,10 @@ impl Handle {
             relay: relay::Relay::default(),
         };
         Self { inner: Arc::new(inner) }
+    }
+
+    pub(super) fn scheduler(&self) -> &Scheduler {
+        &self.inner.scheduler
     }
 
     pub fn downgrade(&self) -> WeakHandle {
@@ -269,7 +277,7 @@ impl Handle {
         match reply {
             _ if !Envelope::is_in(op) => None,
             ReplyTo::Door { sole: true, .. } => {
-                (self.view().epoch() == 0).then(|| RequestError::BadConsistency(NOT_FINALIZED.into()))
+                (self.view().version() < RECORD_VERSION).then(|| RequestError::BadConsistency(NOT_FINALIZED.into()))
             }
             _ => Some(RequestError::BadContext),
         }

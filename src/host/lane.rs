@@ -4,13 +4,17 @@
 //! before each batch to let other ready tasks enqueue their inputs, which makes batches large under load and short
 //! otherwise. Calls that can block for long (an fsync, a write stall) move to a blocking thread.
 //!
+//! Background work runs between those batches, in short slices that the node's budget allows (`background`).
+//!
 //! This loop provides group commit and the rule that a write is committed before any message mentions it. If a commit
 //! fails or the store hangs, the lane discards the batch's output, fails every request in flight and refuses all later
 //! ones.
 
 mod admit;
+mod background;
 mod observer;
 mod outbound;
+mod worker;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,11 +34,13 @@ use crate::host::control::ControlPort;
 use crate::host::fast_hash::FastMap;
 use crate::host::inbox::{Attachment, Inbox, LaneInput, LaneSender, queue};
 use crate::host::reply::ScanReplyTo;
+use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::telemetry::{BatchTime, Telemetry};
 use crate::node::conditions::NodeCondition;
 use crate::node::io::{Input, Outbox, Traffic};
 use crate::node::replica::Turn;
+use crate::node::scheduler::{Deferred, Work};
 use crate::node::shard::Shard;
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
@@ -42,6 +48,7 @@ use crate::wire::message::{PeerMessage, Refusal};
 use crate::wire::trace::TracedTicket;
 
 use admit::{Admission, EXPIRED, RunningRequest};
+use background::Background;
 use observer::{Cause, Observer};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. The first input of a batch waits
@@ -92,6 +99,19 @@ impl Drop for AbortOnPanic {
     }
 }
 
+/// The reason why a lane has stopped waiting.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the value is never stored, and a box would cost an allocation per input"
+)]
+enum Wake {
+    Input(LaneInput),
+    /// A foreground batch is due without a new input.
+    Timer,
+    /// A slice of background work is due.
+    Slice,
+}
+
 /// The result of a batch before it is committed.
 struct PreparedBatch {
     batch: Result<Batch, StoreError>,
@@ -107,6 +127,8 @@ struct Incoming {
     /// The epoch of the sending shard.
     epoch: u64,
     messages: std::vec::IntoIter<PeerMessage>,
+    /// The average memory that one of them holds.
+    bytes_each: usize,
     /// The monotonic time at which they entered the inbox.
     arrived_us: u64,
     traced: Option<Arc<[TracedTicket]>>,
@@ -124,6 +146,7 @@ pub struct Lane {
     inputs: Inbox,
     timer: Timer,
     admission: Admission,
+    background: Background,
     replies: FastMap<u64, RunningRequest>,
     scans: FastMap<u64, ScanReplyTo>,
     next: u64,
@@ -146,6 +169,7 @@ impl Lane {
         let (sender, inputs) = queue();
         let lane = Self {
             number,
+            background: Background::new(shard.options().settle_us),
             shard,
             shared,
             control: None,
@@ -171,6 +195,12 @@ impl Lane {
         Self { control: Some(control), ..self }
     }
 
+    /// Makes the lane share a node's budget for background work, instead of having its own.
+    pub(super) fn scheduled_by(mut self, scheduler: Scheduler) -> Self {
+        self.background.scheduler = scheduler;
+        self
+    }
+
     /// Makes the lane time, sample and trace its requests.
     pub(super) fn observed_by(self, telemetry: Arc<Telemetry>) -> Self {
         Self { observer: Some(Observer::new(telemetry)), ..self }
@@ -187,24 +217,39 @@ impl Lane {
     }
 
     async fn run(mut self) {
-        while let Some(first) = self.next().await {
-            // Let other ready tasks enqueue their inputs first, so that one commit serves all of them.
+        while let Some(wake) = self.next().await {
+            // Let other ready tasks enqueue their inputs first, so that one commit serves all of them, and so that they
+            // go ahead of a slice.
             task::yield_now().await;
-            if self.run_batch(first).await {
+            let first = match wake {
+                Wake::Input(input) => Some(Some(input)),
+                Wake::Timer => Some(None),
+                Wake::Slice => self.inputs.try_recv().ok().map(Some),
+            };
+            if let Some(first) = first
+                && self.run_batch(first).await
+            {
                 break;
+            }
+            if let Some((at_us, work)) = self.next_slice()
+                && at_us <= clock::mono_us()
+            {
+                self.run_slice(work).await;
             }
         }
         self.stop();
     }
 
-    /// Waits until a batch is due and returns its first input, or `Some(None)` for a batch triggered by a timer.
-    /// Returns `None` when all senders are gone.
-    async fn next(&mut self) -> Option<Option<LaneInput>> {
+    /// Waits until there is something to do. Returns `None` when all senders are gone.
+    async fn next(&mut self) -> Option<Wake> {
+        while let Ok(done) = self.background.done.try_recv() {
+            self.take_done(done);
+        }
         if self.rest.is_some() {
-            return Some(None);
+            return Some(Wake::Timer);
         }
         match self.inputs.try_recv() {
-            Ok(input) => return Some(Some(input)),
+            Ok(input) => return Some(Wake::Input(input)),
             Err(TryRecvError::Disconnected) => return None,
             Err(TryRecvError::Empty) => {}
         }
@@ -213,35 +258,35 @@ impl Lane {
             let due_us = match self.failed {
                 Some(_) => u64::MAX,
                 None if !self.unsent.is_empty() => 0,
-                None => self.shard.poll_timeout().min(self.admission.poll_timeout()),
+                None => self.shard.deadlines_due_us().min(self.admission.poll_timeout()),
             };
             if due_us <= now_us {
-                return Some(None);
+                return Some(Wake::Timer);
             }
-            self.timer.set(due_us.min(now_us + IDLE_MS * 1_000), now_us);
+            let slice_us = self.next_slice().map_or(u64::MAX, |(at_us, _)| at_us);
+            if slice_us <= now_us {
+                return Some(Wake::Slice);
+            }
+            self.timer.set(due_us.min(slice_us).min(now_us + IDLE_MS * 1_000), now_us);
             tokio::select! {
                 biased;
-                input = self.inputs.recv() => return input.map(Some),
+                input = self.inputs.recv() => return input.map(Wake::Input),
+                Some(done) = self.background.done.recv() => self.take_done(done),
                 () = self.timer.fired() => {}
             }
         }
     }
 
-    /// Runs one batch. Returns true if the lane was asked to stop.
+    /// Runs one foreground batch. Returns true if the lane was asked to stop.
     async fn run_batch(&mut self, first: Option<LaneInput>) -> bool {
         let PreparedBatch { batch, mut out, unhandled, stop } = self.prepare_batch(first);
         let prepared_us = clock::mono_us();
         self.admission.record_batch(prepared_us - self.began_us);
         let has_commit = out.sync || batch.as_ref().is_ok_and(|batch| !batch.is_empty());
         if self.failed.is_none() {
-            let shared = self.shared.clone();
-            let sync_since_us = out.sync.then(clock::mono_us);
-            let result = match batch {
-                Ok(batch) => shared.commit(self.number, batch, out.sync).await,
-                Err(error) => Err(error),
-            };
-            if let Some(since_us) = sync_since_us {
-                self.admission.fsync_us = clock::mono_us() - since_us;
+            let result = self.commit(batch, out.sync).await;
+            if out.sync {
+                self.admission.fsync_us = clock::mono_us() - prepared_us;
             }
             if let Err(error) = result {
                 self.fail(error, &mut out);
@@ -249,24 +294,7 @@ impl Lane {
                     refuse(&self.shared.name, self.failed.as_deref().unwrap_or_default(), input, &mut out);
                 }
             }
-            if let Some(control) = self.control.as_ref().filter(|_| self.failed.is_none()) {
-                control.set_progress(self.number, self.shard.progress());
-            }
-            for alarm in self.shard.take_alarms() {
-                tracing::error!("ALARM: {alarm}");
-            }
-            for (plight, begins) in self.shard.take_turns() {
-                self.log_condition(plight, begins);
-            }
-            if let Some(cause) = self.shard.fenced_out() {
-                // The disk monitor then announces this node's departure, so peers stop sending it requests.
-                self.shared.store.fence(cause);
-            }
-            if self.shard.take_data_loss_flag() {
-                tracing::error!("the store has lost writes of its own incarnation; switching to a new incarnation");
-                self.shared.amnesia.store(true, Ordering::Relaxed);
-                self.shard.reincarnate(crate::data::id::Incarnation(clock::random_u64()));
-            }
+            self.after_commit();
         }
         if let Some(observer) = &mut self.observer {
             let committed_us = if has_commit { clock::mono_us() } else { prepared_us };
@@ -275,6 +303,36 @@ impl Lane {
         self.flush_outbox(out);
         self.release_waiting_slots();
         stop
+    }
+
+    async fn commit(&mut self, batch: Result<Batch, StoreError>, sync: bool) -> Result<(), StoreError> {
+        self.shared.commit(self.number, batch?, sync).await
+    }
+
+    /// Acts on the changes in the shard's state, after a batch has been committed or has failed.
+    fn after_commit(&mut self) {
+        if self.failed.is_none() {
+            self.start_jobs();
+            // Progress may rely on a write that is not fsynced yet. A parked output then carries it.
+            if let Some(control) = self.control.as_ref().filter(|_| self.background.parked.is_empty()) {
+                control.set_progress(self.number, self.shard.progress());
+            }
+        }
+        for alarm in self.shard.take_alarms() {
+            tracing::error!("ALARM: {alarm}");
+        }
+        for (plight, begins) in self.shard.take_turns() {
+            self.log_condition(plight, begins);
+        }
+        if let Some(cause) = self.shard.fenced_out() {
+            // The disk monitor then announces this node's departure, so peers stop sending it requests.
+            self.shared.store.fence(cause);
+        }
+        if self.shard.take_data_loss_flag() {
+            tracing::error!("the store has lost writes of its own incarnation; switching to a new incarnation");
+            self.shared.amnesia.store(true, Ordering::Relaxed);
+            self.shard.reincarnate(crate::data::id::Incarnation(clock::random_u64()));
+        }
     }
 
     fn log_condition(&self, plight: NodeCondition, begins: bool) {
@@ -333,10 +391,8 @@ impl Lane {
         }
         if self.failed.is_none() {
             result = result.and_then(|()| {
-                if self.shard.poll_timeout() <= now.mono_us {
-                    let start_us = clock::mono_us();
-                    self.shard.handle_timeout(now, &mut turn, &mut out)?;
-                    self.shard.record_timer_work(start_us, clock::mono_us());
+                if self.shard.deadlines_due_us() <= now.mono_us {
+                    self.shard.handle_deadlines(now, &mut turn, &mut out)?;
                 }
                 self.shard.finish(&mut turn, &mut out);
                 Ok(())
@@ -362,6 +418,11 @@ impl Lane {
         let low = self.shared.disk.low.load(Ordering::Relaxed);
         let (from, waited_us) = (incoming.from, now.mono_us.saturating_sub(incoming.arrived_us));
         while let Some(message) = incoming.messages.next() {
+            if let Some(work) = Shard::work_of(&message.body).filter(|_| self.failed.is_none()) {
+                let input = Deferred::Message { from, epoch: incoming.epoch, message };
+                self.defer(work, input, incoming.bytes_each, incoming.arrived_us);
+                continue;
+            }
             self.taken += 1;
             let (traced, times) = (incoming.traced.as_deref(), (incoming.arrived_us, now.mono_us));
             let trace = self.observer.as_mut().and_then(|it| it.receive(from, &message.body, traced, times, out));
@@ -449,20 +510,23 @@ impl Lane {
                 self.scans.insert(ticket, reply);
                 self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
             }
-            LaneInput::Messages { from, messages, .. } => {
+            LaneInput::Messages { from, messages, bytes } => {
                 let Attachment { epoch, handover, traced } = self.inputs.take_attachment();
-                match handover {
-                    Some(message) if self.shard.admits(from, epoch, None) => {
-                        self.shard.handle_handover(now, from, *message, turn, out)?;
-                    }
-                    Some(_) => self.greet(from),
-                    None => {}
-                }
                 let arrived_us = self.inputs.last_arrived_us();
-                let incoming = Incoming { from, epoch, messages: messages.into_iter(), arrived_us, traced };
-                self.handle_messages(now, incoming, turn, out)
+                if let Some(message) = handover {
+                    self.background.charge_bytes(Work::Transfer, bytes);
+                    self.defer(
+                        Work::Transfer,
+                        Deferred::Handover { from, epoch, message: *message },
+                        bytes,
+                        arrived_us,
+                    );
+                }
+                let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
+                self.handle_messages(now, Incoming { from, epoch, messages, bytes_each, arrived_us, traced }, turn, out)
             }
             LaneInput::View(view) => {
+                self.background.backlog.forget_replaced_stores(&self.view, &view);
                 self.view = view.clone();
                 self.shard.handle(now, Input::View(view), turn, out)
             }

@@ -6,6 +6,7 @@
 //!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
 //!  control (tasks): the cluster record -> gossip; admin requests
 //!  access (task): the users -> the checks of all frontends
+//!  scheduler: one budget for the lanes' background work, their worker threads, backups and compaction
 //!  backup (thread): checkpoints -> the backup target
 //!  disk_monitor (threads): periodic fsync, free space, hung-disk detection
 //! ```
@@ -33,6 +34,7 @@ pub mod peers;
 pub mod quic_dispatch;
 pub mod reply;
 pub mod request_metrics;
+mod scheduler;
 pub mod shared;
 pub mod stall_detector;
 pub(crate) mod telemetry;
@@ -87,7 +89,8 @@ use crate::node::shard::Shard;
 use crate::ring::layout::Layout;
 use crate::storage::wipe::{self, Wiped};
 use crate::storage::{
-    Batch, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage, StoreError,
+    Batch, CompactionPacer, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage,
+    StoreError,
 };
 use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 
@@ -104,6 +107,7 @@ use lane::Lane;
 use options::{HostSettings, NodeConfig, TlsConfig};
 use peers::{Peers, PeersOptions};
 use quic_dispatch::QuicDispatcher;
+use scheduler::Scheduler;
 use shared::{DiskUsage, LaneShared, TrafficCounts};
 use stall_detector::StallDetector;
 use telemetry::Telemetry;
@@ -187,7 +191,10 @@ impl Host {
             first = start.first,
             "starting"
         );
-        let engine = open_store(&folder.store_path(), memory_shares(config).store_bytes, spare_files(config))?;
+        let scheduler = Scheduler::new(config.thread_count());
+        let store_bytes = memory_shares(config).store_bytes;
+        let engine =
+            open_paced_store(&folder.store_path(), store_bytes, spare_files(config), scheduler.compaction_pacer())?;
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let store_id = store_id(&*store)?;
         // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
@@ -244,10 +251,10 @@ impl Host {
             let mut turn = Turn::new(&*store as &dyn Storage);
             let mut shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut turn)?;
             shard.obey_hint_lease(port.backups().lease.clone());
-            drop(turn);
+            store.commit(&turn.into_batch(), false)?;
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
-            lanes.push(lane.reporting_to(port.clone()).observed_by(telemetry.clone()));
+            lanes.push(lane.reporting_to(port.clone()).observed_by(telemetry.clone()).scheduled_by(scheduler.clone()));
         }
         // This must follow the shards' startup reads. The node then runs without serving data, so it can report why.
         if let Some(cause) = store.stop_if_marked_damaged() {
@@ -256,7 +263,8 @@ impl Host {
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
         let limits = (requests_max, waiting_bytes_max);
-        let handle = Handle::new(me, incarnation, senders, port, shared.clone(), (access, telemetry), limits);
+        let handle =
+            Handle::new(me, incarnation, senders, port, shared.clone(), (access, telemetry, scheduler), limits);
         let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;
@@ -370,7 +378,7 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     let placement = config.first_layout().map(Layout::placement);
     match open(placement.as_deref()) {
         Err(FolderError::OtherLayout { path, differences }) => {
-            let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes, 0)?;
+            let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
             let (state, is_empty) = (ControlState::load(&*store)?, control::is_store_empty(&*store)?);
             drop(store);
             if state.as_ref().is_some_and(control::overrides_configured_layout) {
@@ -434,7 +442,8 @@ fn shard_options(config: &NodeConfig, lane: u16, lanes: u16) -> ShardOptions {
         value_size_max: config.limits.value_bytes_max,
         siblings_max: config.limits.siblings_max.into(),
         hint_bytes_max: config.limits.hint_bytes_max / u64::from(lanes),
-        log_entries_max: defaults.log_entries_max / u64::from(lanes),
+        // The shard limits its log by bytes.
+        log_entries_max: u64::MAX,
         requests_max: config.limits.requests_max as usize,
         message_bytes_max: config.message_bytes_max(),
         clock_ahead_max_ms: config.clock_ahead_max_ms,
@@ -516,15 +525,25 @@ fn spare_files(config: &NodeConfig) -> u64 {
     limit.rlim_cur.saturating_sub(u64::from(config.resp.connections_max) + 512)
 }
 
+/// Opens a store that no node is running on.
+fn open_store(path: &Path, memory_bytes: u64) -> Result<SharedStorage, StoreError> {
+    open_paced_store(path, memory_bytes, 0, Arc::new(|_| ()))
+}
+
 #[cfg(feature = "rocks")]
-fn open_store(path: &Path, memory_bytes: u64, spare_files: u64) -> Result<SharedStorage, StoreError> {
+fn open_paced_store(
+    path: &Path,
+    memory_bytes: u64,
+    spare_files: u64,
+    pacer: CompactionPacer,
+) -> Result<SharedStorage, StoreError> {
     let options = crate::storage::RocksOptions { memory_bytes: memory_bytes as usize };
-    Ok(Arc::new(crate::storage::RocksStore::open_with_files(path, options, spare_files)?))
+    Ok(Arc::new(crate::storage::RocksStore::open_for_node(path, options, spare_files, pacer)?))
 }
 
 /// Without the `rocks` feature a node keeps its data in memory, which is only useful for trying out the frontends.
 #[cfg(not(feature = "rocks"))]
-fn open_store(_: &Path, _: u64, _: u64) -> Result<SharedStorage, StoreError> {
+fn open_paced_store(_: &Path, _: u64, _: u64, _: CompactionPacer) -> Result<SharedStorage, StoreError> {
     tracing::warn!("built without RocksDB: data is kept in memory and lost when the process exits");
     Ok(Arc::new(crate::storage::MemoryStore::default()))
 }

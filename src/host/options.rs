@@ -228,7 +228,7 @@ impl NodeConfig {
             op_id_window_ms: 600_000,
             scrub_interval_ms: 86_400_000,
             horizon_ms: 604_800_000,
-            sync_bytes_per_second: 64 << 20,
+            sync_bytes_per_second: 256 << 20,
             allow_faults: false,
             quic: QuicConfig { listen: listen(|member| &member.quic), frame_bytes_max: 16 << 20 },
             resp: RespConfig {

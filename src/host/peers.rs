@@ -41,8 +41,8 @@ use crate::wire::frame::{Class, FrameError};
 use guests::Guests;
 use layouts::Layouts;
 
-/// The reason given for closing a link to a node of the first release once the upgrade is finalized.
-const V5_REFUSED: &str = "the cluster has finalized version 6, which this link does not speak";
+/// The reason given for closing a link to a node of an older release once the upgrade is finalized.
+const OUTDATED: &str = "the cluster has finalized a version that this link does not speak";
 
 /// A link that lasted this long resets the redial backoff.
 const STABLE_LINK_US: u64 = 1_000_000;
@@ -281,13 +281,13 @@ impl Peers {
         }
     }
 
-    /// Returns a link of version 6 to a member or guest, if there is one. Control messages need such a link.
+    /// Returns a link of version 6 or later to a member or guest, if there is one. Control messages need such a link.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
         let link = match self.0.peer(to) {
             Some(peer) => peer.current(),
             None => lock(&self.0.guests).link(to),
         };
-        link.filter(|link| link.protocol() == Protocol::PeerV6)
+        link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
     }
 
     /// Returns true if the link to a member has version 5, so that the member runs the first release.
@@ -295,14 +295,14 @@ impl Peers {
         self.0.peer(to).and_then(|peer| peer.current()).is_some_and(|link| !link.protocol().is_v6())
     }
 
-    /// Closes all peer links of version 5 and refuses new ones.
-    pub(super) fn refuse_v5_peers(&self) {
-        self.0.endpoint.identity().refuse_v5_peers();
+    /// Closes the members' links below this version and refuses new ones.
+    pub(super) fn refuse_peers_below(&self, version: u16) {
+        self.0.endpoint.identity().refuse_peers_below(version);
         let peers: Vec<_> = self.0.peers.read().expect("no code panics under the lock").values().cloned().collect();
         for peer in peers {
             let links = lock(&peer.links);
-            for link in links.dialled.iter().chain(&links.accepted).filter(|link| !link.protocol().is_v6()) {
-                link.close(CloseCode::NotMember, V5_REFUSED);
+            for link in links.dialled.iter().chain(&links.accepted).filter(|link| link.protocol().version() < version) {
+                link.close(CloseCode::NotMember, OUTDATED);
             }
         }
     }
@@ -341,7 +341,7 @@ impl Peers {
     /// Returns true if so many members have a different layout that this node must refuse requests. After
     /// finalization this is never the case, because the members have agreed on this node's layout.
     pub fn is_outvoted(&self) -> bool {
-        self.0.layouts.is_outvoted() && !self.0.endpoint.identity().refuses_v5_peers()
+        self.0.layouts.is_outvoted() && !self.0.endpoint.identity().refuses(Protocol::PeerV5)
     }
 
     /// The remote addresses of the links to `node`. They usually equal its listening address, because a node dials from
@@ -423,8 +423,8 @@ impl Inner {
             return link.close(CloseCode::NotMember, "no longer a member");
         }
         // The handshake may have begun before the upgrade was finalized.
-        if !link.protocol().is_v6() && self.endpoint.identity().refuses_v5_peers() {
-            return link.close(CloseCode::NotMember, V5_REFUSED);
+        if self.endpoint.identity().refuses(link.protocol()) {
+            return link.close(CloseCode::NotMember, OUTDATED);
         }
         let now_us = clock::mono_us();
         let mut lost = None;
@@ -487,7 +487,7 @@ impl Inner {
     /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
     /// stale, or the link closes soon and the next dial repeats it.
     fn note_other_layout(&self, peer: &Peer) {
-        if peer.current().is_none() && !self.endpoint.identity().refuses_v5_peers() {
+        if peer.current().is_none() && !self.endpoint.identity().refuses(Protocol::PeerV5) {
             self.layouts.meet(peer.member.id, false);
         }
     }

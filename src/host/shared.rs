@@ -58,15 +58,7 @@ impl LaneShared {
         }
         if sync {
             // Sync separately from the write, so that other lanes' commits do not wait for the fsync.
-            run_blocking_watched(
-                store,
-                &self.came_back,
-                CHECK_INTERVAL,
-                "syncing the store",
-                |_| 0,
-                |store| store.sync(),
-            )
-            .await?;
+            self.sync().await?;
         }
         self.commits.fetch_add(1, Ordering::Relaxed);
         self.commit_inputs.fetch_add(steps, Ordering::Relaxed);
@@ -74,6 +66,12 @@ impl LaneShared {
             self.unsynced.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Fsyncs the store on a blocking thread.
+    pub(super) async fn sync(&self) -> Result<(), StoreError> {
+        let sync = |store: &dyn Storage| store.sync();
+        run_blocking_watched(&self.store, &self.came_back, CHECK_INTERVAL, "syncing the store", |_| 0, sync).await
     }
 
     /// Runs a store call on a blocking thread, and abandons it with an error if the store hangs.

@@ -309,7 +309,7 @@ impl Link {
     }
 
     fn stream_count(&self) -> usize {
-        if self.protocol() == Protocol::PeerV6 { STREAMS_MAX } else { Class::COUNT }
+        if self.protocol().is_peer() && self.protocol().is_v6() { STREAMS_MAX } else { Class::COUNT }
     }
 
     /// Returns the bytes and frames queued in `class`, including the batch being written.

@@ -11,14 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::data::context::Context;
+use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::wire::status::SyncStatus;
 
 /// Maximum number of log pulls and full syncs in flight in one shard.
 const PULLS_MAX: usize = 32;
-/// Maximum number of log pulls in flight to nearby peers. It is low because reading and applying a log page delays
-/// requests on both nodes. Full syncs have their own rate limit.
+/// Maximum number of log pulls in flight to nearby peers: one page is read while another is applied.
 const LOG_PULLS_MAX: usize = 2;
 /// One extra concurrent pull of a peer's replication log is allowed for each multiple of this duration in the peer's
 /// round-trip time, since a page in transit uses no CPU.
@@ -295,14 +294,19 @@ impl AntiEntropy {
         Some(next)
     }
 
-    /// Estimates the queueing delay of the log page that just arrived: its response time minus the peer's best response
-    /// time and the page's own processing time, `work_us`.
-    pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
+    /// Records the response time of the log page that just arrived, and returns how far it exceeds the peer's best one.
+    pub(crate) fn record_response(&mut self, partition: Partition, now_us: u64) -> u64 {
         let Some(pull) = self.pulls.get(&partition) else { return 0 };
         let took_us = now_us.saturating_sub(pull.asked_us);
         let best_response_us = self.best_response_us.entry(pull.from).or_insert(took_us);
         *best_response_us = took_us.min(*best_response_us);
-        took_us.saturating_sub(*best_response_us + work_us)
+        took_us - *best_response_us
+    }
+
+    /// Estimates the queueing delay of the log page that just arrived: its response time minus the peer's best response
+    /// time and the page's own processing time, `work_us`.
+    pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
+        self.record_response(partition, now_us).saturating_sub(work_us)
     }
 
     /// Extends the pause before the next pull by `pause_us`.
@@ -463,6 +467,29 @@ impl AntiEntropy {
         self.seen_by(peer, partition).or_else(|| self.withdrawn.get(&(partition, peer)))
     }
 
+    /// Returns the number of dots that the local context `mine` is known to lack, judging by one other owner: those in the
+    /// owner's last report, and those in the gaps of `mine`. A gap is left out once the owner has reported the dot above
+    /// it without the dots in it, because such dots may have been lost with a disk.
+    pub(crate) fn known_missing(&self, peer: NodeId, partition: Partition, mine: &Context) -> u64 {
+        let nothing = Context::default();
+        let theirs = self.last_said(peer, partition).unwrap_or(&nothing);
+        let is_news = |gap: &Interval| !theirs.contains(Dot { incarnation: gap.incarnation, counter: gap.last + 1 });
+        let unreported = mine.gaps().filter(is_news).flat_map(|gap| theirs.missing_in(gap));
+        mine.lacks(theirs) + unreported.map(Interval::count).sum::<u64>()
+    }
+
+    /// Returns true if this replica has evidence that it has missed writes which are no longer in flight: it pulls or will
+    /// pull the partition, or `mine` has a gap that one of the other owners, `peers`, may be able to fill.
+    pub(crate) fn is_lagging(
+        &self,
+        partition: Partition,
+        mine: &Context,
+        mut peers: impl Iterator<Item = NodeId>,
+    ) -> bool {
+        self.will_pull(partition)
+            || mine.gaps().next().is_some() && peers.any(|peer| self.known_missing(peer, partition, mine) > 0)
+    }
+
     /// Returns the number of log pulls and full syncs in flight.
     pub fn pulls(&self) -> usize {
         self.pulls.len()
@@ -506,6 +533,19 @@ mod tests {
         }
         assert_eq!(asked[..LOG_PULLS_MAX], [unresponsive; LOG_PULLS_MAX]);
         assert!(asked.iter().filter(|peer| **peer == other).count() >= 4, "{asked:?}");
+    }
+
+    #[test]
+    fn a_gap_counts_as_missing_until_a_peer_reports_the_same_gap() {
+        let (mut state, peer, partition) = (AntiEntropy::default(), NodeId(2), Partition(0));
+        let mut mine = upto(3);
+        mine.insert(Dot { incarnation: Incarnation(1), counter: 10 });
+        assert_eq!(state.known_missing(peer, partition, &mine), 6, "the peer has not reported");
+        for (report, missing) in [(upto(2), 6), (upto(5), 6), (upto(12), 8), (mine.clone(), 0)] {
+            state.take_report(peer, partition, report, &mine);
+            assert_eq!(state.known_missing(peer, partition, &mine), missing);
+            assert_eq!(state.is_lagging(partition, &mine, [peer].into_iter()), missing > 0);
+        }
     }
 
     #[test]

@@ -90,11 +90,24 @@ pub enum InjectedBug {
     RestoreKeepsOrigin,
     ScoreListsTrusted,
     OldScoresIndexed,
+    IntervalBridgesGap,
+    SnapshotContextLate,
+    UnsureSenderServes,
+    ResumedOnNewSnapshot,
+    MarkerNotSynced,
+    AdoptedBeforeIngest,
+    RowsWrittenAmidInstall,
+    HeldWritesDropped,
+    SnapshotOmitsMeta,
+    CachesKeptAfterIngest,
+    ParkedReplyEarly,
+    FloorIgnored,
+    StepUnbounded,
 }
 
 impl InjectedBug {
     /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 81] = [
+    pub const ALL: [InjectedBug; 94] = [
         InjectedBug::ExpiredRequestsRun,
         InjectedBug::GenerationsUnordered,
         InjectedBug::BootstrappingOwnersCount,
@@ -176,12 +189,38 @@ impl InjectedBug {
         InjectedBug::RestoreResumesIncarnation,
         InjectedBug::RestoreOmitsContexts,
         InjectedBug::RestoreKeepsOrigin,
+        InjectedBug::IntervalBridgesGap,
+        InjectedBug::SnapshotContextLate,
+        InjectedBug::UnsureSenderServes,
+        InjectedBug::ResumedOnNewSnapshot,
+        InjectedBug::MarkerNotSynced,
+        InjectedBug::AdoptedBeforeIngest,
+        InjectedBug::RowsWrittenAmidInstall,
+        InjectedBug::HeldWritesDropped,
+        InjectedBug::SnapshotOmitsMeta,
+        InjectedBug::CachesKeptAfterIngest,
+        InjectedBug::ParkedReplyEarly,
+        InjectedBug::FloorIgnored,
+        InjectedBug::StepUnbounded,
     ];
 
     /// Returns the name that selects this bug in `tidewater sim --plant`.
     pub fn name(self) -> &'static str {
         match self {
             InjectedBug::None => "none",
+            InjectedBug::IntervalBridgesGap => "interval_bridges_gap",
+            InjectedBug::SnapshotContextLate => "snapshot_context_late",
+            InjectedBug::UnsureSenderServes => "unsure_sender_serves",
+            InjectedBug::ResumedOnNewSnapshot => "resumed_on_new_snapshot",
+            InjectedBug::MarkerNotSynced => "marker_not_synced",
+            InjectedBug::AdoptedBeforeIngest => "adopted_before_ingest",
+            InjectedBug::RowsWrittenAmidInstall => "rows_written_amid_install",
+            InjectedBug::HeldWritesDropped => "held_writes_dropped",
+            InjectedBug::SnapshotOmitsMeta => "snapshot_omits_meta",
+            InjectedBug::CachesKeptAfterIngest => "caches_kept_after_ingest",
+            InjectedBug::ParkedReplyEarly => "parked_reply_early",
+            InjectedBug::FloorIgnored => "floor_ignored",
+            InjectedBug::StepUnbounded => "step_unbounded",
             InjectedBug::HintLeaseIgnored => "hint_lease_ignored",
             InjectedBug::RestoreResumesIncarnation => "restore_resumes_incarnation",
             InjectedBug::RestoreOmitsContexts => "restore_omits_contexts",
@@ -270,6 +309,21 @@ impl InjectedBug {
     pub fn breaks(self) -> &'static str {
         match self {
             InjectedBug::None => "nothing",
+            InjectedBug::IntervalBridgesGap => "an interval of a causal context never spans a missing dot",
+            InjectedBug::SnapshotContextLate => "a snapshot's causal context is read from the same state as its rows",
+            InjectedBug::UnsureSenderServes => "a replica with rows outside its causal context serves no snapshot",
+            InjectedBug::ResumedOnNewSnapshot => "all chunks of a transfer come from one snapshot",
+            InjectedBug::MarkerNotSynced => "an installation's marker is fsynced before any table is ingested",
+            InjectedBug::AdoptedBeforeIngest => {
+                "a snapshot's causal context is adopted only after its tables are ingested"
+            }
+            InjectedBug::RowsWrittenAmidInstall => "a replica's own rows are set aside before a snapshot is ingested",
+            InjectedBug::HeldWritesDropped => "a replica's own writes are applied again after a snapshot is ingested",
+            InjectedBug::SnapshotOmitsMeta => "indexes and operation IDs move with the rows of a snapshot",
+            InjectedBug::CachesKeptAfterIngest => "the caches forget a partition whose rows were ingested",
+            InjectedBug::ParkedReplyEarly => "a parked reply follows an fsync that began after its commit",
+            InjectedBug::FloorIgnored => "every kind of background work progresses under any load",
+            InjectedBug::StepUnbounded => "a request waits for at most one short slice of background work",
             InjectedBug::HintLeaseIgnored => {
                 "a member deletes no hint between the start of a backup and its checkpoint"
             }

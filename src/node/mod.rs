@@ -12,6 +12,7 @@
 //!                   ├── fence          excludes members that were down too long
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
+//! durations ──── scheduler            decides when background work may run
 //! commands ───── control              agrees on the cluster record and advances layout changes
 //! ACL changes ── users                replicates the users and their rights
 //! checkpoints ── backup               decides what a backup contains, and prepares restored stores
@@ -42,6 +43,7 @@ pub mod membership;
 pub mod read_repair;
 pub mod replica;
 pub mod scan;
+pub(crate) mod scheduler;
 pub(crate) mod script_cache;
 pub mod scrub;
 pub mod shard;

@@ -16,9 +16,13 @@ use crate::data::id::{NodeId, Partition};
 /// The cluster (protocol) version until an operator finalizes an upgrade. Nodes of the first release support only this
 /// version.
 pub(crate) const FIRST_VERSION: u16 = 5;
-/// The newest cluster (protocol) version that this program supports. Version 6 adds layout changes and the agreed
-/// cluster record that tracks them.
-pub(crate) const LATEST_VERSION: u16 = 6;
+/// The cluster version that adds the agreed cluster record, and with it layout changes, users, backups, transactions
+/// and sorted sets.
+pub(crate) const RECORD_VERSION: u16 = 6;
+/// The cluster version that adds snapshot transfers and encodes causal contexts as intervals.
+pub(crate) const SNAPSHOTS_VERSION: u16 = 7;
+/// The newest cluster (protocol) version that this program supports.
+pub(crate) const LATEST_VERSION: u16 = SNAPSHOTS_VERSION;
 
 /// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
 /// the members are at most one phase apart. In adjacent phases, every write reaches the owners that the other phase
@@ -211,6 +215,7 @@ impl Record {
     /// Returns the record that carries out a command. `is_up` reports the liveness of a member.
     pub(crate) fn after(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         match command {
+            Command::Finalize if !self.is_stable() => Err(CommandError::InProgress),
             Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
             _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
@@ -371,7 +376,7 @@ pub(crate) mod tests {
         Layout::first(replicas, 8, names.iter().map(member).collect()).expect("a valid layout")
     }
 
-    fn finalized(replicas: u8, names: &[&str]) -> Record {
+    pub(crate) fn finalized(replicas: u8, names: &[&str]) -> Record {
         Record::first(layout(replicas, names)).after(&Command::Finalize, |_| true).expect("always allowed")
     }
 
@@ -413,6 +418,14 @@ pub(crate) mod tests {
         let steps = steps(before.after(&first, |_| true).expect("all are up"));
         assert_eq!(steps[0].after(&rival, |_| true), Err(CommandError::InProgress));
         assert_eq!(steps[6].after(&rival, |_| true), Err(CommandError::Stale { current: 2 }));
+    }
+
+    #[test]
+    fn version_6_changes_layouts_and_is_finalized_only_between_changes() {
+        let before = Record { version: RECORD_VERSION, ..finalized(3, &["a", "b", "c"]) };
+        let steps = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
+        assert_eq!(steps[0].after(&Command::Finalize, |_| true), Err(CommandError::InProgress));
+        assert_eq!(steps[6].after(&Command::Finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION));
     }
 
     #[test]

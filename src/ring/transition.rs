@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::layout::Member;
-use super::record::{Phase, Record};
+use super::record::{FIRST_VERSION, Phase, Record};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
@@ -20,6 +20,7 @@ use crate::data::id::{NodeId, Partition};
 #[derive(Debug)]
 pub(super) struct Epoch {
     number: u64,
+    version: u16,
     settled: u64,
     evicted: Vec<NodeId>,
     /// The phase of the layout change in progress, and the placement of whichever of its two layouts does not serve
@@ -36,6 +37,7 @@ pub(super) struct Epoch {
 impl Epoch {
     pub(super) const FIRST: Self = Self {
         number: 0,
+        version: FIRST_VERSION,
         settled: 0,
         evicted: Vec::new(),
         change: None,
@@ -53,6 +55,7 @@ impl View {
         let other_zones = change.iter().flat_map(|(_, other)| other.zone_names());
         let epoch = Epoch {
             number: record.epoch,
+            version: record.version,
             settled: record.settled,
             evicted: record.evicted.iter().copied().collect(),
             extra_members: record.members().skip(record.layout.members.len()).cloned().collect(),
@@ -72,6 +75,11 @@ impl View {
     /// phase of a layout change.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.number
+    }
+
+    /// Returns the cluster version, which determines the messages and formats that a node may use.
+    pub(crate) fn version(&self) -> u16 {
+        self.epoch.version
     }
 
     /// Returns the latest epoch (revision of the cluster record) that every member is known to have reached.

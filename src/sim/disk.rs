@@ -7,10 +7,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::storage::{Batch, Op, Space, Storage, StoreError};
+use crate::storage::{Batch, Op, SharedStorage, Space, Storage, StoreError, Tables};
 
 type Spaces = [BTreeMap<Bytes, Bytes>; Space::ALL.len()];
 
@@ -43,6 +44,11 @@ impl SimDisk {
     /// Returns the number of committed batches that a power cut could lose.
     pub fn unsynced(&self) -> usize {
         self.unsynced.borrow().len()
+    }
+
+    /// Returns the number of commits so far, and how many of the first ones are durable.
+    pub(crate) fn commits(&self) -> (u64, u64) {
+        (self.commits.get(), self.commits.get() - self.unsynced() as u64)
     }
 
     /// Simulates a power cut that keeps only the first `keep` unsynced batches.
@@ -142,14 +148,7 @@ impl Storage for SimDisk {
             return Ok(());
         }
         self.check_broken("scanning", true)?;
-        if from >= to {
-            return Ok(());
-        }
-        for (key, value) in self.live.borrow()[space.index()].range::<[u8], _>(within(from, to)) {
-            if !visit(key, value) {
-                break;
-            }
-        }
+        scan(&self.live.borrow(), space, (from, to), visit);
         Ok(())
     }
 
@@ -170,9 +169,60 @@ impl Storage for SimDisk {
         Ok(())
     }
 
+    fn snapshot(&self) -> Option<SharedStorage> {
+        Some(Arc::new(Snapshot(self.live.borrow().clone())))
+    }
+
+    /// The tables are durable at once, even if earlier batches are not.
+    fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
+        self.check_broken("ingesting", false)?;
+        self.commits.set(self.commits.get() + 1);
+        apply(&mut self.live.borrow_mut(), &tables.batch);
+        apply(&mut self.durable.borrow_mut(), &tables.batch);
+        Ok(())
+    }
+
     fn size_bytes(&self) -> u64 {
         let live = self.live.borrow();
         live.iter().flat_map(|space| space.iter()).map(|(key, value)| (key.len() + value.len()) as u64).sum()
+    }
+}
+
+/// A read-only copy of a disk's contents.
+struct Snapshot(Spaces);
+
+impl Storage for Snapshot {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.0[space.index()].get(key).cloned())
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        scan(&self.0, space, (from, to), visit);
+        Ok(())
+    }
+
+    fn commit(&self, _: &Batch, _: bool) -> Result<(), StoreError> {
+        Err(StoreError::Invalid { what: "a snapshot is read-only".into() })
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> u64 {
+        0
+    }
+}
+
+fn scan(spaces: &Spaces, space: Space, (from, to): (&[u8], &[u8]), visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+    if from < to {
+        spaces[space.index()].range::<[u8], _>(within(from, to)).all(|(key, value)| visit(key, value));
     }
 }
 

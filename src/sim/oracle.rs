@@ -13,6 +13,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, parse_row_key};
 use crate::data::row::{Put, Row, tally_is_live};
 use crate::node::hints::inspect_hint;
+use crate::node::replica::snapshot::dots_in_marker;
 use crate::node::replica::{LogEntry, inspect, inspect_checkpoint, inspect_log};
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -284,6 +285,13 @@ impl Oracle {
         self.sync_contexts.entry((node, partition)).or_default().join(seen);
     }
 
+    /// Records that `node` receives a snapshot from `sender`, and so lacks the same rows as the sender does.
+    pub(crate) fn saw_snapshot(&mut self, node: usize, partition: Partition, sender: usize) {
+        if let Some(seen) = self.sync_contexts.get(&(sender, partition)).cloned() {
+            self.saw_page(node, partition, &seen);
+        }
+    }
+
     /// Returns true if `seen` covers the contexts of all full-sync pages that the node received. Until then the node
     /// may lack a row without knowing of the removal that deleted it.
     pub fn has_caught_up(&self, node: usize, partition: Partition, seen: &Context) -> bool {
@@ -497,7 +505,7 @@ fn check_dots_match_log(allocated: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch
     Ok(())
 }
 
-/// The dots that one disk holds, in its causal contexts or in its hints.
+/// The dots that one disk holds, in its causal contexts, its hints or the marker of an unfinished installation.
 #[derive(Default)]
 pub struct Knowledge {
     seen: BTreeMap<Partition, Context>,
@@ -512,6 +520,7 @@ impl Knowledge {
             if !state.seen.is_empty() {
                 knowledge.seen.insert(partition, state.seen);
             }
+            knowledge.hinted.extend(dots_in_marker(disk, partition)?.into_iter().map(|dot| (partition, dot)));
         }
         disk.scan(Space::Hints, &[], &[u8::MAX; 32], &mut |key, value| {
             if let Some((partition, _, delta)) = inspect_hint(key, value) {

@@ -136,10 +136,12 @@ pub enum Aim {
     SortedSets,
     /// The same workload during an upgrade and layout changes.
     SortedSetMoves,
+    /// Nodes return, some with an empty disk, from long outages during which one partition took every write.
+    Outages,
 }
 
 impl Aim {
-    pub const ALL: [Aim; 20] = [
+    pub const ALL: [Aim; 21] = [
         Aim::Usual,
         Aim::FullSyncs,
         Aim::Hints,
@@ -160,6 +162,7 @@ impl Aim {
         Aim::Backups,
         Aim::SortedSets,
         Aim::SortedSetMoves,
+        Aim::Outages,
     ];
 
     pub fn name(self) -> &'static str {
@@ -182,6 +185,7 @@ impl Aim {
             Aim::Backups => "backups",
             Aim::SortedSets => "sorted_sets",
             Aim::SortedSetMoves => "sorted_set_moves",
+            Aim::Outages => "outages",
             Aim::Units => "units",
             Aim::UnitMoves => "unit_moves",
         }
@@ -290,6 +294,7 @@ impl Plan {
             Aim::Backups => usual.of_backups(&mut draw),
             Aim::SortedSets => usual.of_sorted_sets(&mut draw),
             Aim::SortedSetMoves => usual.of_moves(&mut draw).with_sorted_sets(&mut draw),
+            Aim::Outages => usual.of_outages(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
         }
@@ -686,6 +691,23 @@ impl Plan {
             horizon_us: 1_000_000,
             ..aimed
         }
+    }
+
+    fn of_outages(self, draw: &mut Random) -> Self {
+        let kinds = [Kind::Kill, Kind::PowerCut, Kind::Isolate, Kind::Wipe, Kind::Wipe];
+        let aimed = Self { hurt_us: self.hurt_us.max(12_000_000), ..self }.aimed(draw, 2_000, &kinds);
+        let (mut faults, mut free_us) = (aimed.faults, 0);
+        // One node is away at a time, and the clients keep writing while it catches up.
+        faults.retain_mut(|fault| {
+            let is_kept = fault.at_us >= free_us;
+            if is_kept {
+                fault.for_us = draw.between(1_000_000, 6_000_000);
+                free_us = fault.at_us + fault.for_us + draw.below(2_000_000);
+            }
+            is_kept
+        });
+        let kinds = *draw.pick(&[KINDS, KINDS, typed_load::KINDS]);
+        Self { faults, kinds, partitions: 1, replicas: 3, rest_us: 20_000, horizon_us: 0, ..aimed }
     }
 
     fn of_stalls(self, draw: &mut Random) -> Self {

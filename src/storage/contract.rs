@@ -18,6 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::bulk::{MemoryStaging, Staging, Tables};
+
 /// The maximum total size of the keys and values in one batch: 1 GiB. RocksDB's own limit is 4 GiB, and the key and
 /// value limits that clients see are far lower.
 pub const MAX_BATCH_BYTES: usize = 1 << 30;
@@ -235,6 +237,28 @@ pub trait Storage {
         Err(StoreError::Invalid { what: format!("this engine cannot write a checkpoint to {}", to.display()) })
     }
 
+    /// Returns a read-only store with exactly the batches committed before this call, or `None` if the engine has no
+    /// snapshots. The engine keeps overwritten data until the snapshot is dropped.
+    #[doc(hidden)]
+    fn snapshot(&self) -> Option<SharedStorage> {
+        None
+    }
+
+    /// Returns a new, empty area in which to prepare tables for [`Storage::ingest`].
+    #[doc(hidden)]
+    fn staging(&self) -> Box<dyn Staging> {
+        Box::new(MemoryStaging::default())
+    }
+
+    /// Adds the keys and values of `tables` to the store. They are durable before any later batch is.
+    ///
+    /// Unlike a commit, this is not atomic, and a power cut may keep the tables although it loses earlier unsynced
+    /// batches. The caller must not use their key ranges meanwhile.
+    #[doc(hidden)]
+    fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
+        self.commit(&tables.batch, false)
+    }
+
     /// Reports an error from the engine's background work, such as a failed flush. It is cheap; call it about once a
     /// second, because an idle node would not otherwise notice.
     fn check(&self) -> Result<(), StoreError> {
@@ -314,6 +338,15 @@ macro_rules! forward_storage {
             }
             fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
                 (**self).checkpoint(to)
+            }
+            fn snapshot(&self) -> Option<SharedStorage> {
+                (**self).snapshot()
+            }
+            fn staging(&self) -> Box<dyn Staging> {
+                (**self).staging()
+            }
+            fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
+                (**self).ingest(tables)
             }
             fn check(&self) -> Result<(), StoreError> {
                 (**self).check()

@@ -10,7 +10,8 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use super::contract::{Batch, Space, Storage, StoreError};
+use super::bulk::{Staging, Tables};
+use super::contract::{Batch, SharedStorage, Space, Storage, StoreError};
 use super::damage::{DamageMarker, survives_restart};
 
 /// Wraps a storage engine and refuses all calls after its first error, other than [`StoreError::Invalid`].
@@ -121,6 +122,19 @@ impl<S: Storage> Storage for FailStop<S> {
         self.ensure_open()?;
         self.storage.checkpoint(to)?;
         self.ensure_open()
+    }
+
+    /// Returns `None` on a stopped store. The caller must stop the store if a read of the snapshot fails.
+    fn snapshot(&self) -> Option<SharedStorage> {
+        self.ensure_open().ok().and_then(|()| self.storage.snapshot())
+    }
+
+    fn staging(&self) -> Box<dyn Staging> {
+        self.storage.staging()
+    }
+
+    fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
+        self.guard(|storage| storage.ingest(tables))
     }
 
     fn check(&self) -> Result<(), StoreError> {

@@ -40,6 +40,7 @@ use thiserror::Error;
 
 use super::wipe::WIPE;
 use crate::data::id::{Incarnation, hash64};
+use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 pub(crate) use restore::RestoreFolder;
 
 /// The on-disk format of a new data directory, which the first release reads too.
@@ -47,6 +48,18 @@ pub const FORMAT: u64 = 6;
 /// The format of a directory whose cluster has finalized version 6. Its cluster record, not the configured layout,
 /// determines which keys it holds, so the first release must refuse it.
 pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
+/// The format of a directory whose cluster has finalized version 7. Its checkpoints encode causal contexts as intervals,
+/// and it may hold a partly installed snapshot.
+pub(crate) const LATEST_FORMAT: u64 = 8;
+
+/// Returns the format of a data directory whose cluster runs at this version.
+pub(crate) fn format_at(cluster_version: u16) -> u64 {
+    match cluster_version {
+        ..RECORD_VERSION => FORMAT,
+        RECORD_VERSION => FORMAT_WITH_RECORD,
+        SNAPSHOTS_VERSION.. => LATEST_FORMAT,
+    }
+}
 
 pub(super) const MARKER: &str = "tidewater.toml";
 pub(super) const MARKER_NEW: &str = "tidewater.toml.new";
@@ -138,8 +151,8 @@ pub enum FolderError {
     WrongCluster { path: PathBuf, found: String, expected: String },
 
     #[error(
-        "data directory {} has format {found}, but this program reads only format {FORMAT} and format \
-         {FORMAT_WITH_RECORD}; start it with the version that wrote it",
+        "data directory {} has format {found}, but this program reads only format {FORMAT} to format \
+         {LATEST_FORMAT}; start it with the version that wrote it",
         path.display()
     )]
     UnknownFormat { path: PathBuf, found: u64 },
@@ -227,12 +240,14 @@ impl DataFolder {
         &self.marker.placement
     }
 
-    /// Durably raises the directory to [`FORMAT_WITH_RECORD`]. Call it before a record of version 6 is stored.
-    pub(crate) fn raise_format(&self) -> Result<(), FolderError> {
-        if self.marker.format == FORMAT_WITH_RECORD {
+    /// Durably raises the directory to the format of this cluster version. Call it before a record of that version is
+    /// stored.
+    pub(crate) fn raise_format(&self, cluster_version: u16) -> Result<(), FolderError> {
+        let format = format_at(cluster_version);
+        if self.marker.format >= format {
             return Ok(());
         }
-        let marker = Marker { format: FORMAT_WITH_RECORD, ..self.marker.clone() };
+        let marker = Marker { format, ..self.marker.clone() };
         write_marker(&self.path, &self.node_name, &self.cluster_name, &marker)
     }
 
@@ -450,7 +465,7 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
     };
     // Check the format first, because an unknown format may have different fields.
     let format = number("format")?;
-    if ![FORMAT, FORMAT_WITH_RECORD].contains(&format) {
+    if !(FORMAT..=LATEST_FORMAT).contains(&format) {
         return Err(FolderError::UnknownFormat { path: folder.to_owned(), found: format });
     }
     let placement = found.lines().filter(|line| line.starts_with("layout.")).flat_map(|line| [line, "\n"]).collect();

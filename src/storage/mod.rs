@@ -9,6 +9,7 @@
 //! ```
 //!
 //! - `contract`: the [`Storage`] trait, its types and the guarantees that every engine gives.
+//! - `bulk`: loads sorted keys and values as whole tables.
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
 //! - `damage`: keeps a corrupt store stopped across restarts.
@@ -22,6 +23,7 @@
 //! dropped. The layer assumes that one process holds the data directory, which the lock enforces, and that lanes write
 //! disjoint key ranges, which it does not check. It does not replicate, merge or encrypt.
 
+mod bulk;
 mod contract;
 mod damage;
 mod engine_stats;
@@ -37,6 +39,9 @@ mod sparse_cache;
 mod torn_log;
 pub mod wipe;
 
+pub(crate) use bulk::Pairs;
+#[doc(hidden)]
+pub use bulk::{Staging, Tables};
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, survives_restart};
 #[doc(hidden)]
@@ -51,3 +56,7 @@ pub use overlay::Overlay;
 pub(crate) use rocks::checkpoint::ReadOnlyStore;
 #[cfg(feature = "rocks")]
 pub use rocks::{RocksOptions, RocksStore};
+
+/// Called by a compaction after each short part of its work, and may sleep. The argument is true if the store has a
+/// backlog, in which case a pause would soon stall writes.
+pub(crate) type CompactionPacer = std::sync::Arc<dyn Fn(bool) + Send + Sync>;

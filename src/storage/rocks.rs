@@ -10,6 +10,8 @@
 //! acknowledged.
 
 pub(super) mod checkpoint;
+mod snapshot;
+mod staging;
 mod tuning;
 
 use std::ffi::CString;
@@ -27,11 +29,13 @@ use rocksdb::properties::{
     LIVE_SST_FILES_SIZE, PropName, num_files_at_level,
 };
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, FlushOptions, PerfContext, PerfMetric, Range, ReadOptions,
-    ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
+    ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, FlushOptions, Options, PerfContext, PerfMetric, Range,
+    ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
-use super::contract::{Batch, Op, Space, Storage, StoreError, prefix_end};
+use super::CompactionPacer;
+use super::bulk::{Staging, Tables};
+use super::contract::{Batch, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 use super::engine_stats::EngineStats;
 use super::sparse_cache::{self, SparseCache};
 use super::torn_log::cut_torn_logs;
@@ -84,7 +88,11 @@ impl Default for RocksOptions {
 
 /// A [`Storage`] engine backed by RocksDB. Dropping it syncs and closes the database.
 pub struct RocksStore {
-    db: DB,
+    db: Arc<DB>,
+    space_options: Arc<[Options; Space::ALL.len()]>,
+    /// Held during a checkpoint and during an ingestion. A checkpoint lists the tables before it copies the log, so it
+    /// could otherwise hold a batch that follows an ingestion, without the ingested tables.
+    table_list: Mutex<()>,
     sparse: SparseCache,
     path: PathBuf,
     /// True if RocksDB was throttling writes at the last attempt.
@@ -110,12 +118,17 @@ impl RocksStore {
     /// - [`StoreError::Corrupt`] if the data is damaged in a way that a power cut does not explain.
     /// - [`StoreError::Full`] if the disk is full.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StoreError> {
-        Self::open_with_files(path, options, 0)
+        Self::open_for_node(path, options, 0, Arc::new(|_| ()))
     }
 
     /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors that the rest of the process leaves to
     /// the store.
-    pub(crate) fn open_with_files(path: &Path, options: RocksOptions, spare_files: u64) -> Result<Self, StoreError> {
+    pub(crate) fn open_for_node(
+        path: &Path,
+        options: RocksOptions,
+        spare_files: u64,
+        pacer: CompactionPacer,
+    ) -> Result<Self, StoreError> {
         let is_new = holds_no_data(path).map_err(|error| unreadable(path, &error))?;
         // If another process has the store open, this truncates nothing, because a log being written has no damage. The
         // open below then fails.
@@ -132,9 +145,10 @@ impl RocksStore {
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 4, false, cache.clone());
         let backlog = Arc::new(AtomicBool::new(false));
         let buffer_share = buffer_share();
+        let space_options = Space::ALL.map(|space| space_options(space, memory_bytes, buffer_share, &cache, &buffers));
         let spaces = Space::ALL.map(|space| {
-            let mut options = space_options(space, memory_bytes, buffer_share, &cache, &buffers);
-            options.set_compaction_filter_factory(PacerFactory { backlog: backlog.clone() });
+            let mut options = space_options[space.index()].clone();
+            options.set_compaction_filter_factory(PacerFactory { backlog: backlog.clone(), pacer: pacer.clone() });
             ColumnFamilyDescriptor::new(space.name(), options)
         });
         let mut db_options = db_options(memory_bytes, &buffers);
@@ -142,10 +156,13 @@ impl RocksStore {
         db_options.set_max_open_files(spare_files.clamp(OPEN_TABLES_MIN, OPEN_TABLES_MAX) as i32);
         let db =
             DB::open_cf_descriptors(&db_options, path, spaces).map_err(|error| failed("opening the store", error))?;
+        staging::clear(path).map_err(|error| unreadable(path, &error))?;
         #[cfg(target_os = "linux")]
         tuning::lower_compaction_priority();
         Ok(Self {
-            db,
+            db: Arc::new(db),
+            space_options: Arc::new(space_options),
+            table_list: Mutex::new(()),
             sparse: SparseCache::new(sparse_bytes),
             path: path.to_owned(),
             throttled: AtomicBool::new(false),
@@ -159,7 +176,7 @@ impl RocksStore {
     }
 
     fn family(&self, space: Space) -> &ColumnFamily {
-        self.db.cf_handle(space.name()).expect("opening created a column family for every space")
+        family(&self.db, space)
     }
 
     fn write(&self, batch: &Batch, writing: &WriteOptions) -> Result<(), rocksdb::Error> {
@@ -223,23 +240,6 @@ impl RocksStore {
     fn property(&self, name: &PropName) -> Result<u64, StoreError> {
         let value = self.db.property_int_value(name);
         Ok(value.map_err(|error| failed("reading the store's statistics", error))?.unwrap_or(0))
-    }
-
-    /// Returns true if any space has a compaction backlog.
-    fn has_backlog(&self) -> Result<bool, StoreError> {
-        let unsorted = num_files_at_level(0);
-        for space in Space::ALL {
-            let number = |name: &PropName| {
-                let value = self.db.property_int_value_cf(self.family(space), name);
-                value.map(Option::unwrap_or_default).map_err(|error| failed("reading the store's statistics", error))
-            };
-            if number(&unsorted)? >= level0_tables_max(space)
-                || number(ESTIMATE_PENDING_COMPACTION_BYTES)? > PENDING_COMPACTION_BYTES_MAX
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Describes the failure of a background flush or compaction, of which there have been `errors`.
@@ -380,11 +380,30 @@ impl Storage for RocksStore {
     }
 
     fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
+        let _guard = self.table_list.lock().expect("no code under this lock panics");
         checkpoint::create(&self.db, to)
     }
 
+    fn snapshot(&self) -> Option<SharedStorage> {
+        Some(Arc::new(snapshot::PinnedStore::new(self.db.clone())))
+    }
+
+    fn staging(&self) -> Box<dyn Staging> {
+        Box::new(staging::FileStaging::new(self.db.clone(), self.space_options.clone()))
+    }
+
+    fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
+        if !tables.files.is_empty() {
+            let _guard = self.table_list.lock().expect("no code under this lock panics");
+            staging::ingest(&self.db, &tables.files)?;
+            self.sparse.clear_all();
+            self.progress.fetch_add(1, Ordering::Relaxed);
+        }
+        self.commit(&tables.batch, false)
+    }
+
     fn check(&self) -> Result<(), StoreError> {
-        self.backlog.store(self.has_backlog()?, Ordering::Relaxed);
+        self.backlog.store(has_backlog(&self.db)?, Ordering::Relaxed);
         match self.property(BACKGROUND_ERRORS)? {
             0 => Ok(()),
             errors => Err(self.background_error(errors)),
@@ -493,6 +512,27 @@ impl Drop for RocksStore {
     }
 }
 
+fn family(db: &DB, space: Space) -> &ColumnFamily {
+    db.cf_handle(space.name()).expect("opening fails unless every space has a column family")
+}
+
+/// Returns true if any space has a compaction backlog.
+fn has_backlog(db: &DB) -> Result<bool, StoreError> {
+    let unsorted = num_files_at_level(0);
+    for space in Space::ALL {
+        let number = |name: &PropName| {
+            let value = db.property_int_value_cf(family(db, space), name);
+            value.map(Option::unwrap_or_default).map_err(|error| failed("reading the store's statistics", error))
+        };
+        if number(&unsorted)? >= level0_tables_max(space)
+            || number(ESTIMATE_PENDING_COMPACTION_BYTES)? > PENDING_COMPACTION_BYTES_MAX
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Parses the size of each level in MiB from RocksDB's level statistics: two header lines, then `level files size(MB)`
 /// per level.
 fn levels_mib(value: &str) -> Vec<u64> {
@@ -565,7 +605,6 @@ fn failed(doing: &'static str, error: rocksdb::Error) -> StoreError {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Instant;
 
     use super::*;
 
@@ -573,7 +612,10 @@ mod tests {
     fn rocksdb_receives_the_table_limit_and_no_periodic_compaction() {
         for (spare_files, tables) in [(0, 512), (5_000, 5_000), (u64::MAX, 16_384)] {
             let folder = tempfile::tempdir().unwrap();
-            drop(RocksStore::open_with_files(folder.path(), RocksOptions::default(), spare_files).unwrap());
+            drop(
+                RocksStore::open_for_node(folder.path(), RocksOptions::default(), spare_files, Arc::new(|_| ()))
+                    .unwrap(),
+            );
             let files = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path());
             let latest = files.filter(|path| path.to_string_lossy().contains("OPTIONS-")).max().unwrap();
             let written = fs::read_to_string(latest).unwrap();
@@ -658,9 +700,11 @@ mod tests {
     }
 
     #[test]
-    fn compaction_is_paced_without_a_backlog_and_keeps_all_rows() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
+    fn compaction_calls_its_pacer_with_the_backlog_and_keeps_all_rows() {
+        let (folder, calls) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
+        let recorded = calls.clone();
+        let pacer = Arc::new(move |has_backlog| recorded.lock().unwrap().push(has_backlog));
+        let store = RocksStore::open_for_node(folder.path(), RocksOptions::default(), 0, pacer).unwrap();
         let rows = store.family(Space::Rows);
         let has_backlog = || {
             store.check().unwrap();
@@ -676,11 +720,9 @@ mod tests {
             store.flush().unwrap();
         }
         assert!(has_backlog(), "the last table creates a backlog");
-        store.backlog.store(false, Ordering::Relaxed);
-        let began = Instant::now();
         store.db.compact_range_cf(rows, None::<&[u8]>, None::<&[u8]>);
-        // Only a lower bound is checked, because a sleep never returns early.
-        assert!(began.elapsed() >= 10 * tuning::PACING_PAUSE, "400 KB were compacted without a pause");
+        let calls = calls.lock().unwrap();
+        assert!(calls.len() >= 10 && calls.iter().all(|has_backlog| *has_backlog), "{calls:?}");
         assert!(!has_backlog());
         assert!((0..400).all(|number| store.get(Space::Rows, &key(number)).unwrap().is_some()));
     }

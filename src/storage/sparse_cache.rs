@@ -146,6 +146,13 @@ impl SparseCache {
         result
     }
 
+    /// Drops all cached ranges, because the engine has changed in another way than by a commit.
+    pub(super) fn clear_all(&self) {
+        if self.bytes.load(Ordering::Relaxed) > 0 {
+            (0..SLOTS).for_each(|index| self.clear(&mut self.lock(index)));
+        }
+    }
+
     /// Scans the engine from `from` to the next cached range or to `to`, and caches the parts that consist mostly of
     /// dead entries. Returns the key at which to continue, or `None` if the scan is over.
     fn scan_engine(

@@ -21,12 +21,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+use crate::data::context::with_interval_encoding;
+
 /// The first byte of every message and stored value. Changing it makes every existing store unreadable; see
 /// `docs/compatibility.md`.
 pub const PROTOCOL_VERSION: u8 = 5;
 
 /// The first byte of the messages that protocol version 6 adds. All other messages are the same in both versions.
 const VERSION_6: u8 = 6;
+
+/// The first byte of a message or stored value whose causal contexts are encoded as intervals. It needs cluster
+/// version 7.
+const VERSION_7: u8 = 7;
 
 /// The hard limit on a message's size, whatever limit a caller passes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -90,6 +96,16 @@ pub(crate) fn is_v6(bytes: &[u8]) -> bool {
     bytes.first() == Some(&VERSION_6)
 }
 
+/// Encodes a message or stored value with its causal contexts as intervals, which needs cluster version 7.
+pub(crate) fn encode_v7<T: Serialize>(value: &T) -> Bytes {
+    with_interval_encoding(|| encode_as(VERSION_7, value))
+}
+
+/// Returns true if `bytes` come from [`encode_v7`].
+pub(crate) fn is_v7(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&VERSION_7)
+}
+
 fn encode_as<T: Serialize>(version: u8, value: &T) -> Bytes {
     struct Append<'a>(&'a mut Vec<u8>);
     impl bincode::enc::write::Writer for Append<'_> {
@@ -123,6 +139,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Deco
 /// Decodes the output of [`encode_v6`], with the limits of [`decode`].
 pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     decode_as(VERSION_6, bytes, limit)
+}
+
+/// Decodes the output of [`encode_v7`], with the limits of [`decode`].
+pub(crate) fn decode_v7<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    with_interval_encoding(|| decode_as(VERSION_7, bytes, limit))
 }
 
 fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {

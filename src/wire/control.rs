@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::snapshot::SnapshotBody;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, OpId, Partition};
@@ -77,6 +78,19 @@ pub(crate) enum HandoverBody {
         operations_from: Option<OpId>,
     },
     State(Box<HandoverState>),
+    /// Like `Ask`, but the reply omits the operation IDs that the sender already has. Needs cluster version 7.
+    Compare(OperationDigests),
+    /// Needs cluster version 7. A snapshot may also be sent outside a layout change.
+    Snapshot(SnapshotBody),
+}
+
+/// The digests of consecutive ranges of the operation IDs that a node stores for one partition.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct OperationDigests {
+    /// The start of the first range.
+    pub from: OpId,
+    /// The exclusive end and the digest of each range. `None` means that the range has no end.
+    pub ranges: Vec<(Option<OpId>, u64)>,
 }
 
 /// The state of a partition that anti-entropy does not transfer, together with the causal context.

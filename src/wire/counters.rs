@@ -8,11 +8,33 @@ use super::status::{
 pub(crate) const BACKUP_AGE: &str = "backup_last_success_age_seconds";
 pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
 
+pub(crate) const BACKGROUND_BUDGET: &str = "background_budget_percent";
+pub(crate) const LOG_BYTES: &str = "log_bytes";
+
+/// For each kind of background work, in the scheduler's order: the counter of its time, and its name for people.
+pub(crate) const BACKGROUND_TIME: [(&str, &str); 7] = [
+    ("background_catch_up_microseconds_total", "catch-up"),
+    ("background_hints_microseconds_total", "hints"),
+    ("background_transfer_microseconds_total", "transfer"),
+    ("background_cleanup_microseconds_total", "cleanup"),
+    ("background_compaction_microseconds_total", "compaction"),
+    ("background_scrub_microseconds_total", "scrub"),
+    ("background_backup_microseconds_total", "backup"),
+];
+
 /// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
 /// gauges.
 pub const COUNTERS: &[(&str, &str)] = &[
     ("access_denied_total", "requests refused because their user lacks a right"),
+    (BACKGROUND_TIME[6].0, "time used by backups"),
+    (BACKGROUND_BUDGET, "percentage of the node's threads' time that background work may use at present"),
+    (BACKGROUND_TIME[0].0, "time used by anti-entropy, full syncs that merge rows, and read repair"),
+    (BACKGROUND_TIME[3].0, "time used by garbage collection and log trimming"),
+    (BACKGROUND_TIME[4].0, "time used by the store's compactions"),
+    (BACKGROUND_TIME[1].0, "time used to deliver and to apply hints"),
+    (BACKGROUND_TIME[5].0, "time used by scrubs"),
     ("background_sent_bytes_total", "bytes of background traffic (anti-entropy, hints, repair) sent to other nodes"),
+    (BACKGROUND_TIME[2].0, "time used by snapshot transfers and layout changes"),
     (BACKUP_INTERVAL, "seconds between scheduled backups; 0 without a schedule"),
     (BACKUP_AGE, "seconds since the last complete backup began or, if there is none, since a target was configured"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
@@ -60,8 +82,10 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (PARTITIONS_LEFT, "partitions on which this node must still catch up in the current phase of a layout change"),
     (PHASE, "phase of the layout change: 0 none, 1 copy, 2 dual, 3 catch-up, 4 switch, 5 drain, 6 release"),
     (OUTVOTED, "1 while the node rejects requests because most members have a different layout"),
+    ("lagging_reads_total", "reads at `one` that reached an owner which knew that it was behind"),
     ("links_accepted_total", "incoming QUIC connections accepted"),
     ("lives_reopened_total", "keys whose expired initial TTL generation was cleared for reuse"),
+    (LOG_BYTES, "approximate size of the replication log"),
     ("log_trimmed_total", "replication log entries trimmed"),
     (
         "logs_too_long_total",
@@ -92,6 +116,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("silent_asked_total", "requests sent to owners that were marked unresponsive"),
     ("silent_passed_over_total", "times an unresponsive owner was skipped"),
     ("slow_commands_total", "commands that took longer than the threshold of the slow log"),
+    ("snapshots_failed_total", "snapshots that could not be installed, so that their rows were merged instead"),
+    ("snapshots_installed_total", "partitions that were copied as a snapshot and ingested as tables"),
     ("stamped_again_total", "writes re-timestamped to follow a newer write"),
     ("stand_in_coordinated_total", "writes coordinated by this node as a fallback node"),
     ("stand_ins_asked_total", "requests sent to fallback nodes to store a hint"),

@@ -21,6 +21,7 @@ pub mod message;
 pub mod packed_log;
 pub(crate) mod peer_frame;
 pub(crate) mod relay;
+pub(crate) mod snapshot;
 pub mod status;
 pub(crate) mod trace;
 pub(crate) mod transit;

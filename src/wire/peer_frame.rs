@@ -1,7 +1,8 @@
 //! The frames on a link between two nodes.
 //!
 //! A node in epoch 0 sends its data messages in the form of version 5, a plain list, so that nodes of the first release
-//! can read them. Every other frame is a [`PeerFrame`] and needs a link of version 6. The first byte tells them apart.
+//! can read them. Every other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7,
+//! a shard's frames encode their causal contexts as intervals. The first byte tells the three forms apart.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,8 +11,10 @@ use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
 use super::message::PeerMessage;
 use super::relay::RelayMessage;
+use super::snapshot::SnapshotBody;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
+use crate::ring::record::SNAPSHOTS_VERSION;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -44,9 +47,16 @@ impl PeerFrame {
         }
     }
 
-    /// Decodes a frame of either version. Rejects input longer than `limit`.
+    /// Encodes the frame in the best form that the members of a cluster at this version can read.
+    pub(crate) fn encode_for(&self, cluster_version: u16) -> Bytes {
+        if cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7(self) } else { self.encode() }
+    }
+
+    /// Decodes a frame of any version. Rejects input longer than `limit`.
     pub(crate) fn decode(bytes: &[u8], limit: usize) -> Result<Self, DecodeError> {
-        if codec::is_v6(bytes) {
+        if codec::is_v7(bytes) {
+            codec::decode_v7(bytes, limit)
+        } else if codec::is_v6(bytes) {
             codec::decode_v6(bytes, limit)
         } else {
             codec::decode(bytes, limit).map(|messages| Self::Data { epoch: 0, messages })
@@ -59,9 +69,11 @@ impl PeerFrame {
             Self::Data { messages, .. } | Self::Traced { messages, .. } => {
                 messages.iter().any(|message| message.body.is_page())
             }
-            Self::Handover { message, .. } => {
-                matches!(&message.body, HandoverBody::State(state) if !state.operations.is_empty())
-            }
+            Self::Handover { message, .. } => match &message.body {
+                HandoverBody::State(state) => !state.operations.is_empty(),
+                HandoverBody::Snapshot(body) => matches!(body, SnapshotBody::Chunk(_)),
+                HandoverBody::Ask { .. } | HandoverBody::Compare(_) => false,
+            },
             Self::Control(_) | Self::Relay(_) | Self::Users(_) => false,
         }
     }

@@ -15,6 +15,10 @@ use crate::data::path::Path;
 use crate::data::row::Row;
 use crate::wire::fault::FaultStatus;
 
+/// An explanation of a key with this prefix shows only the state of its partition, and no rows. It therefore needs only the
+/// right to monitor.
+pub(crate) const PROBE_PREFIX: &[u8] = b"\0tidewater probe ";
+
 /// The machine's wall clock when the node replied, in Unix milliseconds.
 pub const WALL_CLOCK: &str = "wall_clock_ms";
 /// The time that the node uses, as agreed with a majority of the members, in Unix milliseconds.

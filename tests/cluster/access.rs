@@ -33,7 +33,7 @@ async fn start(nodes: u16) -> Cluster {
     assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");
     cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
     cluster.operate("upgrade finalize --yes").await.expect(0);
-    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == 6).await;
+    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == 7).await;
     cluster
 }
 

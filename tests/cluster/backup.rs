@@ -43,7 +43,7 @@ async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
 async fn finalize(cluster: &Cluster) {
     cluster.operate("upgrade finalize --yes").await.expect(0);
     for node in cluster.local.nodes() {
-        until("version 6", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == 6).await;
+        until("version 7", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == 7).await;
     }
     cluster.until_in_sync(&cluster.client().await).await;
 }

@@ -56,11 +56,11 @@ async fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name(
             told(&cluster.operate(line).await.expect(code).err, &[part]);
         };
         let status = cluster.operate("status --output json").await.expect(0).json();
-        assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == 6, "{status}");
+        assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == 7, "{status}");
         refused(&cluster, "layout set n1 --weight 2", 1, "run `tidewater upgrade finalize` first").await;
         refused(&cluster, "upgrade finalize", 2, "Add --yes").await;
-        told(&cluster.operate("upgrade finalize --yes").await.expect(0).out, &["now runs at version 6"]);
-        told(&cluster.operate("upgrade finalize").await.expect(0).out, &["already runs at version 6"]);
+        told(&cluster.operate("upgrade finalize --yes").await.expect(0).out, &["now runs at version 7"]);
+        told(&cluster.operate("upgrade finalize").await.expect(0).out, &["already runs at version 7"]);
 
         let plain = cluster.path().join("plain");
         std::fs::create_dir(&plain).expect("created");

@@ -3,6 +3,7 @@
 //! ```text
 //!  harness    starts a cluster in a temporary directory on free ports, and stops it however the test ends
 //!  outage     behaviour while nodes are killed, paused or wiped
+//!  recovery   catching up and copying partitions while the cluster takes writes
 //!  resize     nodes join and leave under the checked load of `ledger`, also during faults
 //!  layout     the outcomes of `tidewater layout` and `tidewater upgrade`
 //!  backup     backups and restores under checked load, and their failures
@@ -36,6 +37,7 @@ mod observability;
 mod operations;
 mod outage;
 mod overload;
+mod recovery;
 mod resize;
 mod sorted_sets;
 mod traces;

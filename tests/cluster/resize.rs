@@ -112,7 +112,7 @@ async fn dev_grows_one_node_to_three_and_removes_the_first_without_a_client_erro
         cluster.start_all().await;
         cluster.until_in_sync(&cluster.client().await).await;
         let status = cluster.operate("status").await.expect(0);
-        assert!(status.out.contains("cluster version 6") && !status.out.contains("outdated"), "{status:#?}");
+        assert!(status.out.contains("cluster version 7") && !status.out.contains("outdated"), "{status:#?}");
         assert_eq!(ledger.audit(&cluster.client().await.within(Duration::from_secs(10))).await, [""; 0]);
     })
     .await;
@@ -121,7 +121,7 @@ async fn dev_grows_one_node_to_three_and_removes_the_first_without_a_client_erro
 /// A rate at which a joiner needs minutes for the ballast, so that its change stays in the copy phase.
 const SLOW: &str = "sync_rate = \"4KiB\"\ncluster = ";
 
-/// Writes 1 MiB, and waits until the logs are trimmed: only a full sync obeys `sync_rate`.
+/// Writes 1 MiB, and waits until the logs are trimmed, so that a joiner needs a full sync.
 async fn write_ballast(cluster: &Cluster) {
     let client = cluster.client().await.within(Duration::from_secs(10));
     cluster.until_in_sync(&client).await;

@@ -183,10 +183,14 @@ fn check_offloading(is_up: bool) {
     assert!(shard.status().hint_bytes > HINT_BYTES_MAX / 4 * 3, "hint storage is nearly full");
 
     let (mut acks, mut handed_over) = (Vec::new(), BTreeSet::new());
-    for _ in 0..10 {
-        now.mono_us += 2_000_000;
-        now.wall_ms += 2_000;
-        let said = run_turn(&mut shard, now, &store, std::mem::take(&mut acks)).unwrap().sends;
+    for turn in 0..200 {
+        // A batch runs one step of hinted handoff, so several follow each other at once.
+        if turn % 20 == 0 {
+            now.mono_us += 2_000_000;
+            now.wall_ms += 2_000;
+        }
+        let answers = if turn % 20 == 0 { std::mem::take(&mut acks) } else { Vec::new() };
+        let said = run_turn(&mut shard, now, &store, answers).unwrap().sends;
         let mut keys = BTreeSet::new();
         for (to, _, PeerMessage { partition, body }) in said {
             let Body::Replicate { ticket, delta, role: Role::OwnerOfHint, .. } = body else { continue };

@@ -89,6 +89,8 @@ pub struct Cluster {
     /// Larger messages are lost.
     message_bytes_max: usize,
     next: u64,
+    /// The node that is scrubbing, the rows that it has compared, and the most of them in one batch.
+    scrubbed: Option<(NodeId, u64, u64)>,
     pages: Vec<Result<ScanPage, RequestError>>,
 }
 
@@ -121,6 +123,7 @@ impl Cluster {
             now,
             message_bytes_max: 2 * bytes_max,
             next: 0,
+            scrubbed: None,
             pages: Vec::new(),
         }
     }
@@ -138,6 +141,10 @@ impl Cluster {
             let ahead_ms = self.ahead.filter(|(ahead, _)| *ahead == to).map_or(0, |(_, ahead_ms)| ahead_ms);
             let now = Now { wall_ms: self.now.wall_ms + ahead_ms, ..self.now };
             let out = run_turn(&mut node.shard, now, &node.store, input).unwrap();
+            if let Some((_, rows, at_once)) = self.scrubbed.as_mut().filter(|(scrubbing, ..)| *scrubbing == to) {
+                let before = std::mem::replace(rows, node.shard.status().scrub.rows);
+                *at_once = rows.saturating_sub(before).max(*at_once);
+            }
             self.pages.extend(out.pages.into_iter().map(|(_, page)| page));
             answers.extend(out.replies.into_iter().map(|(_, response)| response));
             let carries_data =
@@ -269,15 +276,13 @@ impl Cluster {
         shard.explain(self.now, &Key::new(key.to_string()), &turn).unwrap()
     }
 
-    /// Runs a scrub on a node. Returns its result and the largest number of rows compared in one tick.
+    /// Runs a scrub on a node. Returns its result and the largest number of rows compared in one batch.
     pub fn scrub(&mut self, node: NodeId) -> (ScrubStatus, u64) {
+        self.scrubbed = Some((node, 0, 0));
         self.deliver(node, Input::Scrub);
-        let (mut rows, mut rows_at_once) = (0, 0);
         for _ in 0..1_200 {
             let report = self.nodes[&node].shard.status().scrub;
-            rows_at_once = rows_at_once.max(report.rows - rows);
-            rows = report.rows;
-            if !report.running {
+            if let Some((.., rows_at_once)) = self.scrubbed.take_if(|_| !report.running) {
                 return (report, rows_at_once);
             }
             self.tick();

@@ -147,6 +147,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
     ("EXPIRE missed a generation that a retried increment had started", Aim::Limiters, &[27, 37]),
     ("a write started a generation by relocation, but did not report an empty key", Aim::Limiters, &[21, 24, 43, 51]),
     ("a read counted an owner whose second, full reply was lost, and so missed a removal", Aim::FullSyncs, &[500123]),
+    ("checker error: a wiped node may forget a promise to its own ballot", Aim::UnitMoves, &[46573786029]),
     ("a joining node had not stored its first record, and so missed its own eviction", Aim::Moves, &[700, 1171]),
     ("checker errors: the only owner lost its disk during a layout change", Aim::Moves, &[1433, 1465]),
     ("checker error: the rows of a node whose commit had failed were compared", Aim::Moves, &[4222]),

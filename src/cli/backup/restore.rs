@@ -18,7 +18,12 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
     let (config, settings) = (loaded.config, extra.host.backup);
     let target = Target::open(&BackupSettings { target: args.from.or(settings.target), ..settings }).await?;
     let manifest = Catalog::select(&target, args.backup.as_deref()).await?;
-    let record = restored_record(&manifest.id, &args.restore_id, manifest.epoch, &new_layout(&manifest, &config)?);
+    let record = restored_record(
+        &manifest.id,
+        &args.restore_id,
+        (manifest.epoch, manifest.cluster_version),
+        &new_layout(&manifest, &config)?,
+    );
     let identity = identity(&config.tls).map_err(|error| CliError::failed(error.to_string()))?;
     refuse_other_clusters(identity, &record).await?;
 

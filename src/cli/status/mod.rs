@@ -19,6 +19,7 @@ use super::{CliError, EXIT_FAILED, connect, print, render};
 use crate::admin::ClusterStatus;
 #[doc(hidden)]
 pub use crate::admin::ClusterStatus as Census;
+use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::{Client, ClientError};
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
@@ -76,12 +77,17 @@ async fn wait(
     until: Instant,
     timeout: Duration,
 ) -> Result<ClusterStatus, CliError> {
+    let (mut barrier, asker) = (SyncBarrier::new(client.layout().0), client.within(POLL_TIMEOUT));
     loop {
         let left = until.saturating_duration_since(entropy::instant());
         let cluster = ClusterStatus::poll(client, POLL_TIMEOUT.min(left.max(POLL_INTERVAL))).await;
         let is_reached = match state {
             StatusWait::Up => cluster.is_healthy(),
-            StatusWait::Level => cluster.is_in_sync(),
+            StatusWait::Level => {
+                let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
+                // A node of an earlier release shows its causal contexts only to a user who may read every key.
+                passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync()
+            }
         };
         if is_reached {
             return Ok(cluster);

@@ -9,6 +9,7 @@ use crate::admin::status::{ClockReading, ClusterStatus};
 use crate::cli::faults::format;
 use crate::cli::render::{self, columns};
 use crate::ring::layout::Member;
+use crate::wire::counters::{BACKGROUND_BUDGET, BACKGROUND_TIME};
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, DISK_FREE, DISK_LOW, DISK_NEEDED, HeldStatus, LANES_SILENT,
     NodeStatus, SyncStatus, TIME, WALL_CLOCK,
@@ -124,6 +125,9 @@ impl ClusterStatus {
                     if let Some(note) = sync_note(&status.sync) {
                         let _ = writeln!(notes, "{name} {note}");
                     }
+                    if let Some(note) = background_note(&status.counters) {
+                        let _ = writeln!(notes, "{name} {note}");
+                    }
                     if status.scrub.running {
                         let (done, all) = (status.scrub.partitions_done, status.scrub.partitions);
                         let _ = writeln!(notes, "{name} is scrubbing: {done} of {all} partitions");
@@ -219,6 +223,16 @@ fn sync_note(sync: &SyncStatus) -> Option<String> {
         render::count(sync.waiting),
         render::count(sync.done),
     ))
+}
+
+/// Describes a node's budget for background work and who has used it; `None` if no kind of work has used a second yet.
+fn background_note(counters: &BTreeMap<String, u64>) -> Option<String> {
+    let used = BACKGROUND_TIME.into_iter().filter_map(|(counter, work)| {
+        let seconds = counters.get(counter).map(|used_us| used_us / 1_000_000).filter(|seconds| *seconds > 0)?;
+        Some(format!("{work} {}", render::duration(Duration::from_secs(seconds))))
+    });
+    let (used, percent) = (used.collect::<Vec<_>>().join(", "), counters.get(BACKGROUND_BUDGET)?);
+    (!used.is_empty()).then(|| format!("allows background work {percent} % of its time; used since its start: {used}"))
 }
 
 /// Returns a warning if the node's counters show that its disk is full or filling up.

@@ -11,6 +11,7 @@ use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
+use crate::wire::status::PROBE_PREFIX;
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
 pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessage) -> bool {
@@ -21,6 +22,7 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessa
         ClientMessage::Request { request, .. } => (Action::of(&request.key, &request.op), "write"),
         ClientMessage::Scan { .. } => (Action::Scan, "scan"),
         ClientMessage::Where { key, .. } => (Action::Read(&key.bytes), "where"),
+        ClientMessage::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => (Action::Monitor, "status"),
         ClientMessage::Explain { key, .. } => (Action::Read(&key.bytes), "explain"),
         ClientMessage::Status { .. } => (Action::Monitor, "status"),
         ClientMessage::Layout { .. } => (Action::Connect, "layout"),

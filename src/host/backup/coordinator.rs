@@ -20,7 +20,7 @@ use crate::node::backup::{Coverage, Inventory, check_record};
 use crate::ring::layout::Member;
 use crate::ring::record::Record;
 use crate::ring::view::View;
-use crate::storage::folder::FORMAT_WITH_RECORD;
+use crate::storage::folder::format_at;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::backup::{
     BackupReply, BackupRequest, BackupSummary, JobStatus, MemberFiles, MemberStatus, PruneOptions, Step,
@@ -169,7 +169,7 @@ impl Job<'_> {
             id: self.id.to_owned(),
             cluster: self.service.cluster.clone(),
             series,
-            store_format: FORMAT_WITH_RECORD,
+            store_format: format_at(self.record.version),
             cluster_version: self.record.version,
             origin,
             epoch,

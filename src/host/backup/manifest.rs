@@ -13,8 +13,8 @@ use super::objects::{is_sha256, sha256};
 use super::settings::is_plain_name;
 use crate::data::id::{Incarnation, NodeId};
 use crate::ring::layout::Layout;
-use crate::ring::record::LATEST_VERSION;
-use crate::storage::folder::FORMAT_WITH_RECORD;
+use crate::ring::record::{LATEST_VERSION, RECORD_VERSION};
+use crate::storage::folder::format_at;
 use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
@@ -105,8 +105,8 @@ impl Manifest {
     }
 
     fn validate(&self) -> Result<(), String> {
-        if self.store_format != FORMAT_WITH_RECORD || self.cluster_version != LATEST_VERSION {
-            let (format, version) = (self.store_format, self.cluster_version);
+        let (format, version) = (self.store_format, self.cluster_version);
+        if !(RECORD_VERSION..=LATEST_VERSION).contains(&version) || format != format_at(version) {
             return Err(format!(
                 "it has store format {format} and cluster version {version}; use the release that wrote it"
             ));

@@ -130,10 +130,12 @@ impl Service {
         let report = |done_bytes| *locked(&progress.status) = Ok(MemberStatus::Working { done_bytes, total_bytes });
         report(0);
         // Reading every row also makes sure that a damaged store does not become a backup.
-        let inventory = read_inventory(folder, self.record().layout.partitions, clock::wall_ms()).await?;
+        let scheduler = self.handle.scheduler();
+        let (partitions, pacer) = (self.record().layout.partitions, Some(scheduler.clone()));
+        let inventory = read_inventory(folder, partitions, clock::wall_ms(), pacer).await?;
         let path = folder.join(INVENTORY);
         tokio::fs::write(&path, codec::encode(&inventory)).await.map_err(BackupError::io("write", &path))?;
-        let (mut uploader, mut files) = (Uploader::new(target, &self.settings), Vec::new());
+        let (mut uploader, mut files) = (Uploader::new(target, &self.settings, scheduler.clone()), Vec::new());
         for (name, bytes) in names {
             self.check_disk()?;
             let file = uploader.store(folder, &name).await?;

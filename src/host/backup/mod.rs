@@ -40,7 +40,9 @@ pub(crate) use settings::{BackupSettings, S3Settings, TargetUrl};
 pub(crate) use target::Target;
 pub(crate) use verify::{check_convergence, check_files, check_store, load_inventories, verify_deep};
 
+use crate::host::scheduler::Scheduler;
 use crate::node::backup::Inventory;
+use crate::node::scheduler::Work;
 use crate::storage::{FolderError, Storage, StoreError};
 
 /// The reason why a backup operation failed, as a sentence for the operator. It never contains credentials.
@@ -85,10 +87,16 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|error| BackupError(format!("a backup thread failed: {error}")))?
 }
 
-/// Reads the whole checkpoint or closed store in `path`.
-async fn read_inventory(path: &Path, partitions: u16, as_of_ms: u64) -> Result<Inventory, BackupError> {
+/// Reads the whole checkpoint or closed store in `path`. A running node passes its scheduler.
+async fn read_inventory(
+    path: &Path,
+    partitions: u16,
+    as_of_ms: u64,
+    scheduler: Option<Scheduler>,
+) -> Result<Inventory, BackupError> {
     let path = path.to_owned();
-    blocking(move || Ok(Inventory::read(&*open_read_only(&path)?, partitions, as_of_ms)?)).await
+    let rest = move || scheduler.iter().for_each(|scheduler| scheduler.rest(Work::Backup));
+    blocking(move || Ok(Inventory::read_with_rests(&*open_read_only(&path)?, partitions, as_of_ms, &rest)?)).await
 }
 
 #[cfg(feature = "rocks")]

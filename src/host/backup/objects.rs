@@ -11,6 +11,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::target::{Folder, Upload};
 use super::{BackupError, BackupSettings, Target};
 use crate::host::clock;
+use crate::host::scheduler::Scheduler;
+use crate::node::scheduler::Work;
 use crate::wire::backup::BackupFile;
 
 /// The size of one request, and so the memory that a transfer needs. S3 requires parts of at least 5 MiB.
@@ -95,9 +97,10 @@ pub(super) async fn download(
     out.sync_all().await.map_err(failed())
 }
 
-/// Stores one member's files in the target, at a limited rate.
+/// Stores one member's files in the target, at a limited rate and within the budget for background work.
 pub(super) struct Uploader<'a> {
     target: &'a Target,
+    scheduler: Scheduler,
     recheck: bool,
     bytes_per_second: u64,
     /// The monotonic time up to which the allowed rate is used up.
@@ -106,9 +109,9 @@ pub(super) struct Uploader<'a> {
 }
 
 impl<'a> Uploader<'a> {
-    pub(super) fn new(target: &'a Target, settings: &BackupSettings) -> Self {
+    pub(super) fn new(target: &'a Target, settings: &BackupSettings, scheduler: Scheduler) -> Self {
         let (recheck, bytes_per_second) = (settings.recheck, settings.bytes_per_second);
-        Self { target, recheck, bytes_per_second, paid_until_us: clock::mono_us(), uploaded_bytes: 0 }
+        Self { target, scheduler, recheck, bytes_per_second, paid_until_us: clock::mono_us(), uploaded_bytes: 0 }
     }
 
     /// Uploads the file `name` in `folder`, unless the target already has an intact copy.
@@ -118,6 +121,7 @@ impl<'a> Uploader<'a> {
         while let Some(chunk) = source.next().await? {
             hash.update(&chunk);
             bytes += chunk.len() as u64;
+            self.pace(0).await;
         }
         let file = BackupFile { name: name.to_owned(), bytes, sha256: hex::encode(hash.finish()) };
         if let Some(entry) = self.target.find(Folder::Objects, &file.sha256).await? {
@@ -168,9 +172,10 @@ impl<'a> Uploader<'a> {
         upload.finish().await
     }
 
-    /// Waits until the rate allows `bytes` more. Time that has passed since the previous call counts toward the wait, but
+    /// Waits until the budget allows more work and the rate allows `bytes` more. Time that has passed since the previous call counts toward the wait, but
     /// is not saved up beyond that.
     async fn pace(&mut self, bytes: u64) {
+        tokio::time::sleep(self.scheduler.charge_thread(Work::Backup)).await;
         let Some(cost_us) = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second) else { return };
         let now_us = clock::mono_us();
         self.paid_until_us = self.paid_until_us.saturating_add(cost_us).max(now_us);

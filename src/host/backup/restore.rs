@@ -52,12 +52,12 @@ pub(crate) async fn restore_member(
         drop(open_read_only(&store_path)?);
     }
     blocking(move || {
-        let store = crate::host::open_store(&store_path, STORE_BYTES, 0)?;
+        let store = crate::host::open_store(&store_path, STORE_BYTES)?;
         store.commit(&restore_batch(&*store, record), true)?;
         Ok(store.flush()?)
     })
     .await?;
-    Ok(folder.finish(name, cluster)?)
+    Ok(folder.finish(name, cluster, manifest.cluster_version)?)
 }
 
 /// Fails if a node of another cluster answers at an address in `record`. The restored nodes would dial it, and a node

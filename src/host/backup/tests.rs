@@ -16,6 +16,7 @@ use super::target::{Folder, redacted};
 use super::*;
 use crate::data::id::Incarnation;
 use crate::host::options::Password;
+use crate::host::scheduler::Scheduler;
 use crate::ring::record::tests::layout;
 use crate::storage::DataFolder;
 use crate::storage::folder::RestoreFolder;
@@ -42,7 +43,7 @@ impl Fixture {
     /// Stores `contents` as a file, and returns it with the number of uploaded bytes.
     async fn store(&self, contents: &[u8]) -> (BackupFile, u64) {
         fs::write(self.folder.path().join("f"), contents).unwrap();
-        let mut uploader = Uploader::new(&self.target, &self.settings);
+        let mut uploader = Uploader::new(&self.target, &self.settings, Scheduler::new(1));
         (uploader.store(self.folder.path(), "f").await.unwrap(), uploader.uploaded_bytes)
     }
 
@@ -267,7 +268,7 @@ fn no_node_starts_on_an_interrupted_restore_and_no_restore_overwrites_a_node() {
 
     let repeated = RestoreFolder::begin(folder.path()).unwrap();
     assert_eq!(fs::read_dir(repeated.store_path()).unwrap().count(), 0);
-    repeated.finish("n", "c").unwrap();
+    repeated.finish("n", "c", crate::ring::record::LATEST_VERSION).unwrap();
     assert!(open(folder.path()).is_ok_and(|start| !start.first && start.clean.is_none()));
     assert!(RestoreFolder::begin(folder.path()).is_err_and(|error| error.to_string().contains("empty data directory")));
 }

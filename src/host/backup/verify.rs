@@ -65,7 +65,7 @@ pub(crate) async fn load_inventories(
 
 /// Decodes every row of the closed store in `path`, and compares the store with the `inventory` of the member `name`.
 pub(crate) async fn check_store(path: &Path, name: &str, inventory: &Inventory) -> Result<(), BackupError> {
-    let found = read_inventory(path, inventory.partitions.len() as u16, inventory.as_of_ms).await?;
+    let found = read_inventory(path, inventory.partitions.len() as u16, inventory.as_of_ms, None).await?;
     inventory
         .difference(&found)
         .map_or(Ok(()), |problem| Err(BackupError(format!("in the store of {name}, {problem}"))))
@@ -95,7 +95,7 @@ pub(crate) async fn check_convergence(
     view: &View,
     expected: &Expected,
 ) -> Result<(), BackupError> {
-    let found = read_inventory(&DataFolder::store_in(data), view.layout.partitions, 0).await?;
+    let found = read_inventory(&DataFolder::store_in(data), view.layout.partitions, 0, None).await?;
     for partition in view.partitions_owned(NodeId::from_name(name)).map(|partition| usize::from(partition.0)) {
         let lacking = found.partitions[partition].seen.lacks(&expected.contexts[partition]);
         if lacking > 0 {

@@ -1,4 +1,4 @@
-//! Pins the bytes of the version 6 messages and of the stored control state. The types are private to the crate, so
+//! Pins the bytes of the version 6 and 7 messages and of the stored control state. The types are private to the crate, so
 //! this test cannot live in `tests/compat`, beside the file that it checks.
 
 use std::fmt::Write as _;
@@ -10,20 +10,25 @@ use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::node::control::ControlState;
+use crate::node::replica::snapshot::Head;
 use crate::node::users::UsersState;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
-use crate::storage::{MemoryStore, Space, Storage};
+use crate::storage::{MemoryStore, Pairs, Space, Storage};
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest, ControlStatus};
 use crate::wire::codec;
-use crate::wire::control::{Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, Vote};
+use crate::wire::control::{
+    Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, OperationDigests, Vote,
+};
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Publication, RelayMessage};
+use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 use crate::wire::trace::{TraceContext, TracedTicket};
 use crate::wire::users::UsersMessage;
 
 const GOLDEN: &str = include_str!("../../../tests/compat/version-6/encodings.txt");
+const GOLDEN_7: &str = include_str!("../../../tests/compat/version-7/encodings.txt");
 const BALLOT: Ballot = Ballot { round: 11, proposer: NodeId(12) };
 
 /// Returns a record in which no two numbers are equal, so that swapped fields change the bytes.
@@ -187,4 +192,35 @@ fn version_6_keeps_its_encodings() {
         let _ = writeln!(actual, "{name} {bytes:x}");
     }
     assert!(actual == GOLDEN, "an encoding of version 6 has changed; this build writes:\n{actual}");
+}
+
+#[test]
+fn version_7_keeps_its_encodings() {
+    let mut seen = Context::default();
+    seen.insert_upto(Incarnation(3), 4);
+    for counter in [7, 8, 9, 12] {
+        seen.insert(Dot { incarnation: Incarnation(3), counter });
+    }
+    let cursor = |section| Some(Cursor { snapshot: 5, section, key: "k".into() });
+    let mut pairs = Pairs::default();
+    ["ab", "ac"].into_iter().for_each(|key| pairs.push(Space::Rows, key.as_bytes(), b"v"));
+    let chunk = Chunk { from: cursor(0), head: Some("h".into()), pairs: pairs.finish(), next: cursor(1) };
+    let digests = OperationDigests { from: OpId([1; 16]), ranges: vec![(Some(OpId([2; 16])), 6), (None, 8)] };
+    let bodies = [
+        ("compare", HandoverBody::Compare(digests)),
+        ("snapshot-ask", HandoverBody::Snapshot(SnapshotBody::Ask(cursor(2)))),
+        ("snapshot-chunk", HandoverBody::Snapshot(SnapshotBody::Chunk(Box::new(chunk)))),
+        ("snapshot-declined", HandoverBody::Snapshot(SnapshotBody::Declined)),
+    ];
+    let mut actual = format!("context {:x}\n", codec::encode_v7(&seen));
+    for (name, body) in bodies {
+        let frame = PeerFrame::Handover {
+            epoch: 9,
+            message: Box::new(HandoverMessage { partition: Partition(2), ticket: 7, body }),
+        };
+        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).as_ref(), Ok(&frame));
+        let _ = writeln!(actual, "{name} {:x}", frame.encode_for(7));
+    }
+    let _ = writeln!(actual, "snapshot-head {:x}", Head::sample(seen).encode());
+    assert!(actual == GOLDEN_7, "an encoding of version 7 has changed; this build writes:\n{actual}");
 }

@@ -47,7 +47,11 @@ pub(in crate::host) async fn initial_state(
                 folder.path().display()
             )))
         }
-        (Some(state), _) => Ok(state),
+        (Some(state), _) => {
+            // An earlier release may have stored the record of a cluster version that it does not know.
+            folder.raise_format(state.record.version)?;
+            Ok(state)
+        }
         (None, Some(layout)) => Ok(ControlState::new(Record::first(layout.clone()))),
         (None, None) => {
             let record = tokio::select! {
@@ -86,7 +90,8 @@ fn adopt(
     Ok(state)
 }
 
-/// Fsyncs the state. If `raised` is given, that data directory first gets the format which the first release refuses.
+/// Fsyncs the state. If `raised` is given, that data directory first gets the format of the record's version,
+/// which older releases refuse.
 pub(super) fn store_state(
     store: &dyn Storage,
     state: &ControlState,
@@ -94,7 +99,9 @@ pub(super) fn store_state(
 ) -> Result<(), StoreError> {
     if let Some(folder) = raised {
         let doing = "raising the format of the data directory";
-        folder.raise_format().map_err(|error| StoreError::Io { doing, message: error.to_string() })?;
+        folder
+            .raise_format(state.record.version)
+            .map_err(|error| StoreError::Io { doing, message: error.to_string() })?;
     }
     store.commit(&state.batch(store), true)
 }

@@ -18,7 +18,7 @@ use crate::node::clock_sync;
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, CommandError, FIRST_VERSION, Record};
+use crate::ring::record::{Command, CommandError, Record};
 use crate::storage::{DataFolder, StoreError};
 use crate::wire::admin::AdminReply;
 use crate::wire::control::ControlMessage;
@@ -152,7 +152,7 @@ impl ControlTask {
             Ok(is_new.then(|| Snapshot::new(&state, configured.as_ref(), page_bytes)))
         });
         if let Some(snapshot) = stored.await? {
-            // The lanes may use a later epoch only once no link of version 5 is left.
+            // The lanes may use a later epoch only once no link of an older version is left.
             self.apply_record();
             self.handle.control().publish(snapshot);
         }
@@ -164,9 +164,7 @@ impl ControlTask {
         let (record, me) = (self.control.record(), self.handle.me());
         let (epoch, version) = (record.epoch, record.version);
         tracing::info!(epoch, version, "cluster record: {}", describe_record(record));
-        if version > FIRST_VERSION {
-            self.shared.peers.refuse_v5_peers();
-        }
+        self.shared.peers.refuse_peers_below(version);
         if self.control.state().is_retired {
             tracing::error!("this node is retired and serves no data: {RETIRED}");
             self.shared.store.fence(RETIRED);

@@ -155,7 +155,8 @@ impl Handle {
                 let handle = self.clone();
                 tokio::spawn(async move {
                     let contexts = handle.own_contexts(slots).await;
-                    handle.send_relayed(from, &PeerFrame::Relay(RelayMessage::Contexts { ticket, contexts }).encode());
+                    let reply = PeerFrame::Relay(RelayMessage::Contexts { ticket, contexts });
+                    handle.send_relayed(from, &reply.encode_for(handle.view().version()));
                     drop(permit);
                 });
             }

@@ -13,6 +13,8 @@ use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::host::{clock, peers};
 use crate::net::link::Route;
 use crate::node::io::{Input, Outbox, Traffic};
+use crate::node::scheduler::Work;
+use crate::wire::control::HandoverMessage;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::message::{Body, PeerMessage, Refusal, Rows, row_bytes};
 use crate::wire::peer_frame::PeerFrame;
@@ -38,18 +40,9 @@ struct Frame {
 impl Lane {
     pub(super) fn flush_outbox(&mut self, out: Outbox) {
         let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&out));
-        let mut frames = self.pack(out.sends);
-        while let Some(frame) = frames.pop_front() {
-            self.send_frame(frame, &mut frames);
-        }
+        self.send_messages(out.sends);
         if let Some((observer, answered)) = self.observer.as_mut().zip(answered) {
             observer.finish_peers(&answered);
-        }
-        for (to, message) in self.shard.take_handover_sends() {
-            let frame = PeerFrame::Handover { epoch: self.shard.epoch(), message: Box::new(message) };
-            let route = if frame.is_bulk() { Route::Bulk } else { Route::Class(Class::Background) };
-            // The shard repeats a question that gets no answer.
-            let _ = self.send_on(to, route, &frame);
         }
         let now_us = if out.replies.is_empty() { 0 } else { clock::mono_us() };
         for (ticket, response) in out.replies {
@@ -57,12 +50,31 @@ impl Lane {
                 if let Some(observer) = &mut self.observer {
                     observer.finish_client(ticket, &mut running.reply, &response, running.started_us, now_us);
                 }
+                self.background.record_request(now_us.saturating_sub(running.started_us));
                 self.admission.finish(running, &response, self.began_us).answer(response, now_us);
             }
         }
         for (ticket, page) in out.pages {
             if let Some(reply) = self.scans.remove(&ticket) {
                 reply.answer(page);
+            }
+        }
+    }
+
+    pub(super) fn send_messages(&mut self, sends: Vec<(NodeId, Traffic, PeerMessage)>) {
+        let mut frames = self.pack(sends);
+        while let Some(frame) = frames.pop_front() {
+            self.send_frame(frame, &mut frames);
+        }
+    }
+
+    pub(super) fn send_handovers(&mut self, handovers: Vec<(NodeId, HandoverMessage)>) {
+        for (to, message) in handovers {
+            let frame = PeerFrame::Handover { epoch: self.shard.epoch(), message: Box::new(message) };
+            let route = if frame.is_bulk() { Route::Bulk } else { Route::Class(Class::Background) };
+            // The shard repeats a question that gets no answer.
+            if let Ok(bytes) = self.send_on(to, route, &frame) {
+                self.background.charge_bytes(Work::Transfer, bytes);
             }
         }
     }
@@ -107,16 +119,16 @@ impl Lane {
         frames
     }
 
-    /// Encodes a frame, queues it for a peer and counts its bytes.
-    fn send_on(&self, to: NodeId, route: Route, frame: &PeerFrame) -> Result<(), peers::SendError> {
-        let encoded = frame.encode();
+    /// Encodes a frame, queues it for a peer, and counts and returns its bytes.
+    fn send_on(&self, to: NodeId, route: Route, frame: &PeerFrame) -> Result<usize, peers::SendError> {
+        let encoded = frame.encode_for(self.view.version());
         self.shared.peers.send_all_on(to, route, std::slice::from_ref(&encoded)).1?;
         let sent_bytes = match route {
             Route::Class(Class::Background) | Route::Bulk => &self.shared.traffic.background_sent_bytes,
             Route::Class(_) => &self.shared.traffic.foreground_sent_bytes,
         };
         sent_bytes.fetch_add(encoded.len() as u64, Ordering::Relaxed);
-        Ok(())
+        Ok(encoded.len())
     }
 
     /// Sends one frame. If it is too large, its replacements are added to `retries`.

@@ -4,8 +4,9 @@
 //!
 //! | String | Offered by | If it is selected |
 //! |---|---|---|
-//! | `tidewater/6 node ORIGIN` | nodes | a peer link of version 6 |
-//! | `tidewater/5 layout HASH` | nodes, until the upgrade is finalized | a peer link of version 5 |
+//! | `tidewater/7 node ORIGIN` | nodes | a peer link of version 7 |
+//! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
+//! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
 //! | `tidewater/6` | nodes and clients | a client link of version 6 |
 //! | `tidewater/5` | nodes and clients | a client link of version 5 |
@@ -23,37 +24,51 @@ use super::{DOMAIN, Identity, PROTOCOL, PeerIdentity, Role, TlsError};
 pub(crate) enum Protocol {
     PeerV5,
     PeerV6,
+    PeerV7,
     ClientV5,
     /// A node that asks for the cluster record before it joins has such a link too.
     ClientV6,
 }
 
+/// The protocols of links between members, most preferred first.
+const PEER_PROTOCOLS: [Protocol; 3] = [Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
+
 impl Protocol {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::PeerV5 | Self::PeerV6)
+        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7)
     }
 
+    pub(crate) fn version(self) -> u16 {
+        match self {
+            Self::PeerV5 | Self::ClientV5 => 5,
+            Self::PeerV6 | Self::ClientV6 => 6,
+            Self::PeerV7 => 7,
+        }
+    }
+
+    /// Returns true if the link can carry the messages that version 6 added.
     pub(crate) fn is_v6(self) -> bool {
-        matches!(self, Self::PeerV6 | Self::ClientV6)
+        self.version() >= 6
     }
 }
 
 impl Identity {
-    /// Stops offering and accepting peer links of version 5, in this identity and all its clones. Open links stay open.
-    pub(crate) fn refuse_v5_peers(&self) {
-        self.refuses_v5_peers.store(true, Ordering::SeqCst);
+    /// Stops offering and accepting peer links below this version, in this identity and all its clones. Open links stay
+    /// open.
+    pub(crate) fn refuse_peers_below(&self, version: u16) {
+        self.peer_version_min.fetch_max(version, Ordering::SeqCst);
     }
 
-    pub(crate) fn refuses_v5_peers(&self) -> bool {
-        self.refuses_v5_peers.load(Ordering::SeqCst)
+    pub(crate) fn refuses(&self, protocol: Protocol) -> bool {
+        protocol.version() < self.peer_version_min.load(Ordering::SeqCst)
     }
 
     /// Returns the strings to offer or accept, most preferred first. `listens` is false for a dial-only endpoint.
     pub(super) fn protocols(&self, listens: bool) -> Vec<Vec<u8>> {
         let strings = match self.layout {
             Some(origin) => {
-                let peer_v5 = (!self.refuses_v5_peers()).then(|| format!("{} {origin:016x}", mismatch()));
-                let peers = [peer_v6(origin)].into_iter().chain(peer_v5);
+                let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
+                let peers = peers.map(|protocol| peer_string(protocol, origin));
                 peers.chain([mismatch(), client_v6(), client_v5()]).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
@@ -73,12 +88,12 @@ impl Identity {
             Err(self.other_layout(peer))
         } else if !are_nodes {
             Ok(Protocol::ClientV5)
-        } else if self.layout.is_some_and(|origin| is(peer_v6(origin))) {
-            Ok(Protocol::PeerV6)
-        } else if self.refuses_v5_peers() {
-            Err(self.other_layout(peer))
         } else {
-            Ok(Protocol::PeerV5)
+            let is_selected =
+                |protocol: &Protocol| self.layout.is_some_and(|origin| is(peer_string(*protocol, origin)));
+            // A node of version 5 without a layout offers only the client string.
+            let protocol = PEER_PROTOCOLS.into_iter().find(is_selected).unwrap_or(Protocol::PeerV5);
+            if self.refuses(protocol) { Err(self.other_layout(peer)) } else { Ok(protocol) }
         }
     }
 
@@ -87,8 +102,11 @@ impl Identity {
     }
 }
 
-fn peer_v6(origin: u64) -> String {
-    format!("{} node {origin:016x}", client_v6())
+fn peer_string(protocol: Protocol, origin: u64) -> String {
+    match protocol {
+        Protocol::PeerV5 => format!("{} {origin:016x}", mismatch()),
+        _ => format!("{DOMAIN}/{} node {origin:016x}", protocol.version()),
+    }
 }
 
 fn mismatch() -> String {

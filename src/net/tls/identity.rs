@@ -1,7 +1,7 @@
 //! Loads and validates the TLS credentials of a node or client.
 
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub struct Identity {
     reset_key: Arc<::ring::hmac::Key>,
     /// Hash of the cluster's first layout; `None` for clients.
     pub(super) layout: Option<u64>,
-    /// True once the cluster has finalized version 6. Shared by all clones.
-    pub(super) refuses_v5_peers: Arc<AtomicBool>,
+    /// The lowest version of a peer link that the cluster version allows, or 0 if it is unknown. Shared by all clones.
+    pub(super) peer_version_min: Arc<AtomicU16>,
     refused: Arc<[Fingerprint]>,
 }
 
@@ -113,8 +113,8 @@ impl Identity {
         let authority_not_after_s = authority_not_after_s.unwrap_or(not_after_s);
         let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, authority_not_after_s };
         let credentials = Arc::new(RwLock::new(credentials));
-        let (cluster, refuses_v5_peers, refused) = (cluster.into(), Arc::default(), Arc::default());
-        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, refuses_v5_peers, refused })
+        let (cluster, peer_version_min, refused) = (cluster.into(), Arc::default(), Arc::default());
+        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, peer_version_min, refused })
     }
 
     /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.

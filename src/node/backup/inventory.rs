@@ -14,12 +14,14 @@ use crate::data::row::Row;
 use crate::node::coordinator::plan;
 use crate::node::fence;
 use crate::node::hints::inspect_hint;
+use crate::node::replica::snapshot::is_installing;
 use crate::node::replica::{decode, inspect, upper_bound};
 use crate::storage::{Space, Storage, StoreError};
 
 /// The most rows, and bytes of rows, of one key that are held in memory to decide whether the key is live.
 const KEY_ROWS_MAX: usize = 1_000;
 const KEY_BYTES_MAX: usize = 16 << 20;
+const ROWS_PER_REST: u64 = 512;
 /// A key that is live at this Unix time in milliseconds has no expiry that matters.
 const FAR_FUTURE_MS: u64 = 1 << 46;
 
@@ -43,7 +45,7 @@ pub(crate) struct PartitionInventory {
     /// The dots of the stored hints.
     pub hinted: Context,
     pub is_bootstrapping: bool,
-    /// True if an unfinished full sync has left rows whose dots are not in the causal context.
+    /// True if an unfinished full sync or installation of a snapshot has left rows whose dots are not in the causal context.
     pub has_sync_rows: bool,
     pub rows: u64,
     /// The number of other rows that have a dot outside the causal context. It is 0 in a sound store.
@@ -59,8 +61,18 @@ pub(crate) struct PartitionInventory {
 impl Inventory {
     /// Reads and decodes every row, log entry and hint of `store`. Keys that have expired by `as_of_ms` are not counted.
     pub(crate) fn read(store: &dyn Storage, partitions: u16, as_of_ms: u64) -> Result<Self, StoreError> {
+        Self::read_with_rests(store, partitions, as_of_ms, &|| ())
+    }
+
+    /// Like [`Inventory::read`], and calls `rest` between short parts of the work.
+    pub(crate) fn read_with_rests(
+        store: &dyn Storage,
+        partitions: u16,
+        as_of_ms: u64,
+        rest: &dyn Fn(),
+    ) -> Result<Self, StoreError> {
         let id = store.get(Space::Meta, STORE_ID_KEY)?.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok());
-        let partitions = (0..partitions).map(|partition| read_partition(store, Partition(partition), as_of_ms));
+        let partitions = (0..partitions).map(|partition| read_partition(store, Partition(partition), as_of_ms, rest));
         Ok(Self {
             as_of_ms,
             store: StoreId(id.map_or(0, u64::from_be_bytes)),
@@ -86,12 +98,17 @@ impl Inventory {
     }
 }
 
-fn read_partition(store: &dyn Storage, partition: Partition, as_of_ms: u64) -> Result<PartitionInventory, StoreError> {
+fn read_partition(
+    store: &dyn Storage,
+    partition: Partition,
+    as_of_ms: u64,
+    rest: &dyn Fn(),
+) -> Result<PartitionInventory, StoreError> {
     let state = inspect(store, partition)?;
     let mut found = PartitionInventory {
         seen: state.seen,
         is_bootstrapping: state.novice,
-        has_sync_rows: state.unsure,
+        has_sync_rows: state.unsure || is_installing(store, partition)?,
         ..PartitionInventory::default()
     };
     let (mut digest, mut key) = (Xxh3::new(), KeyRows::default());
@@ -104,6 +121,9 @@ fn read_partition(store: &dyn Storage, partition: Partition, as_of_ms: u64) -> R
         }
         let is_outside = !found.has_sync_rows && row.dots().into_iter().any(|dot| !found.seen.contains(dot));
         found.rows_outside_context += u64::from(is_outside);
+        if found.rows.is_multiple_of(ROWS_PER_REST) {
+            rest();
+        }
         found.rows += 1;
         key.bytes += value.len();
         key.is_truncated |= key.rows.len() == KEY_ROWS_MAX || key.bytes > KEY_BYTES_MAX;

@@ -10,7 +10,7 @@ use crate::data::id::hash64;
 use crate::node::control::ControlState;
 use crate::node::fence;
 use crate::ring::layout::Layout;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage};
 use crate::wire::codec;
 
@@ -20,17 +20,23 @@ pub(crate) const STORE_ID_KEY: &[u8] = b"i";
 pub(crate) const LAST_BACKUP_KEY: &[u8] = b"B";
 
 /// Returns the cluster record of a restored cluster. `layout` is the backup's layout with the new addresses, and
-/// `epoch` is the backup's epoch.
+/// `epoch` and `version` are the backup's epoch and cluster version. Keeping the version lets the release that wrote the
+/// backup run the restored cluster.
 ///
-/// The origin depends on all arguments. A node therefore refuses the survivors of the old cluster, the nodes of other
+/// The origin depends on the two IDs and the layout. A node therefore refuses the survivors of the old cluster, the nodes of other
 /// restores, and nodes that were restored from another backup or with other addresses.
-pub(crate) fn restored_record(backup_id: &str, restore_id: &str, epoch: u64, layout: &Layout) -> Record {
+pub(crate) fn restored_record(
+    backup_id: &str,
+    restore_id: &str,
+    (epoch, version): (u64, u16),
+    layout: &Layout,
+) -> Record {
     let epoch = epoch.saturating_add(1);
     Record {
         origin: hash64(&codec::encode(&(backup_id, restore_id, layout))),
         epoch,
         settled: epoch,
-        version: LATEST_VERSION,
+        version,
         // A layout version above 1 makes the record override the `[layout]` setting.
         layout: layout.successor(),
         change: None,

@@ -96,7 +96,7 @@ fn a_restore_replaces_the_identity_and_keeps_everything_else() {
         turn.put(Space::Meta, key, vec![1; 8]);
     }
     store.commit(&turn.into_batch(), true).unwrap();
-    let record = restored_record("backup", "restore", 4, &layout);
+    let record = restored_record("backup", "restore", (4, 6), &layout);
     store.commit(&restore_batch(&store, record.clone()), true).unwrap();
 
     assert_eq!(ControlState::load(&store), Ok(Some(ControlState::new(record.clone()))));
@@ -104,6 +104,6 @@ fn a_restore_replaces_the_identity_and_keeps_everything_else() {
     let is_kept = [STORE_ID_KEY, LAST_BACKUP_KEY, b"U"].map(|key| store.get(Space::Meta, key).unwrap().is_some());
     assert_eq!(is_kept, [false, false, true]);
     for (backup, restore) in [("other", "restore"), ("backup", "other")] {
-        assert_ne!(restored_record(backup, restore, 4, &layout).origin, record.origin);
+        assert_ne!(restored_record(backup, restore, (4, 6), &layout).origin, record.origin);
     }
 }

@@ -10,6 +10,7 @@ use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Op, Request, RequestError};
 use crate::node::io::ShardOptions;
+use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
@@ -135,8 +136,7 @@ impl Coordinator {
         if size > options.value_size_max {
             return Err(RequestError::ValueTooLarge { size, limit: options.value_size_max });
         }
-        // Finalizing the upgrade is the first change of the cluster record.
-        super::plan::typed::check(&request.op, cx.view.epoch() > 0, options.value_size_max)?;
+        super::plan::typed::check(&request.op, cx.view.version() >= RECORD_VERSION, options.value_size_max)?;
         if let Op::SetPick { count, repeat: true, .. } = request.op
             && count > PICKS_MAX
         {

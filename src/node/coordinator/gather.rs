@@ -33,7 +33,16 @@ impl Coordinator {
         let partition = running.partition;
         let request = &running.request;
         let owner = cx.view.is_owner(partition, me);
-        let quorum = self.quorum_read(cx, &running, &NodeSet::default());
+        let mut quorum = self.quorum_read(cx, &running, &NodeSet::default());
+        let mut strict = request.consistency.owners_only;
+        let is_lagging = owner && reads_one_owner(request, &quorum) && is_lagging(cx, partition)?;
+        if is_lagging {
+            // The local rows are merged into the reply whoever else answers, and they alone satisfy the level. The read
+            // may therefore fall back to them even if it asks for owners only.
+            let sloppy = Consistency { owners_only: false, ..request.consistency };
+            (quorum, strict) = (Quorum::read(&sloppy, owners(cx.view, partition), running.zone(cx)), false);
+            cx.stats.add("lagging_reads_total", 1);
+        }
         let asks_beside = matches!(running.probe.state, ProbeState::Reading(_));
         let needs_rows = request.op.is_read() || plan::needs_pre_read(&request.op);
         // Any owner may know of an earlier attempt, whatever the consistency level.
@@ -58,7 +67,7 @@ impl Coordinator {
             find_prior_attempt && meets && meets_quorums && cx.options.planted != InjectedBug::StampedAgainLate;
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if owner {
-            let novice = cx.replica.is_bootstrapping(cx.turn, partition)?;
+            let novice = is_lagging || cx.replica.is_bootstrapping(cx.turn, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
@@ -97,7 +106,6 @@ impl Coordinator {
             ProbeState::Reading(scope) => scope.clone(),
             _ => super::ranges::scope(cx, request, &mut running.paging, owner)?,
         };
-        let strict = request.consistency.owners_only;
         let write_quorum = (asks_others && !needs_rows && !strict).then(|| {
             let consistency = Consistency { read: request.consistency.write, ..request.consistency };
             Quorum::read(&consistency, owners(cx.view, partition), running.zone(cx))
@@ -276,7 +284,12 @@ impl Coordinator {
         let now_us = cx.now.mono_us;
         let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
         let mut candidates: SmallVec<[NodeId; 8]> = cx.view.owners(running.partition).filter(is_free).collect();
-        candidates.sort_by_key(|node| (self.peers.is_silent(*node, now_us), reads.quorum.is_far(*node)));
+        // An owner that is catching up prefers the owners that have, or may have, the writes that it lacks.
+        let mine = cx.replica.loaded(running.partition).filter(|_| reads.bootstrapping.contains(cx.options.me));
+        let is_no_better = |node| Some(mine?.seen.covers(cx.exchange.told_by(node, running.partition)?));
+        candidates.sort_by_key(|node| {
+            (self.peers.is_silent(*node, now_us), reads.quorum.is_far(*node), is_no_better(*node) == Some(true))
+        });
         let mut expected_acks = reads.acks.clone();
         expected_acks.extend(reads.expected().map(|node| (node, reads.ack_of(cx, node))));
         let mut chosen = Vec::new();
@@ -521,6 +534,20 @@ impl Coordinator {
         running.stage = Stage::Reading(reads);
         self.park(ticket, running);
     }
+}
+
+/// Returns true if the request is a read that any one of several owners can answer. A zone level never counts, because it
+/// promises not to wait for another zone.
+fn reads_one_owner(request: &Request, quorum: &Quorum) -> bool {
+    let is_zoned = matches!(request.consistency.read, Level::LocalQuorum | Level::EachQuorum);
+    !is_zoned && quorum.needed() == 1 && quorum.owner_count() > 1 && request.op.is_read()
+}
+
+/// Returns true if the local replica has lost no data, but knows that another owner may have writes which it lacks.
+fn is_lagging(cx: &mut CoordinatorContext, partition: Partition) -> Result<bool, StoreError> {
+    let peers = cx.view.owners(partition).filter(|owner| *owner != cx.options.me);
+    let state = cx.replica.state(cx.turn, partition)?;
+    Ok(!state.novice && !state.tail_lost && (state.behind || cx.exchange.is_lagging(partition, &state.seen, peers)))
 }
 
 /// Returns true if the local replica holds more entries of the key than one request may delete or replace.

@@ -12,8 +12,12 @@ use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
+
+/// A growing log gets a checkpoint after this many entries, so that a start need not read the older ones.
+const CHECKPOINT_ENTRIES: u64 = 256;
 
 /// The result of applying a delta to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -128,6 +132,9 @@ impl Replica {
         if !state.seen.insert(dot) {
             return Ok(());
         }
+        if self.planted == InjectedBug::IntervalBridgesGap && state.seen.upto(dot.incarnation) + 2 == dot.counter {
+            state.seen.insert_upto(dot.incarnation, dot.counter);
+        }
         state.version += 1;
         state.log_entries += 1;
         self.log_entries += 1;
@@ -137,7 +144,14 @@ impl Replica {
                 turn.put(Space::Meta, dead_key(partition, *removed), Bytes::new());
             }
         }
-        turn.put(Space::Log, log_key(partition, dot), codec::encode(entry));
+        // Before cluster version 7, a checkpoint lists every dot after a gap.
+        let is_compact = || self.cluster_version >= SNAPSHOTS_VERSION || state.seen.gaps().next().is_none();
+        if state.log_entries.is_multiple_of(CHECKPOINT_ENTRIES) && is_compact() {
+            self.schedule_checkpoint(partition);
+        }
+        let (key, value) = (log_key(partition, dot), codec::encode(entry));
+        self.log_size.add(partition, (key.len() + value.len()) as u64);
+        turn.put(Space::Log, key, value);
         self.record_op_id(turn, now, partition, dot, entry)
     }
 

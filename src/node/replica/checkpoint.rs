@@ -4,10 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::checkpoint_key;
 use super::type_filter::TypeFilter;
-use super::{PartitionState, Replica, Turn, decode};
+use super::{PartitionState, Replica, STORED_BYTES_MAX, Turn, undecodable};
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
+use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -64,9 +65,15 @@ impl Replica {
                 dropped: state.dropped,
                 unsure: state.unsure,
             };
-            turn.put(Space::Meta, checkpoint_key(partition), codec::encode(&checkpoint));
+            let encode = if self.cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7 } else { codec::encode };
+            turn.put(Space::Meta, checkpoint_key(partition), encode(&checkpoint));
         }
     }
+}
+
+fn decode_checkpoint(bytes: &[u8]) -> Result<Checkpoint, StoreError> {
+    let decode = if codec::is_v7(bytes) { codec::decode_v7 } else { codec::decode };
+    decode(bytes, STORED_BYTES_MAX).map_err(|error| undecodable("a checkpoint", &error))
 }
 
 /// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.
@@ -77,7 +84,7 @@ pub(super) fn restore(
     state: &mut PartitionState,
 ) -> Result<(), StoreError> {
     if let Some(bytes) = turn.get(Space::Meta, &checkpoint_key(partition))? {
-        let checkpoint: Checkpoint = decode(&bytes, "a checkpoint")?;
+        let checkpoint: Checkpoint = decode_checkpoint(&bytes)?;
         state.seen = checkpoint.seen;
         state.log_start = checkpoint.log_start;
         state.newest = checkpoint.newest;
@@ -101,6 +108,6 @@ pub(super) fn restore(
 /// Returns `None` for any other record.
 pub fn inspect_checkpoint(key: &[u8], value: &[u8]) -> Option<(Partition, Hlc, bool)> {
     let partition = Partition(u16::from_be_bytes(key.strip_prefix(b"s")?.try_into().ok()?));
-    let Checkpoint { promised, unsure, .. } = decode(value, "a checkpoint").ok()?;
+    let Checkpoint { promised, unsure, .. } = decode_checkpoint(value).ok()?;
     Some((partition, promised, unsure))
 }

@@ -17,13 +17,13 @@ use super::{PartitionState, Replica, Turn, corrupt, decode, get_row};
 
 /// The row limit of a piece: the key range of a partition that the scrub (the background comparison of the owners'
 /// data) hashes in one step.
-const PIECE_ROWS: usize = 2_048;
+const PIECE_ROWS: usize = 512;
 /// The approximate byte limit of the key range that the scrub (the background comparison of the owners' data) hashes in
 /// one step.
-const PIECE_BYTES: usize = 4 << 20;
+const PIECE_BYTES: usize = 1 << 20;
 /// The maximum number of local pieces (bounded key ranges) read to check the digest of one of a peer's pieces. The same
 /// key range is larger here if it holds more uncollected garbage.
-const PIECES_MAX: usize = 16;
+const PIECES_MAX: usize = 64;
 
 /// The row kinds that determine whether a key's other rows are live.
 const LIVENESS_COMPONENTS: [Component; 4] =
@@ -117,6 +117,8 @@ impl Replica {
     pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;
+        self.state(turn, partition)?;
+        self.shorten_log(partition, u64::MAX);
         let state = self.state(turn, partition)?;
         let spent = state.spent.max(state.seen.greatest(me));
         let forgotten = PartitionState {
@@ -131,9 +133,7 @@ impl Replica {
             forgotten: state.forgotten + 1,
             ..PartitionState::default()
         };
-        let entries = state.log_entries;
         *state = forgotten;
-        self.log_entries = self.log_entries.saturating_sub(entries);
         self.schedule_checkpoint(partition);
         let start = partition.0.to_be_bytes();
         turn.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
@@ -309,7 +309,7 @@ mod tests {
             }
         }
         // The unexpired expiry row counts too.
-        assert_eq!((pieces, standing), (3, MEMBERS / 2 + 1));
+        assert_eq!((pieces, standing), (10, MEMBERS / 2 + 1));
     }
 
     #[test]

@@ -226,15 +226,10 @@ impl Replica {
     /// Stores `floor` as the agreed GC watermark: the time below which all members have promised to create no writes.
     /// Values that expired before it may be collected, so they stay expired even if the clock is set back.
     pub fn agree(&self, turn: &mut Turn, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
-        if floor > self.agreed_watermark(turn, partition)? {
+        if floor > agreed(turn, partition)? {
             turn.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
         }
         Ok(())
-    }
-
-    pub(super) fn agreed_watermark(&self, turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
-        let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
-        Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
     }
 
     /// Returns the times by which expiry is evaluated in a partition: the wall clock and, if the clock may be behind
@@ -244,7 +239,7 @@ impl Replica {
         // The clock is normally past every promised watermark, and then no store read is needed.
         let is_behind = self.state(turn, partition)?.promised.wall_ms() > wall_ms;
         let floor = match is_behind && self.planted != InjectedBug::PromiseForgotten {
-            true => self.agreed_watermark(turn, partition)?,
+            true => agreed(turn, partition)?,
             false => Hlc(0),
         };
         Ok(AsOf { wall_ms, floor })
@@ -782,6 +777,12 @@ fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
 fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
     let due_ms = u64::from_be_bytes(note.get(3..11)?.try_into().ok()?);
     Some((due_ms, &note[11..]))
+}
+
+/// Returns the GC watermark that [`Replica::agree`] has stored.
+pub(super) fn agreed(turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
+    let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
+    Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
 }
 
 /// Initializes a partition's garbage count and earliest due times from the store.

@@ -1,16 +1,70 @@
 //! The replica's side of a change of owners: the state that a full sync does not carry, and the deletion of a copy.
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::keys::{op_key, tagged, upper_bound};
 use super::recent_ops::Known;
-use super::{Replica, Turn, corrupt, decode};
-use crate::data::id::{OpId, Partition};
+use super::{Replica, Turn, corrupt, decode, gc};
+use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
-use crate::wire::control::HandoverState;
+use crate::wire::control::{HandoverState, OperationDigests};
 
 /// The approximate size of one operation ID with its dot in a message.
-const OPERATION_BYTES: usize = 40;
+pub(crate) const OPERATION_BYTES: usize = 40;
+/// One question compares this many ranges of operation IDs. A range that differs is sent whole.
+const RANGES_MAX: usize = 16;
+
+/// A stored operation ID with its dot, and with true if a tally contains the operation.
+type Operation = (OpId, Dot, bool);
+
+/// Returns up to `count_max` stored operation IDs in `from..to`, and the next one if there are more.
+fn operations(
+    turn: &Turn,
+    partition: Partition,
+    (from, to): (OpId, Option<OpId>),
+    count_max: usize,
+) -> Result<(Vec<Operation>, Option<OpId>), StoreError> {
+    let prefix = tagged(b'o', partition);
+    let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to));
+    let (mut found, mut next, mut result) = (Vec::new(), None, Ok(()));
+    turn.scan(Space::Meta, &op_key(partition, from), &to, &mut |key, value| {
+        let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"));
+        match op_id.and_then(|op_id| Ok((op_id, decode::<Known>(value, "an operation id")?))) {
+            Ok((op_id, _)) if found.len() >= count_max => next = Some(op_id),
+            Ok((op_id, Known { dot, tally })) => found.push((op_id, dot, tally)),
+            Err(error) => result = Err(error),
+        }
+        result.is_ok() && next.is_none()
+    })?;
+    result.map(|()| (found, next))
+}
+
+/// Returns the number of operation IDs in a page of about `bytes_max` bytes.
+fn page_length(bytes_max: usize) -> usize {
+    bytes_max / OPERATION_BYTES + 1
+}
+
+/// Hashes operation IDs without their dots, because owners may have recorded different dots of one operation.
+fn digest(operations: &[Operation]) -> u64 {
+    operations.iter().fold(0, |sum, (op_id, _, tally)| xxh3_64_with_seed(&op_id.0, u64::from(*tally)).wrapping_add(sum))
+}
+
+/// Returns the digests of about one page of this node's operation IDs from `from` on, for
+/// [`Replica::differing_operations`] on another node.
+pub(crate) fn operation_digests(
+    turn: &Turn,
+    partition: Partition,
+    from: OpId,
+    bytes_max: usize,
+) -> Result<OperationDigests, StoreError> {
+    let range_length = page_length(bytes_max).div_ceil(2 * RANGES_MAX);
+    let (own, end) = operations(turn, partition, (from, None), range_length * RANGES_MAX)?;
+    let ends = own.chunks(range_length).skip(1).map(|next| Some(next[0].0)).chain([end]);
+    let digests = own.chunks(range_length).map(digest).chain([digest(&[])]);
+    Ok(OperationDigests { from, ranges: ends.zip(digests).collect() })
+}
 
 impl Replica {
     /// Marks every partition as not caught up with its other owners, so that its replies stop counting toward strict quorums.
@@ -34,7 +88,7 @@ impl Replica {
         operations_from: Option<OpId>,
         bytes_max: usize,
     ) -> Result<HandoverState, StoreError> {
-        let agreed = self.agreed_watermark(turn, partition)?;
+        let agreed = gc::agreed(turn, partition)?;
         let state = self.state(turn, partition)?;
         let mut handover = HandoverState {
             seen: state.seen.clone(),
@@ -44,20 +98,34 @@ impl Replica {
             operations: Vec::new(),
             next_operation: None,
         };
-        let Some(from) = operations_from else { return Ok(handover) };
-        let (prefix, mut result) = (tagged(b'o', partition), Ok(()));
-        turn.scan(Space::Meta, &op_key(partition, from), &upper_bound(&prefix), &mut |key, value| {
-            let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"));
-            match op_id.and_then(|op_id| Ok((op_id, decode::<Known>(value, "an operation id")?))) {
-                Ok((op_id, _)) if handover.operations.len() * OPERATION_BYTES > bytes_max => {
-                    handover.next_operation = Some(op_id);
-                }
-                Ok((op_id, Known { dot, tally })) => handover.operations.push((op_id, dot, tally)),
-                Err(error) => result = Err(error),
+        if let Some(from) = operations_from {
+            (handover.operations, handover.next_operation) =
+                operations(turn, partition, (from, None), page_length(bytes_max))?;
+        }
+        Ok(handover)
+    }
+
+    /// Like [`Replica::handover_state`], but omits each range of operation IDs whose digest equals the other node's.
+    pub(crate) fn differing_operations(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        theirs: &OperationDigests,
+        bytes_max: usize,
+    ) -> Result<HandoverState, StoreError> {
+        let mut handover = self.handover_state(turn, partition, None, bytes_max)?;
+        let end = theirs.ranges.last().and_then(|(end, _)| *end);
+        let (own, next) = operations(turn, partition, (theirs.from, end), page_length(bytes_max))?;
+        let mut rest = own.as_slice();
+        for (end, their_digest) in &theirs.ranges {
+            let range;
+            (range, rest) = rest.split_at(rest.partition_point(|(op_id, ..)| end.is_none_or(|end| *op_id < end)));
+            if digest(range) != *their_digest {
+                handover.operations.extend_from_slice(range);
             }
-            result.is_ok() && handover.next_operation.is_none()
-        })?;
-        result.map(|()| handover)
+        }
+        handover.next_operation = next.or(end);
+        Ok(handover)
     }
 
     /// Merges the garbage-collection timestamps and operation IDs from another node's copy of the partition into this

@@ -11,7 +11,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::data::clock::Hlc;
-use crate::data::context::Context;
+use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
@@ -92,7 +92,7 @@ impl Replica {
         let state = self.state(turn, partition)?;
         let trimmed = have.lacks(&state.log_start) > 0;
         let lacking = have.lacks(&state.seen);
-        let greatest = greatest_seen(&state.seen);
+        let missing: Vec<Interval> = have.missing(&state.seen).collect();
         let mut page = LogPage { trimmed, ..LogPage::default() };
         let mut included = BTreeSet::new();
         let mut removers = None;
@@ -106,7 +106,7 @@ impl Replica {
         let sent_max = bytes_max / PAGES_IN_LARGEST;
         let entries_max = (sent_max / ENTRY_BYTES_MIN).max(1);
         let mut sent_rows = BTreeSet::new();
-        let mut unread: Vec<_> = greatest.iter().rev().map(|&(one, last)| (one, have.upto(one) + 1, last)).collect();
+        let mut unread: Vec<_> = missing.iter().rev().map(|one| (one.incarnation, one.first, one.last)).collect();
         while let Some((incarnation, first, last)) = unread.pop() {
             if first > last || page.more {
                 continue;
@@ -120,9 +120,6 @@ impl Replica {
                     failure = Some(corrupt("a log key"));
                     return false;
                 };
-                if have.contains(dot) {
-                    return true;
-                }
                 match decode::<LogEntry>(value, "a log entry") {
                     Ok(entry) => wanted.push((dot, entry)),
                     Err(error) => {
@@ -180,7 +177,7 @@ impl Replica {
                         }
                         let removers = match &removers {
                             Some(removers) => removers,
-                            None => removers.insert(removers_by_dot(turn, partition, have, &greatest)?),
+                            None => removers.insert(removers_by_dot(turn, partition, &missing)?),
                         };
                         let by = removers.get(&one.dot).map(Vec::as_slice).unwrap_or_default();
                         if let Some(first) = by.first()
@@ -286,8 +283,7 @@ pub(super) fn log_entry(turn: &Turn, partition: Partition, dot: Dot) -> Result<O
 
 /// Returns the greatest dot counter of each incarnation in a causal context.
 fn greatest_seen(seen: &Context) -> Vec<(Incarnation, u64)> {
-    let mut incarnations: Vec<_> = seen.vector().map(|(incarnation, _)| incarnation).collect();
-    incarnations.extend(seen.cloud().map(|dot| dot.incarnation));
+    let mut incarnations: Vec<_> = seen.intervals().map(|interval| interval.incarnation).collect();
     incarnations.sort_unstable();
     incarnations.dedup();
     incarnations.into_iter().map(|one| (one, seen.greatest(one))).collect()
@@ -314,8 +310,7 @@ impl Search {
             }
             for (incarnation, last) in &mut self.unsearched {
                 let after = last.saturating_sub(SEARCHED_AT_ONCE).max(log_start.upto(*incarnation));
-                let none = Context::default();
-                self.removers.extend(removals(turn, partition, Some(&gone.key), *incarnation, after..*last, &none)?);
+                self.removers.extend(removals(turn, partition, Some(&gone.key), *incarnation, after..*last)?);
                 *last = after;
             }
         }
@@ -335,16 +330,15 @@ fn may_be_removed(one: &LogRow) -> bool {
     one.puts && one.rows.iter().any(is_missing)
 }
 
-/// Maps each removed dot to the mutations that removed it, among the mutations missing from `have`.
+/// Maps each removed dot to the mutations that removed it, among the mutations with the dots `missing`.
 fn removers_by_dot(
     turn: &Turn,
     partition: Partition,
-    have: &Context,
-    greatest: &[(Incarnation, u64)],
+    missing: &[Interval],
 ) -> Result<BTreeMap<Dot, Vec<Dot>>, StoreError> {
     let mut removers: BTreeMap<Dot, Vec<Dot>> = BTreeMap::new();
-    for (incarnation, last) in greatest {
-        for (removed, by) in removals(turn, partition, None, *incarnation, have.upto(*incarnation)..*last, have)? {
+    for interval in missing {
+        for (removed, by) in removals(turn, partition, None, interval.incarnation, interval.first - 1..interval.last)? {
             removers.entry(removed).or_default().push(by);
         }
     }
@@ -352,21 +346,20 @@ fn removers_by_dot(
 }
 
 /// Returns `(removed dot, remover)` pairs for one incarnation's mutations with a counter above `counters.start`, up to
-/// and including `counters.end`. Skips mutations in `have` and, if `only` is set, those of other keys.
+/// and including `counters.end`. If `only` is set, skips the mutations of other keys.
 fn removals(
     turn: &Turn,
     partition: Partition,
     only: Option<&Key>,
     incarnation: Incarnation,
     counters: Range<u64>,
-    have: &Context,
 ) -> Result<Vec<(Dot, Dot)>, StoreError> {
     let from = log_key(partition, Dot { incarnation, counter: counters.start + 1 });
     let to = log_key(partition, Dot { incarnation, counter: counters.end.saturating_add(1) });
     let mut removals = Vec::new();
     let mut failure = None;
     turn.scan(Space::Log, &from, &to, &mut |key, value| {
-        let Some(by) = parse_log_key(key).filter(|by| !have.contains(*by)) else { return true };
+        let Some(by) = parse_log_key(key) else { return true };
         match decode::<LogEntry>(value, "a log entry") {
             Ok(entry) if only.is_none_or(|key| *key == entry.key) => {
                 removals.extend(entry.removes.iter().map(|removed| (*removed, by)));

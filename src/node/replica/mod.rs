@@ -13,6 +13,7 @@
 //! Meta   'c', partition                                               the last agreed GC watermark
 //! Meta   'g', partition, due time, row key                            a GC index entry (see `gc`)
 //! Meta   'z', partition, key, ...                                     a score index entry (see `score_index`)
+//! Meta   'p', partition                                               the marker of an installation (see `snapshot`)
 //! ```
 //!
 //! Invariants:
@@ -36,6 +37,7 @@ mod handover;
 mod keys;
 mod kind_index;
 mod log;
+mod log_size;
 mod lookup;
 pub mod misplaced;
 pub mod object_cache;
@@ -46,6 +48,7 @@ pub mod recent_ops;
 mod replaced;
 pub(crate) mod score_index;
 mod score_read;
+pub(crate) mod snapshot;
 mod state;
 pub mod sync;
 mod type_filter;
@@ -58,6 +61,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, key_prefix, split_row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::FIRST_VERSION;
 use crate::ring::slot;
 use crate::storage::{Overlay, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -68,9 +72,11 @@ pub use aliases::*;
 pub use allocate::DotAllocator;
 pub use apply::ApplyOutcome;
 pub use checkpoint::inspect_checkpoint;
+pub(crate) use handover::{OPERATION_BYTES, operation_digests};
 pub use keys::upper_bound;
 use kind_index::KindIndex;
 pub use log::{LogEntry, inspect_log};
+use log_size::LogSize;
 use object_cache::Objects;
 pub use operations::RECENT_US;
 pub(crate) use operations::stores_operation;
@@ -104,6 +110,7 @@ pub struct Replica {
     resets: BTreeMap<OpId, Option<Counted>>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
+    log_size: LogSize,
     /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition to
     /// fetch it again. The node must then switch to a new incarnation.
     pub amnesia: bool,
@@ -116,6 +123,8 @@ pub struct Replica {
     pub planted: InjectedBug,
     /// How long an operation ID is kept for deduplicating retries, in milliseconds.
     pub op_id_window_ms: u64,
+    /// The cluster version, which determines the encoding of checkpoints.
+    pub(super) cluster_version: u16,
 }
 
 impl Replica {
@@ -131,11 +140,13 @@ impl Replica {
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             log_entries: 0,
+            log_size: LogSize::new(partitions),
             amnesia: false,
             now_us: 0,
             began_ms: None,
             planted: InjectedBug::None,
             op_id_window_ms: 600_000,
+            cluster_version: FIRST_VERSION,
         }
     }
 
@@ -171,14 +182,15 @@ impl Replica {
                 self.objects.changed(prefix, component, member, value, is_all);
             }
         }
-        for from in turn.deleted_ranges(Space::Rows) {
-            let partition = from.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
-            if let Some(Some(state)) = self.partitions.get_mut(usize::from(partition)) {
+        let partition_of = |from: &[u8]| Partition(from.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)));
+        let discarded: Vec<Partition> = turn.deleted_ranges(Space::Rows).map(partition_of).collect();
+        for partition in &discarded {
+            if let Some(Some(state)) = self.partitions.get_mut(usize::from(partition.0)) {
                 state.rows_version += 1;
             }
-            self.objects.clear();
-            self.kinds.forget(Partition(partition));
+            self.kinds.forget(*partition);
         }
+        self.objects.forget(&discarded);
         self.write_checkpoints(turn);
     }
 }
@@ -191,8 +203,11 @@ pub(super) fn get_row(turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError>
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StoreError> {
-    codec::decode(bytes, STORED_BYTES_MAX)
-        .map_err(|error| StoreError::Corrupt { doing: "reading the store", message: format!("{what}: {error}") })
+    codec::decode(bytes, STORED_BYTES_MAX).map_err(|error| undecodable(what, &error))
+}
+
+fn undecodable(what: &str, error: &codec::DecodeError) -> StoreError {
+    StoreError::Corrupt { doing: "reading the store", message: format!("{what}: {error}") }
 }
 
 pub(super) fn corrupt(what: &'static str) -> StoreError {

@@ -11,6 +11,7 @@
 //! 2. Cached rows equal the committed rows. Readers bypass the cache for a key that the current batch has touched, and
 //!    [`Objects::changed`] applies the batch's changes just before the commit. A failed commit stops the store.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher};
 
 use quick_cache::Weighter;
@@ -19,6 +20,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::packed::{self, Packed};
+use crate::data::id::Partition;
 use crate::data::path::Component;
 
 /// The estimated overhead of a cache entry besides its key and rows. It is a constant so that eviction is the same on
@@ -226,6 +228,14 @@ impl Objects {
     /// Returns the seeded key hasher. The seed keeps clients from choosing colliding keys.
     pub fn hasher(&self) -> Seeded {
         self.hasher
+    }
+
+    /// Drops the keys of these partitions.
+    pub(super) fn forget(&mut self, partitions: &[Partition]) {
+        if !partitions.is_empty() {
+            let starts: BTreeSet<[u8; 2]> = partitions.iter().map(|partition| partition.0.to_be_bytes()).collect();
+            self.cache.retain(|prefix, _| prefix.first_chunk().is_none_or(|start| !starts.contains(start)));
+        }
     }
 
     /// Empties the cache.

@@ -89,6 +89,12 @@ impl ScoreIndex {
         }
     }
 
+    /// Drops what is remembered about partitions whose entries were replaced.
+    pub fn forget(&mut self, partitions: &[Partition]) {
+        self.in_use.retain(|partition, _| !partitions.contains(partition));
+        self.gaps.clear();
+    }
+
     /// Records that a row is being written at `path`, so that the rest of the batch sees the key's type.
     pub fn note(&mut self, partition: Partition, path: &Path) {
         if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog)) {

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::keys::{dead_range, log_range, parse_dot, parse_log_key};
+use super::keys::{dead_range, log_key, log_range, parse_dot, parse_log_key};
+use super::log::log_entry;
 use super::object_cache::Objects;
 use super::recent_ops::Known;
 use super::type_filter::TypeFilter;
-use super::{LogEntry, Replica, Turn, checkpoint, corrupt, decode, gc};
+use super::{LogEntry, RECENT_US, Replica, Turn, checkpoint, corrupt, decode, gc};
 use crate::data::clock::Hlc;
-use crate::data::context::Context;
+use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::storage::{Space, Storage, StoreError};
+
+/// Loading reads at least this many of each incarnation's newest log entries.
+const RECENT_ENTRIES_MIN: u64 = 64;
 
 /// The in-memory replication state of one partition.
 #[derive(Clone, Debug)]
@@ -125,7 +129,8 @@ impl Replica {
     pub fn state(&mut self, turn: &Turn, partition: Partition) -> Result<&mut PartitionState, StoreError> {
         let at = partition.0 as usize;
         if self.partitions[at].is_none() {
-            let state = self.load(turn, partition)?;
+            let (state, log_bytes) = self.load(turn, partition, LogPart::Recent)?;
+            self.log_size.add(partition, log_bytes);
             self.log_entries += state.log_entries;
             self.partitions[at] = Some(Box::new(state));
         }
@@ -141,34 +146,38 @@ impl Replica {
         self.partitions.iter().enumerate().filter_map(|(at, state)| Some((Partition(at as u16), state.as_deref()?)))
     }
 
-    fn load(&mut self, turn: &Turn, partition: Partition) -> Result<PartitionState, StoreError> {
+    /// Reads a partition's state. Returns it with the approximate bytes of the partition's log.
+    fn load(&mut self, turn: &Turn, partition: Partition, part: LogPart) -> Result<(PartitionState, u64), StoreError> {
         let mut state = PartitionState::default();
         checkpoint::restore(turn, partition, self.incarnation, &mut state)?;
-        let mut failure = None;
+        let skipped = if part == LogPart::Recent { old_entries(turn, partition, &state)? } else { Vec::new() };
+        let (mut failure, mut bytes) = (None, 0);
         let (recent, now_us) = (&mut self.recent, self.now_us);
-        let (from, to) = log_range(partition);
-        turn.scan(Space::Log, &from, &to, &mut |key, value| match (
-            parse_log_key(key),
-            decode::<LogEntry>(value, "a log entry"),
-        ) {
-            (Some(dot), Ok(entry)) => {
-                state.seen.insert(dot);
-                state.newest = state.newest.max(entry.made);
-                state.log_entries += 1;
-                if let Some(op_id) = entry.op_id {
-                    recent.insert(op_id, Known { dot, tally: entry.tally }, now_us);
+        let mut replay = |key: &[u8], value: &[u8]| {
+            match (parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
+                (Some(dot), Ok(entry)) => {
+                    state.seen.insert(dot);
+                    state.newest = state.newest.max(entry.made);
+                    state.log_entries += 1;
+                    bytes += (key.len() + value.len()) as u64;
+                    if let Some(op_id) = entry.op_id {
+                        recent.insert(op_id, Known { dot, tally: entry.tally }, now_us);
+                    }
                 }
-                true
+                (None, _) => failure = Some(corrupt("a log key")),
+                (_, Err(error)) => failure = Some(error),
             }
-            (None, _) => {
-                failure = Some(corrupt("a log key"));
-                false
-            }
-            (_, Err(error)) => {
-                failure = Some(error);
-                false
-            }
-        })?;
+            failure.is_none()
+        };
+        let (mut from, to) = log_range(partition);
+        for Interval { incarnation, first, last } in skipped.iter().copied() {
+            turn.scan(Space::Log, &from, &log_key(partition, Dot { incarnation, counter: first }), &mut replay)?;
+            from = log_key(partition, Dot { incarnation, counter: last + 1 });
+        }
+        turn.scan(Space::Log, &from, &to, &mut replay)?;
+        let unread: u64 = skipped.into_iter().map(Interval::count).sum();
+        bytes += unread * bytes.checked_div(state.log_entries).unwrap_or(0);
+        state.log_entries += unread;
         let (from, to) = dead_range(partition);
         turn.scan(Space::Meta, &from, &to, &mut |key, _| {
             if let Some(dot) = parse_dot(&key[3..]) {
@@ -180,7 +189,7 @@ impl Replica {
             Some(error) => return Err(error),
             None => gc::load(turn, partition, &mut state)?,
         }
-        Ok(state)
+        Ok((state, bytes))
     }
 
     /// Records that this replica has caught up with the reachable owners of a partition. `all` is true if it also has
@@ -213,7 +222,82 @@ impl Replica {
     }
 }
 
-/// Loads a partition's state as a starting node would, for tools and tests that inspect a store.
+/// The part of a partition's log that loading reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogPart {
+    Whole,
+    /// The entries that the checkpoint does not cover, and those whose operations may still be retried.
+    Recent,
+}
+
+/// Returns, in key order, the log entries that loading need not read. `state` holds the partition's checkpoint.
+///
+/// The store cannot scan backwards, so this probes single entries at doubling distances from the newest one.
+fn old_entries(turn: &Turn, partition: Partition, state: &PartitionState) -> Result<Vec<Interval>, StoreError> {
+    let recent_from_ms = state.newest.wall_ms().saturating_sub(RECENT_US / 1_000);
+    let mut old = Vec::new();
+    for logged in state.log_start.missing(&state.seen) {
+        let mut distance = RECENT_ENTRIES_MIN;
+        while distance < logged.count() {
+            let last = logged.last - distance;
+            let entry = log_entry(turn, partition, Dot { incarnation: logged.incarnation, counter: last })?;
+            // An entry that was made for a repaired row has no timestamp.
+            if entry.is_some_and(|entry| entry.made > Hlc(0) && entry.made.wall_ms() < recent_from_ms) {
+                old.push(Interval { last, ..logged });
+                break;
+            }
+            distance *= 2;
+        }
+    }
+    old.sort_unstable_by_key(|interval| (interval.incarnation, interval.first));
+    Ok(old)
+}
+
+/// Loads a partition's state and decodes its whole log, for tools and tests that inspect a store.
 pub fn inspect(store: &dyn Storage, partition: Partition) -> Result<PartitionState, StoreError> {
-    Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Turn::new(store), partition)
+    inspect_part(store, partition, LogPart::Whole)
+}
+
+/// Loads a partition's state as a starting node does.
+pub(super) fn inspect_quickly(store: &dyn Storage, partition: Partition) -> Result<PartitionState, StoreError> {
+    inspect_part(store, partition, LogPart::Recent)
+}
+
+fn inspect_part(store: &dyn Storage, partition: Partition, part: LogPart) -> Result<PartitionState, StoreError> {
+    Ok(Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Turn::new(store), partition, part)?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::Now;
+    use crate::data::id::OpId;
+    use crate::data::mutation::Mutation;
+    use crate::data::op::Key;
+    use crate::storage::MemoryStore;
+
+    /// An owner was down for an hour, in which this replica logged ten writes a second.
+    #[test]
+    fn a_start_reads_only_the_recent_end_of_a_long_log() {
+        let (store, partition, key) = (MemoryStore::new(), Partition(0), Key::new("k"));
+        let replica = || Replica::new(Incarnation(1), 1, Objects::new(0, 0));
+        let now = |write: u64| Now { wall_ms: 1_800_000_000_000 + write * 100, mono_us: 0 };
+        let op_id = |write| OpId::new(now(write).wall_ms, [1; 10]);
+        let mut before = replica();
+        for write in 0..36_000 {
+            let mut turn = Turn::new(&store as &dyn Storage);
+            let made = before.build_and_apply(&mut turn, now(write), &key, Some(op_id(write)), false, Hlc(0), |mint| {
+                vec![Mutation { dot: mint.dot(), effects: Vec::new() }]
+            });
+            assert_eq!(made.unwrap().mutations.len(), 1);
+            before.finish(&mut turn);
+            store.commit(&turn.into_batch(), false).unwrap();
+        }
+        let mut after = replica();
+        let state = after.state(&Turn::new(&store as &dyn Storage), partition).unwrap();
+        assert_eq!((&state.seen, state.log_entries), (&before.loaded(partition).unwrap().seen, 36_000));
+        assert_eq!(after.log_bytes(), before.log_bytes());
+        assert!((35_400..36_000).all(|write| after.knows_recent(op_id(write))), "the last minute may be retried");
+        assert!(!(0..34_000).any(|write| after.knows_recent(op_id(write))));
+    }
 }

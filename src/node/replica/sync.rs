@@ -24,11 +24,14 @@ use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
 
-use super::keys::{dead_key, log_key, log_range, parse_log_key, upper_bound};
+use super::keys::{dead_key, log_key, upper_bound};
 use super::{LogEntry, Replica, Turn, decode, get_row};
 
 /// The largest number of log entries trimmed with point deletes. Beyond it, one range delete is cheaper.
 const POINT_DELETES_MAX: u64 = 16;
+
+/// While a full-sync page is merged, local rows of up to this size stay in memory. Larger ones are read again.
+const HELD_BYTES_MAX: usize = 4 << 10;
 
 /// One page of a partition's rows, sent during a full sync.
 pub struct RowPage {
@@ -168,21 +171,20 @@ impl Replica {
         Ok(())
     }
 
-    /// Merges a peer's row with the local one, using the local causal context `mine` and the peer's, `theirs`. Returns
+    /// Merges a peer's row with the local one, `before`, using the local causal context `mine` and the peer's, `theirs`. Returns
     /// the locally applied dots that the merge removed.
     #[allow(clippy::too_many_arguments)]
     fn merge_row(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
-        prefix: &[u8],
+        at: Vec<u8>,
         path: &Path,
+        before: Option<Row>,
         row: Option<Row>,
         mine: &Context,
         theirs: &Context,
     ) -> Result<Vec<Dot>, StoreError> {
-        let at = row_key(prefix, path);
-        let before = get_row(turn, &at)?;
         let after = merge(before.clone(), mine, row, theirs);
         let mut gone = Vec::new();
         if path.component != Component::Register {
@@ -265,33 +267,31 @@ impl Replica {
     pub fn trim(&mut self, turn: &mut Turn, partition: Partition, stable: &Context) -> Result<u64, StoreError> {
         let state = self.state(turn, partition)?;
         let stable = stable.meet(&state.seen);
-        let ranges: Vec<_> = stable
-            .vector()
-            .map(|(incarnation, upto)| (incarnation, state.log_start.upto(incarnation), upto))
-            .filter(|(_, start, upto)| upto > start)
-            .collect();
-        // This can exceed the number of entries deleted, because dots received by full sync have no log entry.
-        let dropped = state.log_start.lacks(&stable);
-        for (incarnation, start, upto) in ranges {
-            if upto - start <= POINT_DELETES_MAX {
-                for counter in start + 1..=upto {
-                    turn.delete(Space::Log, log_key(partition, Dot { incarnation, counter }));
+        self.advance_log_start(turn, partition, &stable)
+    }
+
+    /// Adds `dots` to those that the log no longer has, and deletes their entries. Returns the number of entries deleted.
+    fn advance_log_start(&mut self, turn: &mut Turn, partition: Partition, dots: &Context) -> Result<u64, StoreError> {
+        let state = self.state(turn, partition)?;
+        let mut dropped = 0;
+        for logged in state.log_start.missing(&state.seen) {
+            let mut first = logged.first;
+            // Delete the parts of the interval between those that stay.
+            for (end, next) in
+                dots.missing_in(logged).map(|kept| (kept.first, kept.last + 1)).chain([(logged.last + 1, 0)])
+            {
+                let key = |counter| log_key(partition, Dot { incarnation: logged.incarnation, counter });
+                if end - first <= POINT_DELETES_MAX {
+                    (first..end).for_each(|counter| turn.delete(Space::Log, key(counter)));
+                } else {
+                    turn.delete_range(Space::Log, key(first), key(end));
                 }
-            } else {
-                let from = log_key(partition, Dot { incarnation, counter: start + 1 });
-                let to = log_key(partition, Dot { incarnation, counter: upto + 1 });
-                turn.delete_range(Space::Log, from, to);
+                (dropped, first) = (dropped + end - first, next);
             }
         }
-        if dropped > 0 {
-            let state = self.state(turn, partition)?;
-            let before = state.log_entries;
-            state.log_entries = before.saturating_sub(dropped);
-            let gone = before - state.log_entries;
-            for (incarnation, upto) in stable.vector() {
-                state.log_start.insert_upto(incarnation, upto);
-            }
-            self.log_entries -= gone;
+        if !state.log_start.covers(dots) {
+            state.log_start.join(dots);
+            self.shorten_log(partition, dropped);
             self.schedule_checkpoint(partition);
         }
         Ok(dropped)
@@ -366,7 +366,10 @@ impl Replica {
         let end = |next: &Option<Bytes>| next.as_ref().map_or_else(|| upper_bound(&start), behind);
         let mut rows: BTreeMap<Bytes, Option<Row>> = rows.into_iter().map(|(at, row)| (at, Some(row))).collect();
         let (mut lacking, mut bytes) = (Vec::new(), 0);
+        // The local rows in the page's range. `None` stands for one that is too large to hold on to.
+        let mut local: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
         turn.scan(Space::Rows, &from, &end(&next), &mut |at, value| {
+            local.insert(Bytes::copy_from_slice(at), (value.len() <= HELD_BYTES_MAX).then(|| value.to_vec().into()));
             if !rows.contains_key(at) {
                 lacking.push(Bytes::copy_from_slice(at));
                 bytes += at.len() + value.len();
@@ -387,8 +390,14 @@ impl Replica {
             if row.is_none() && self.is_expired_generation(turn, now, partition, &at, &path)? {
                 continue;
             }
-            let prefix = key_prefix(partition, &key);
-            let removes = self.merge_row(turn, partition, &prefix, &path, row, &mine, theirs)?;
+            let before = match local.remove(&at) {
+                // Deduplicating an increment of an earlier row may have written this one since the scan.
+                _ if self.state(turn, partition)?.retries => get_row(turn, &at)?,
+                Some(Some(value)) => Some(decode(&value, "a row")?),
+                Some(None) => get_row(turn, &at)?,
+                None => None,
+            };
+            let removes = self.merge_row(turn, partition, at.into(), &path, before, row, &mine, theirs)?;
             self.deduplicate_row(turn, now, partition, &key, &path)?;
             if !removes.is_empty() {
                 gone.entry(key).or_default().push(Effect { path, removes, put: None });
@@ -438,16 +447,14 @@ impl Replica {
         dead: &[Dot],
         left: bool,
     ) -> Result<(), StoreError> {
-        let me = self.incarnation;
-        let state = self.state(turn, partition)?;
-        if seen.greatest(me) > state.seen.greatest(me).max(state.spent) {
-            self.amnesia = true;
+        if self.has_lost_own_writes(turn, partition, seen)? {
             return Ok(());
         }
+        // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
+        self.advance_log_start(turn, partition, seen)?;
+        let state = self.state(turn, partition)?;
         state.seen.join(seen);
         state.unsure = left;
-        // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
-        state.log_start.join(seen);
         let known = state.seen.clone();
         state.dead.retain(|dot| {
             let stays = !known.contains(*dot);
@@ -462,28 +469,22 @@ impl Replica {
         }
         state.version += 1;
         self.schedule_checkpoint(partition);
-        self.drop_entries_below_start(turn, partition)
+        Ok(())
     }
 
-    fn drop_entries_below_start(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
+    /// Returns true, and sets [`Replica::amnesia`], if a peer's causal context has dots of this incarnation that were never
+    /// allocated here. The context must not be adopted then.
+    pub(super) fn has_lost_own_writes(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        theirs: &Context,
+    ) -> Result<bool, StoreError> {
+        let me = self.incarnation;
         let state = self.state(turn, partition)?;
-        let start = state.log_start.clone();
-        let (from, to) = log_range(partition);
-        let mut trimmed_keys = Vec::new();
-        turn.scan(Space::Log, &from, &to, &mut |key, _| {
-            if parse_log_key(key).is_some_and(|dot| start.contains(dot)) {
-                trimmed_keys.push(key.to_vec());
-            }
-            true
-        })?;
-        let gone = trimmed_keys.len() as u64;
-        for key in trimmed_keys {
-            turn.delete(Space::Log, key);
-        }
-        let state = self.state(turn, partition)?;
-        state.log_entries = state.log_entries.saturating_sub(gone);
-        self.log_entries = self.log_entries.saturating_sub(gone);
-        Ok(())
+        let has_lost = theirs.greatest(me) > state.seen.greatest(me).max(state.spent);
+        self.amnesia |= has_lost;
+        Ok(has_lost)
     }
 
     /// Durably marks the start of a full sync, during which rows are stored before their dots enter the causal context.

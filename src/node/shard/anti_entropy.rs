@@ -13,45 +13,41 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Outbox;
 use crate::node::replica::sync::size as row_bytes;
 use crate::node::replica::{PartitionState, RECENT_US, Turn};
+use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::message::Body;
+use crate::wire::message::{Body, LogRow};
 use crate::wire::packed_log::PackedLog;
 
 use super::{Shard, background};
 
-/// Pause between two pages when the rows of an unfinished full sync are added to the causal context.
-const ADOPT_PAUSE_US: u64 = 5_000;
-/// Pause per pulled replication log entry while the node is also serving requests. An entry costs the sender and the
-/// receiver about a third of this time, so catch-up leaves most of the CPU to requests.
-const LOG_ROW_PAUSE_US: u64 = 100;
-
-/// Multiplier from a log page's queueing delay to the extra pause before the next pull.
-///
-/// A delayed page indicates overload, and further pages would delay requests too. Without this back-off, a saturated
-/// cluster falls further behind and fails requests until catch-up ends.
-const BACKOFF_FACTOR: u64 = 4;
-/// Upper limit, per pulled log entry, on the extra pause that anti-entropy takes when log pages arrive late because of
-/// overload. It guarantees a catch-up rate of about 700 entries per second per shard under any load.
-const BACKOFF_PER_ROW_US_MAX: u64 = 1_250;
-
-/// After this long without a request the shard counts as idle and pulls log entries at full speed.
-const IDLE_US: u64 = 20_000;
-/// Pause per row that a layout change copies to this shard while the shard is also serving requests. A row costs the sender
-/// and the receiver about a sixth of this time, compaction included.
-const MOVED_ROW_PAUSE_US: u64 = 250;
+/// A page of rows has this fraction of `page_bytes`, so that reading or merging it is a short step.
+const ROW_PAGE_DIVISOR: usize = 8;
+/// A bootstrapping replica that lacks this many dots asks for a snapshot, even if the log might still have them.
+const SNAPSHOT_DOTS_MIN: u64 = 256;
+/// The approximate bytes of a log entry in a page, without its key and its rows.
+const ENTRY_BYTES: usize = 48;
 
 /// Number of parts in an anti-entropy round. Each part covers a fraction of the partitions, so that requests never wait
 /// for a whole round.
 pub(super) const ROUND_PARTS: u16 = 8;
 
-/// Approximate number of log entries trimmed in one batch.
+/// Approximate number of log entries trimmed in one step.
 const TRIMMED_AT_ONCE: u64 = 256;
-/// Minimum pause between two batches of log trimming.
-const TRIM_PAUSE_US: u64 = 1_000;
-/// Pause per trimmed log entry, which lengthens the pause after a partition with many entries.
-const TRIMMED_ENTRY_PAUSE_US: u64 = 10;
+/// The maximum number of keys whose read repairs are sent in one step.
+const REPAIRS_AT_ONCE: usize = 32;
 
 impl Shard {
+    pub(super) fn row_page_bytes(&self) -> usize {
+        self.options.page_bytes / ROW_PAGE_DIVISOR
+    }
+
+    /// Returns true if the replication log has outgrown `factor` times one of its limits.
+    fn is_log_over(&self, factor: u64) -> bool {
+        self.replica.log_entries / factor > self.options.log_entries_max
+            || self.replica.log_bytes() / factor > self.log_bytes_max
+    }
+
     /// Returns true if a running full sync will deliver one of these dots, in which case the write must be refused.
     /// [`AntiEntropy::is_to_bring`](crate::node::anti_entropy::AntiEntropy::is_to_bring) explains the race.
     pub(super) fn conflicts_with_full_sync(
@@ -67,9 +63,6 @@ impl Shard {
     /// Runs the parts of the anti-entropy round that are due: normally one, but up to a whole round after a peer
     /// returns or the timer fires late.
     pub(super) fn run_due_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        if now.mono_us < self.round_at_us {
-            return Ok(());
-        }
         let pause_us = (self.options.exchange_interval_us / u64::from(ROUND_PARTS)).max(1);
         let late = (now.mono_us - self.round_at_us) / pause_us;
         let due = u64::from(std::mem::take(&mut self.parts_due)).max(1 + late).min(u64::from(ROUND_PARTS));
@@ -95,10 +88,10 @@ impl Shard {
         let me = self.options.me;
         let view = self.view.clone();
         let mut caught_up = Vec::new();
-        let is_long = self.replica.log_entries > self.options.log_entries_max;
+        let is_long = self.is_log_over(1);
         // At twice the limit, stop keeping the log even for live peers. A live peer that lags this far is not accepting
         // writes (its disk may be full) and may stay that way for days.
-        let is_longest = self.replica.log_entries / 2 > self.options.log_entries_max;
+        let is_longest = self.is_log_over(2);
         for (partition, state) in self.replica.partitions_loaded() {
             if !is_in(partition) || !view.is_holder(partition, me) {
                 continue;
@@ -110,7 +103,7 @@ impl Shard {
                 let answer = self.anti_entropy.doubts(peer, partition, &state.seen)
                     || waits && self.anti_entropy.told_by(peer, partition).is_none();
                 if self.anti_entropy.must_report(peer, partition, state.version) || answer {
-                    let digest = *digest.get_or_insert_with(|| state.seen.digest());
+                    let digest = *digest.get_or_insert_with(|| digest_of(&view, &state.seen));
                     background(out, peer, partition, Body::ReportDigest { digest, answer });
                 }
             }
@@ -167,7 +160,7 @@ impl Shard {
             return Ok(());
         }
         let state = self.replica.state(turn, partition)?;
-        if state.seen.digest() == digest {
+        if digest_of(&self.view, &state.seen) == digest {
             self.anti_entropy.take_report(from, partition, state.seen.clone(), &state.seen);
             if answer {
                 self.anti_entropy.must_report(from, partition, state.version);
@@ -222,11 +215,12 @@ impl Shard {
         self.offloads.retain(|_, offload| offload.deadline_us > now.mono_us);
         let offloads = &self.offloads;
         self.offload_tickets.retain(|_, at| offloads.contains_key(at));
-        let owed: Vec<(NodeId, Partition)> = self.hints.owed().collect();
-        for (owner, partition) in owed {
-            self.deliver_hints(now, owner, partition, turn, out)?;
+        self.deliveries.refused.clear();
+        if self.hints.count > 0 {
+            self.deliveries.schedule(now);
         }
-        self.offload_next(now, turn, out)
+        self.close_idle_snapshots(now);
+        Ok(())
     }
 
     /// Determines which degraded conditions hold now and queues the changes for the host to log.
@@ -234,40 +228,37 @@ impl Shard {
         let mut observed: BTreeSet<NodeCondition> =
             self.hints.by_owner().into_keys().map(NodeCondition::HintsFor).collect();
         observed.extend(std::mem::take(&mut self.hints.refused).then_some(NodeCondition::HintsFull));
-        observed.extend((self.replica.log_entries > self.options.log_entries_max).then_some(NodeCondition::LogTooLong));
-        observed.extend(self.anti_entropy.takes_whole().then_some(NodeCondition::Syncing));
+        observed.extend(self.is_log_over(1).then_some(NodeCondition::LogTooLong));
+        let is_syncing = self.anti_entropy.takes_whole() || self.snapshots.expects_any();
+        observed.extend(is_syncing.then_some(NodeCondition::Syncing));
         let changes = self.conditions.look(&observed);
         self.condition_changes.extend(changes);
     }
 
-    /// Trims one batch of log entries that every owner applied at least `log_keep_us` ago. The backlog can be ten
-    /// seconds of writes, so the batches are spaced out to let requests through.
+    /// Trims some of the log entries that every owner applied at least `log_keep_us` ago.
     pub(super) fn trim_logs(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
-        if now.mono_us < self.trim_at_us {
-            return Ok(());
-        }
         let mut dropped = 0;
         while dropped < TRIMMED_AT_ONCE
             && let Some(partition) = self.trims.pop_first()
         {
-            // The frontier is missing if it was discarded because a peer lost its disk.
-            if let Some((cut, _)) = self.trim_frontiers.remove(&partition) {
+            // The frontier is missing if it was discarded because a peer lost its disk. A partition that expects a snapshot
+            // needs its whole log, to apply its own writes again.
+            if let Some((cut, _)) = self.trim_frontiers.remove(&partition)
+                && !self.expects_snapshot(partition)
+            {
                 dropped += self.replica.trim(turn, partition, &cut)?;
             }
         }
         self.stats.add("log_trimmed_total", dropped);
-        self.trim_at_us = if self.trims.is_empty() {
-            u64::MAX
-        } else {
-            now.mono_us + TRIM_PAUSE_US.max(dropped * TRIMMED_ENTRY_PAUSE_US)
-        };
+        self.trim_at_us = if self.trims.is_empty() { u64::MAX } else { now.mono_us };
         Ok(())
     }
 
     /// Sends the read repairs that are due: the current local version of each row that an owner lacked during a read
     /// and has not reported since.
     pub(super) fn send_read_repairs(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        while let Some(missing) = self.read_repairs.next(now.mono_us) {
+        for _ in 0..REPAIRS_AT_ONCE {
+            let Some(missing) = self.read_repairs.next(now.mono_us) else { break };
             let partition = self.replica.partition_of(&missing.key);
             let still = missing.still(self.anti_entropy.seen_by(missing.node, partition));
             if still.is_empty() || !self.view.is_up(missing.node) || !self.view.is_holder(partition, missing.node) {
@@ -304,20 +295,17 @@ impl Shard {
         }
     }
 
-    /// Adds the dots of one page of leftover full-sync rows to the causal context, then pauses to let requests through.
+    /// Adds the dots of one page of leftover full-sync rows to the causal context.
     pub(super) fn adopt_leftover_rows(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
-        if now.mono_us < self.adopt_at_us {
-            return Ok(());
-        }
         // A restarted full sync delivers these rows again.
         let anti_entropy = &self.anti_entropy;
         self.adopting.retain(|partition, _| !anti_entropy.is_pulling(*partition));
         if let Some((partition, after)) = self.adopting.pop_first() {
-            let next = self.replica.enter_rows(turn, now, partition, after.as_ref(), self.options.page_bytes)?;
+            let next = self.replica.enter_rows(turn, now, partition, after.as_ref(), self.row_page_bytes())?;
             self.stats.add("sync_rows_entered_total", 1);
             self.adopting.extend(next.map(|next| (partition, Some(next))));
         }
-        self.adopt_at_us = if self.adopting.is_empty() { u64::MAX } else { now.mono_us + ADOPT_PAUSE_US };
+        self.adopt_at_us = if self.adopting.is_empty() { u64::MAX } else { now.mono_us };
         Ok(())
     }
 
@@ -327,8 +315,9 @@ impl Shard {
             let have = self.replica.state(turn, partition)?.seen.clone();
             // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
             // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
-            let lacks = self.anti_entropy.seen_by(from, partition).is_none_or(|theirs| have.lacks(theirs) > 0);
-            if !lacks || !self.view.is_up(from) {
+            let lacking = self.anti_entropy.seen_by(from, partition).map(|theirs| have.lacks(theirs));
+            let is_useless = lacking == Some(0) || !self.view.is_up(from) || self.snapshots.is_expected(partition);
+            if is_useless || lacking >= Some(SNAPSHOT_DOTS_MIN) && self.expect_snapshot(now, from, partition) {
                 self.anti_entropy.end_pull(partition);
                 continue;
             }
@@ -338,13 +327,13 @@ impl Shard {
         Ok(())
     }
 
-    /// Applies a page of a peer's replication log. `more` is true if the peer has further pages. The next pull follows
-    /// immediately if the shard is idle, otherwise after a pause. If `trimmed`, the peer's log cannot supply the
-    /// missing dots and a full sync starts instead.
+    /// Applies a page of a peer's replication log, and pulls the next one. `more` is true if the peer has further pages.
+    /// If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn handle_log_page(
         &mut self,
         now: Now,
+        from: NodeId,
         partition: Partition,
         entries: PackedLog,
         more: bool,
@@ -352,27 +341,31 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let taken = entries.len() as u64;
+        // A duplicate reply must not restart a running full sync.
+        let begins_sync = trimmed && self.anti_entropy.promised(partition).is_none();
+        if begins_sync && self.expect_snapshot(now, from, partition) {
+            self.anti_entropy.end_pull(partition);
+            return self.pull_next(now, turn, out);
+        }
+        let (taken, entries) = (entries.len() as u64, entries.unpack());
         self.stats.add("exchange_rows_taken_total", taken);
-        self.replica.apply_log_page(turn, now, partition, entries.unpack())?;
+        if self.options.sync_bytes_per_second > 0 {
+            self.limit_rate(now, log_page_bytes(&entries));
+        }
+        self.replica.apply_log_page(turn, now, partition, entries)?;
+        if begins_sync {
+            self.stats.add("full_syncs_total", 1);
+            self.anti_entropy.ask_page(partition, None, now.mono_us.max(self.transfer_at_us));
+            self.request_sync_pages(now, out);
+        }
         if trimmed {
-            // A duplicate reply must not restart a running full sync.
-            if self.anti_entropy.promised(partition).is_none() {
-                self.stats.add("full_syncs_total", 1);
-                self.anti_entropy.ask_page(partition, None, now.mono_us.max(self.page_at_us));
-                self.request_sync_pages(now, out);
-            }
             return Ok(());
         }
-        let work_us = taken * LOG_ROW_PAUSE_US;
-        let held_up_us = self.anti_entropy.held_up_us(partition, now.mono_us, work_us);
+        self.anti_entropy.record_response(partition, now.mono_us);
         match more && taken > 0 {
             true => self.anti_entropy.pull_more(partition),
             false => self.anti_entropy.end_pull(partition),
         }
-        let held_up_us = (held_up_us * BACKOFF_FACTOR).min(taken * BACKOFF_PER_ROW_US_MAX);
-        let pause_us = if now.mono_us < self.last_request_us + IDLE_US { work_us + held_up_us } else { 0 };
-        self.anti_entropy.rest(now.mono_us, pause_us);
         self.pull_next(now, turn, out)
     }
 
@@ -437,13 +430,10 @@ impl Shard {
         let FullSync { seen: promised, dead, left, .. } =
             self.anti_entropy.promised(partition).cloned().unwrap_or_default();
         self.stats.add("sync_rows_total", rows.len() as u64);
-        let bytes: u64 = rows.iter().map(|(at, row)| (at.len() + row_bytes(row)) as u64).sum();
-        self.stats.add("sync_bytes_total", bytes);
-        if let Some(wait_us) = bytes.saturating_mul(1_000_000).checked_div(self.options.sync_bytes_per_second) {
-            self.page_at_us = self.page_at_us.max(now.mono_us) + wait_us;
-        }
-        self.pace_move(now, rows.len() as u64 * MOVED_ROW_PAUSE_US);
-        let bytes_max = self.options.page_bytes;
+        let bytes: usize = rows.iter().map(|(at, row)| at.len() + row_bytes(row)).sum();
+        self.stats.add("sync_bytes_total", bytes as u64);
+        self.limit_rate(now, bytes);
+        let bytes_max = self.row_page_bytes();
         let next =
             self.replica.apply_row_page(turn, now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
         let dead = if self.options.planted == InjectedBug::DeadNotSent { Vec::new() } else { dead };
@@ -452,26 +442,18 @@ impl Shard {
         }
         match next {
             Some(next) => {
-                self.anti_entropy.ask_page(partition, Some(next), now.mono_us.max(self.page_at_us));
+                self.anti_entropy.ask_page(partition, Some(next), now.mono_us.max(self.transfer_at_us));
                 self.request_sync_pages(now, out);
             }
             None => {
                 self.replica.finish_sync(turn, partition, &promised, &dead, left)?;
                 self.stats.add("syncs_done_total", 1);
+                self.snapshots.allow_again(partition);
                 self.anti_entropy.end_pull(partition);
                 self.pull_next(now, turn, out)?;
             }
         }
         Ok(())
-    }
-
-    /// Delays the next pages and pulls by `pause_us`, if a layout change is running and the shard is serving requests. All
-    /// data has its usual number of copies during a change, so the requests come first.
-    pub(super) fn pace_move(&mut self, now: Now, pause_us: u64) {
-        if self.view.phase().is_some() && now.mono_us < self.last_request_us + IDLE_US {
-            self.page_at_us = self.page_at_us.max(now.mono_us) + pause_us;
-            self.anti_entropy.rest(now.mono_us, pause_us);
-        }
     }
 
     /// Requests every full-sync page that the rate limit allows by now.
@@ -480,4 +462,18 @@ impl Shard {
             background(out, from, partition, Body::SyncPull { after });
         }
     }
+}
+
+/// Returns the digest of a causal context in the form that all members compute at this cluster version.
+fn digest_of(view: &View, seen: &Context) -> u128 {
+    if view.version() >= SNAPSHOTS_VERSION { seen.digest_of_intervals() } else { seen.digest() }
+}
+
+/// Returns the approximate size of a log page in a message, in which entries share equal rows.
+fn log_page_bytes(entries: &[LogRow]) -> usize {
+    let mut counted = BTreeSet::new();
+    let rows = entries.iter().flat_map(|entry| entry.rows.iter().map(|(path, row)| (&entry.key, path, row)));
+    let rows = rows.filter(|(key, path, _)| counted.insert((*key, *path)));
+    let bytes = rows.map(|(key, path, row)| key.bytes.len() + path.member.len() + row.as_ref().map_or(0, row_bytes));
+    entries.len() * ENTRY_BYTES + bytes.sum::<usize>()
 }

@@ -147,11 +147,11 @@ impl Shard {
             }
             Body::PullReply { entries, more, trimmed } => {
                 if self.anti_entropy.answers_pull(partition, from, now.mono_us) {
-                    self.handle_log_page(now, partition, entries, more, trimmed, turn, out)?;
+                    self.handle_log_page(now, from, partition, entries, more, trimmed, turn, out)?;
                 }
             }
             Body::SyncPull { after } => {
-                let page = self.replica.row_page(turn, partition, after.as_ref(), self.options.page_bytes)?;
+                let page = self.replica.row_page(turn, partition, after.as_ref(), self.row_page_bytes())?;
                 let RowPage { seen, dead, rows, next } = page;
                 let body = Body::SyncPage { seen, dead, after, rows, next };
                 background(out, from, partition, body);
@@ -269,18 +269,19 @@ impl Shard {
     ) -> Result<(), StoreError> {
         if let Some(delivery) = self.deliveries.remove(ticket) {
             // During a backup the hint stays, because the owner's checkpoint may be older than this delivery.
-            if result.is_ok() && !self.hint_lease.is_held(now.mono_us) {
+            let is_taken = result.is_ok() && !self.hint_lease.is_held(now.mono_us);
+            if is_taken {
                 self.hints.drop_one(turn, &delivery.at)?;
                 self.stats.add("hints_delivered_total", 1);
-                self.continue_handoff(now, delivery, turn, out)?;
             }
+            self.deliveries.finish(now, &delivery, is_taken);
             return Ok(());
         }
         if let Some(at) = self.offload_tickets.remove(&ticket) {
             let is_taken = result.is_ok() && !self.hint_lease.is_held(now.mono_us);
             self.handle_offload_ack(from, at, is_taken, turn)?;
             if is_taken && self.offloads.is_empty() {
-                self.offload_next(now, turn, out)?;
+                self.deliveries.schedule(now);
             }
             return Ok(());
         }

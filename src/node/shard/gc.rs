@@ -17,8 +17,6 @@ use super::{FENCED_OUT, Shard, background};
 
 /// Maximum number of partitions that start a GC round during one anti-entropy round.
 const GC_ROUND_STARTS_MAX: usize = 64;
-/// Pause between two steps of the garbage collector, to let requests through.
-const COLLECT_PAUSE_US: u64 = 5_000;
 
 impl Shard {
     /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
@@ -106,7 +104,8 @@ impl Shard {
         let keeps = self.hints.has_any(partition) && self.options.planted != InjectedBug::HintsHoldNothing;
         // A round must know every node that has data of the partition. It waits while that set is changing.
         let has_old_copy = self.has_old_copy(partition) && self.options.planted != InjectedBug::OldCopiesIgnoredByGc;
-        let keeps = keeps || has_old_copy || self.view.is_changing();
+        // A snapshot that is not installed yet may hold writes that no causal context reports.
+        let keeps = keeps || has_old_copy || self.view.is_changing() || self.snapshots.is_receiving(partition);
         Ok(match question {
             Question::Floor { without, .. } if !self.fence(now, &without, turn, out)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {
@@ -223,17 +222,6 @@ impl Shard {
         }
     }
 
-    /// Returns the monotonic time of the next garbage-collection step, or `u64::MAX` if the collector is idle.
-    pub(super) fn next_gc_step_us(&self) -> u64 {
-        self.collect_at_us.max(self.gc_pacer.rest_until_us())
-    }
-
-    /// Reports when the last call of [`Shard::handle_timeout`] started and ended, in monotonic microseconds. The shard
-    /// has no clock, and needs the duration to limit the time that garbage collection takes.
-    pub(crate) fn record_timer_work(&mut self, start_us: u64, end_us: u64) {
-        self.gc_pacer.record_timer_work(start_us, end_us);
-    }
-
     /// Runs one bounded step of the garbage collector and schedules the next.
     pub(super) fn collect(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         self.collect_at_us = u64::MAX;
@@ -243,7 +231,6 @@ impl Shard {
         }
         let counts = |owner: &NodeId| !self.fences.is_fenced(&self.view, *owner);
         let names = self.view.owners(partition).find(counts) == Some(self.options.me);
-        self.gc_pacer.record_step();
         let collected = self.replica.collect(turn, now, partition, &cut, &mut position, names)?;
         self.stats.add("delete_rows_dropped_total", collected.delete_rows);
         self.stats.add("expired_rows_dropped_total", collected.expired_rows);
@@ -255,7 +242,7 @@ impl Shard {
             self.begin_collecting(now);
         } else {
             self.collecting = Some((partition, cut, position));
-            self.collect_at_us = now.mono_us + COLLECT_PAUSE_US;
+            self.collect_at_us = now.mono_us;
         }
         Ok(())
     }

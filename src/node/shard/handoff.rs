@@ -18,12 +18,17 @@ use super::{Shard, background};
 
 /// A hint that is not acknowledged within this time is sent again.
 const HINT_RETRY_US: u64 = 3_000_000;
-/// Maximum number of hint pages (one per partition) in flight to one owner, so that the owner can keep serving
-/// requests.
-const HINT_PAGES_MAX: usize = 2;
+/// Maximum number of hint pages (one per partition) in flight to one owner. An owner that is short of time must still
+/// acknowledge them all within [`HINT_RETRY_US`].
+const HINT_PAGES_MAX: usize = 4;
+/// A page of hints has this fraction of `page_bytes`, so that reading it is a short step.
+const HINT_PAGE_DIVISOR: usize = 4;
 /// Approximate limit on the bytes of hints in flight to a partition's other owners in place of the intended owner. It
 /// bounds the work of one batch, so that requests are not delayed.
 const OFFLOAD_BYTES_MAX: usize = 512 << 10;
+
+/// Hints, each with its storage key.
+type HintPage = Vec<(Vec<u8>, Delta)>;
 
 /// A hint that was sent to its intended owner and is not acknowledged yet.
 pub(super) struct Delivery {
@@ -54,12 +59,33 @@ pub(super) struct Deliveries {
     /// The intended owner and partition whose hints were most recently sent to the other owners instead. Round-robin
     /// selection resumes after this pair.
     last_offloaded: Option<(NodeId, Partition)>,
+    /// The owner and partition whose hints were delivered most recently. Round-robin selection resumes after this pair.
+    last_delivered: Option<(NodeId, Partition)>,
+    /// The owners that have refused a hint in this anti-entropy round, with the partition. They get it again in the next.
+    pub refused: BTreeSet<(NodeId, Partition)>,
+    /// The monotonic time since which there may be hints to send; `None` if there are none.
+    pub due_us: Option<u64>,
 }
 
 impl Deliveries {
+    /// Makes the shard look for hints to send.
+    pub fn schedule(&mut self, now: Now) {
+        self.due_us.get_or_insert(now.mono_us);
+    }
+
+    /// Records an owner's answer to a hint. If that completes a page, the next one is due.
+    pub fn finish(&mut self, now: Now, delivery: &Delivery, is_taken: bool) {
+        let page = (delivery.owner, delivery.partition);
+        self.refused.extend((!is_taken).then_some(page));
+        if !self.pages.contains_key(&page) {
+            self.schedule(now);
+        }
+    }
+
     fn may_send(&self, owner: NodeId, partition: Partition) -> bool {
         let of_owner = self.pages.range((owner, Partition(0))..=(owner, Partition(u16::MAX)));
-        !self.pages.contains_key(&(owner, partition)) && of_owner.count() < HINT_PAGES_MAX
+        let page = (owner, partition);
+        !self.pages.contains_key(&page) && !self.refused.contains(&page) && of_owner.count() < HINT_PAGES_MAX
     }
 
     fn insert(&mut self, ticket: Ticket, delivery: Delivery) {
@@ -116,7 +142,7 @@ impl Shard {
     /// Hints whose intended owner is excluded from the cluster or no longer owns the partition are always eligible.
     /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
     /// full disk).
-    pub(super) fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let offloads = &self.offloads;
         self.deliveries.offloading.retain(|(owner, partition), _| {
             let from = page_start(*owner, *partition);
@@ -178,8 +204,7 @@ impl Shard {
         if !self.is_gone(owner, partition) && !others.iter().any(is_here) {
             return Ok(0);
         }
-        let page = self.hints.page(turn, owner, partition, self.options.page_bytes)?;
-        let bytes: usize = page.iter().map(|(at, delta)| at.len() + delta.bytes()).sum();
+        let (page, bytes) = self.read_hints(now, owner, partition, turn)?;
         self.deliveries.offloading.insert((owner, partition), bytes);
         self.deliveries.last_offloaded = Some((owner, partition));
         for (at, delta) in page {
@@ -248,42 +273,44 @@ impl Shard {
         Ok(())
     }
 
-    /// Continues the handoff after an owner acknowledged a hint. If that completed a page, sends the owner's next
-    /// pages.
-    pub(super) fn continue_handoff(
-        &mut self,
-        now: Now,
-        Delivery { owner, partition, .. }: Delivery,
-        turn: &mut Turn,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
-        if !self.deliveries.may_send(owner, partition) {
-            return Ok(());
+    /// Sends one page of hints to its owner. If no owner can take one, offloads the hints that have no other way out.
+    pub(super) fn step_handoff(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        let may_deliver = |(owner, partition): &(NodeId, Partition)| {
+            self.view.is_up(*owner)
+                && self.deliveries.may_send(*owner, *partition)
+                && !self.fences.is_fenced(&self.view, *owner)
+                && self.view.is_holder(*partition, *owner)
+        };
+        let is_later = |page: &(NodeId, Partition)| Some(*page) > self.deliveries.last_delivered;
+        let next = self.hints.owed().filter(is_later).chain(self.hints.owed()).find(may_deliver);
+        match next.filter(|_| !self.hint_lease.is_held(now.mono_us)) {
+            Some((owner, partition)) => {
+                (self.deliveries.last_delivered, self.deliveries.due_us) = (next, Some(now.mono_us));
+                self.deliver_hints(now, owner, partition, turn, out)
+            }
+            None => {
+                self.deliveries.due_us = None;
+                self.offload_next(now, turn, out)
+            }
         }
-        self.deliver_hints(now, owner, partition, turn, out)?;
-        self.deliver_all(now, owner, turn, out)
     }
 
-    /// Sends an owner pages of its hints from any partition, up to [`HINT_PAGES_MAX`] in flight.
-    pub(super) fn deliver_all(
+    /// Reads the first page of an owner's hints in one partition, and returns it with its size in bytes.
+    fn read_hints(
         &mut self,
         now: Now,
         owner: NodeId,
-        turn: &mut Turn,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
-        let owed =
-            self.hints.owed().filter(|(to, partition)| *to == owner && self.deliveries.may_send(owner, *partition));
-        let owed: Vec<Partition> = owed.map(|(_, partition)| partition).take(HINT_PAGES_MAX).collect();
-        for partition in owed {
-            self.deliver_hints(now, owner, partition, turn, out)?;
-        }
-        Ok(())
+        partition: Partition,
+        turn: &Turn,
+    ) -> Result<(HintPage, usize), StoreError> {
+        let page = self.hints.page(turn, owner, partition, self.options.page_bytes / HINT_PAGE_DIVISOR)?;
+        let bytes = page.iter().map(|(at, delta)| at.len() + delta.bytes()).sum();
+        self.limit_rate(now, bytes);
+        Ok((page, bytes))
     }
 
-    /// Sends an owner the next page of its hints in one partition, unless the owner is down, fenced or at its in-flight
-    /// limit.
-    pub(super) fn deliver_hints(
+    /// Sends an owner the next page of its hints in one partition.
+    fn deliver_hints(
         &mut self,
         now: Now,
         owner: NodeId,
@@ -291,23 +318,18 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        if !self.deliveries.may_send(owner, partition)
-            || !self.view.is_up(owner)
-            || self.fences.is_fenced(&self.view, owner)
-            || !self.view.is_holder(partition, owner)
-            || self.hint_lease.is_held(now.mono_us)
-        {
-            return Ok(());
-        }
+        let (page, _) = self.read_hints(now, owner, partition, turn)?;
         if owner == self.options.me {
-            for (at, delta) in self.hints.page(turn, owner, partition, self.options.page_bytes)? {
+            for (at, delta) in page {
                 if self.apply_own_hint(now, partition, &delta, turn, out)? {
                     self.hints.drop_one(turn, &at)?;
+                } else {
+                    self.deliveries.refused.insert((owner, partition));
                 }
             }
             return Ok(());
         }
-        for (at, delta) in self.hints.page(turn, owner, partition, self.options.page_bytes)? {
+        for (at, delta) in page {
             let ticket = self.next_ticket;
             self.next_ticket += 1;
             let deadline_us = now.mono_us + HINT_RETRY_US;

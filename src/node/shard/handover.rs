@@ -15,8 +15,8 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::RequestError;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Outbox;
-use crate::node::replica::Turn;
-use crate::ring::record::Phase;
+use crate::node::replica::{OPERATION_BYTES, Turn, operation_digests};
+use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
@@ -33,11 +33,6 @@ const ASK_AGAIN_US: u64 = 200_000;
 /// The maximum number of requests for peers' partition state that a shard has in flight during a layout change. An
 /// answer may contain a page of operation IDs.
 const QUESTIONS_MAX: usize = 16;
-/// A page of operation IDs is requested only while fewer than this many questions are in flight, so that the pages do not
-/// arrive in a burst that delays requests.
-const OPERATION_PAGES_MAX: usize = 2;
-/// Pause per operation ID that the shard receives while it is also serving requests.
-const OPERATION_PAUSE_US: u64 = 30;
 
 /// One shard's progress in the current phase of a layout change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -70,7 +65,7 @@ pub(super) struct Handover {
     is_done: bool,
     /// The monotonic time at which the shard next advances its layout-change work; `None` if there is no work.
     pub step_at_us: Option<u64>,
-    sends: Vec<(NodeId, HandoverMessage)>,
+    pub sends: Vec<(NodeId, HandoverMessage)>,
 }
 
 /// The state of the exchange with one other old or new owner of a partition that is being moved.
@@ -158,6 +153,7 @@ impl Shard {
             shares(before, partition, peer) && shares(&view, partition, peer) && view.is_active(peer)
         });
         self.adopting.retain(|partition, _| view.is_holder(*partition, me));
+        self.abandon_snapshots(now, |partition, peer| !shares(&view, partition, peer) || !view.is_active(peer));
         self.plan_handover(now, turn)?;
         let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
         coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
@@ -210,8 +206,8 @@ impl Shard {
         )
     }
 
-    /// Returns true if this node is a new owner that has not started to copy the partition. It must not apply writes
-    /// yet: each would stay in its causal context as a separate dot until the copy arrives.
+    /// Returns true if this node is a new owner whose copy of the partition is still empty. No request depends on it yet,
+    /// so it refuses writes: a snapshot is cheapest to install in an empty partition.
     pub(super) fn awaits_copy(&self, partition: Partition) -> bool {
         self.view.phase() == Some(Phase::Copy)
             && self.handover.incoming.contains_key(&partition)
@@ -246,17 +242,13 @@ impl Shard {
     /// Advances this shard's part of a layout change, if a step is due: ends completed catch-ups, deletes old copies
     /// whose writes the owners have confirmed, asks peers for their partition state and updates the progress.
     pub(super) fn step_handover(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        if self.handover.step_at_us.is_none_or(|at_us| now.mono_us < at_us) {
-            return Ok(());
-        }
         self.find_old_copies(now);
         self.finish_catch_ups(out);
         self.finish_releases(turn)?;
-        self.ask_holders(now, out);
         let is_done = self.handover.incoming.is_empty() && self.has_finished_phase();
         self.handover.is_done = is_done;
         self.handover.step_at_us = (!is_done || !self.handover.outgoing.is_empty()).then_some(now.mono_us + STEP_US);
-        Ok(())
+        self.ask_holders(now, turn, out)
     }
 
     /// Returns true if no request that started before the current phase of the layout change is in flight and, in the
@@ -307,7 +299,7 @@ impl Shard {
 
     /// Asks the other old and new owners of each partition being moved for their state of it, if their answers are
     /// missing or insufficient. At most `QUESTIONS_MAX` requests are in flight.
-    fn ask_holders(&mut self, now: Now, out: &mut Outbox) {
+    fn ask_holders(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let Handover { incoming, outgoing, questions, sends, .. } = &mut self.handover;
         questions.retain(|_, (.., expires_us)| *expires_us > now.mono_us);
         let incoming = incoming.iter_mut().map(|(partition, peers)| (*partition, peers, false));
@@ -316,14 +308,15 @@ impl Shard {
             let Some(state) = self.replica.loaded(partition) else { continue };
             for (node, peer) in peers.iter_mut().filter(|(node, _)| self.view.is_up(**node)) {
                 // While a pull is queued or running, a repeated answer would add nothing.
-                let is_busy = |target| state.seen.covers(target) || self.anti_entropy.will_pull(partition);
+                let is_fetching = || self.anti_entropy.will_pull(partition) || self.snapshots.is_expected(partition);
+                let is_busy = |target| state.seen.covers(target) || is_fetching();
                 let is_needed = peer.operations_from.is_some() || !peer.target.as_ref().is_some_and(is_busy);
                 if !is_needed || now.mono_us < peer.ask_at_us {
                     continue;
                 }
-                let is_paused = questions.len() >= OPERATION_PAGES_MAX || now.mono_us < self.page_at_us;
-                if questions.len() >= QUESTIONS_MAX || is_paused && peer.operations_from.is_some() {
-                    return;
+                let has_page = peer.operations_from.is_some();
+                if questions.len() >= QUESTIONS_MAX || has_page && now.mono_us < self.transfer_at_us {
+                    return Ok(());
                 }
                 peer.ask_at_us = now.mono_us + QUESTION_TIMEOUT_US;
                 let ticket = self.next_ticket;
@@ -333,10 +326,21 @@ impl Shard {
                     background(out, *node, partition, Body::Report { seen: state.seen.clone(), answer: false });
                 }
                 let durable = is_release && self.options.planted != InjectedBug::ReleaseNotSynced;
-                let body = HandoverBody::Ask { durable, operations_from: peer.operations_from };
+                let body = match peer.operations_from {
+                    Some(from) if self.view.version() >= SNAPSHOTS_VERSION => {
+                        HandoverBody::Compare(operation_digests(turn, partition, from, self.options.page_bytes)?)
+                    }
+                    operations_from => HandoverBody::Ask { durable, operations_from },
+                };
                 sends.push((*node, HandoverMessage { partition, ticket, body }));
+                if has_page {
+                    // Preparing the question has read a page, which is enough for one step. Each answer and each later
+                    // step asks another.
+                    return Ok(());
+                }
             }
         }
+        Ok(())
     }
 
     /// Handles a peer's question or answer about a partition that is changing owners. An error means that the store
@@ -359,11 +363,17 @@ impl Shard {
                 let body = HandoverBody::State(Box::new(state));
                 self.handover.sends.push((from, HandoverMessage { partition, ticket, body }));
             }
+            HandoverBody::Compare(digests) => {
+                let state = self.replica.differing_operations(turn, partition, &digests, self.options.page_bytes)?;
+                let body = HandoverBody::State(Box::new(state));
+                self.handover.sends.push((from, HandoverMessage { partition, ticket, body }));
+            }
+            HandoverBody::Snapshot(body) => self.handle_snapshot(now, from, partition, ticket, body, turn),
             HandoverBody::State(state) => {
                 let asked = self.handover.questions.remove(&ticket);
                 if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
                     self.take_holder_state(now, from, partition, *state, turn, out)?;
-                    self.ask_holders(now, out);
+                    self.ask_holders(now, turn, out)?;
                 }
             }
         }
@@ -379,7 +389,7 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        self.pace_move(now, theirs.operations.len() as u64 * OPERATION_PAUSE_US);
+        self.limit_rate(now, theirs.operations.len() * OPERATION_BYTES);
         if let Some(waiting) = self.handover.outgoing.get_mut(&partition) {
             if theirs.seen.covers(&self.replica.state(turn, partition)?.seen) {
                 waiting.remove(&from);

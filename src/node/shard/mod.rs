@@ -13,6 +13,8 @@
 //! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
 //! | `handoff` | delivers and offloads hints |
 //! | `handover` | moves partitions to their new owners during a layout change |
+//! | `snapshots` | sends and installs whole partitions as tables |
+//! | `steps` | divides background work into steps for the scheduler |
 //! | `gc` | agrees on GC watermarks, collects garbage and fences members |
 //! | `scrub` | compares stored rows with the other owners |
 //! | `scans` | lists the keys of a partition |
@@ -20,12 +22,13 @@
 mod anti_entropy;
 mod dispatch;
 mod gc;
-mod gc_pacer;
 mod handoff;
 mod handover;
 mod scans;
 mod scrub;
+mod snapshots;
 mod status;
+mod steps;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,12 +61,14 @@ use handoff::{Deliveries, Offload};
 use handover::Handover;
 pub(crate) use handover::Progress;
 use scans::PendingScan;
+use snapshots::Snapshots;
+pub(crate) use snapshots::{Job, Outcome};
 pub use status::ShardStatus;
 
-/// Pause between two row ranges of a scrub that an operator requested.
-const SCRUB_PAUSE_US: u64 = 5_000;
-/// Pause between two row ranges of a periodic background scrub.
-const SCRUB_BACKGROUND_PAUSE_US: u64 = 100_000;
+/// The bit that separates the shard's own tickets from its coordinator's.
+const SHARD_TICKET: Ticket = 1 << 47;
+/// The size of a node's replication log, in bytes, beyond which it is no longer kept for unreachable owners.
+const LOG_BYTES_MAX: u64 = 2 << 30;
 /// The error text of a node that its peers have fenced for exceeding the maximum downtime.
 pub(crate) const FENCED_OUT: &str = "the node exceeded the maximum downtime (horizon), so its data is no longer part \
     of the cluster; stop it, empty its data directory and restart it to sync from its peers";
@@ -89,7 +94,6 @@ pub struct Shard {
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
     collect_at_us: u64,
-    gc_pacer: gc_pacer::GcPacer,
     read_repairs: RepairQueue,
     /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
     /// value is the last row key processed.
@@ -104,11 +108,11 @@ pub struct Shard {
     condition_changes: Vec<(NodeCondition, bool)>,
     /// Monotonic time at which the next background scrub starts.
     scrub_at_us: u64,
-    /// Earliest monotonic time at which the next full-sync page may be requested. Enforces the sync rate limit.
-    page_at_us: u64,
-    /// Monotonic time of the last client request or replica read or write. Anti-entropy pulls are throttled while this
-    /// is recent.
-    last_request_us: u64,
+    /// Earliest monotonic time at which the next page of any transfer may be requested. Enforces the sync rate limit.
+    transfer_at_us: u64,
+    /// This shard's part of [`LOG_BYTES_MAX`].
+    pub(crate) log_bytes_max: u64,
+    snapshots: Snapshots,
     scans: BTreeMap<Ticket, PendingScan>,
     handover: Handover,
     deliveries: Deliveries,
@@ -138,6 +142,7 @@ pub struct Shard {
 
 impl Shard {
     /// Creates a shard over a store that may hold earlier data, and loads the state of every partition that it owns.
+    /// The caller must commit `turn`, which holds writes if a crash has interrupted the installation of a snapshot.
     pub fn start(
         options: ShardOptions,
         view: Arc<View>,
@@ -151,7 +156,9 @@ impl Shard {
         replica.planted = options.planted;
         replica.recent.divide(options.lanes);
         replica.op_id_window_ms = options.op_id_window_ms;
+        replica.cluster_version = view.version();
         let mine = |partition: &Partition| partition.0 % options.lanes == options.lane;
+        replica.undo_installations(turn, now, mine)?;
         for partition in (0..partitions).map(Partition).filter(|at| mine(at) && view.is_holder(*at, options.me)) {
             replica.state(turn, partition)?.tail_lost = options.tail_lost;
         }
@@ -180,7 +187,6 @@ impl Shard {
             fenced_out: false,
             collecting: None,
             collect_at_us: u64::MAX,
-            gc_pacer: gc_pacer::GcPacer::default(),
             read_repairs: RepairQueue::default(),
             adopting: BTreeMap::new(),
             adopt_at_us: u64::MAX,
@@ -194,8 +200,9 @@ impl Shard {
                 0 => u64::MAX,
                 interval_us => now.mono_us + interval_us / 2 + mix64(incarnation.0) % (interval_us / 2 + 1),
             },
-            page_at_us: 0,
-            last_request_us: 0,
+            transfer_at_us: 0,
+            log_bytes_max: LOG_BYTES_MAX / u64::from(options.lanes),
+            snapshots: Snapshots::default(),
             scans: BTreeMap::new(),
             handover: Handover::default(),
             deliveries: Deliveries::default(),
@@ -204,7 +211,7 @@ impl Shard {
             trim_frontiers: BTreeMap::new(),
             trims: BTreeSet::new(),
             trim_at_us: u64::MAX,
-            next_ticket: tickets | (1 << 47),
+            next_ticket: tickets | SHARD_TICKET,
             round_at_us: now.mono_us,
             part: 0,
             parts_due: ROUND_PARTS,
@@ -237,14 +244,6 @@ impl Shard {
             self.refuse(input, out);
             return Ok(());
         }
-        let is_request = match &input {
-            Input::Request { .. } | Input::Scan { .. } => true,
-            Input::Message { message, .. } => matches!(message.body, Body::Replicate { .. } | Body::Read { .. }),
-            _ => false,
-        };
-        if is_request {
-            self.last_request_us = now.mono_us;
-        }
         match input {
             Input::Request { ticket, request, sole } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
@@ -258,14 +257,18 @@ impl Shard {
             Input::Message { from, message } => self.handle_message(now, from, message, turn, out),
             Input::View(view) => self.handle_view(now, view, turn, out),
             Input::Scrub => {
-                self.begin_scrub(now, SCRUB_PAUSE_US);
+                self.begin_scrub(now);
                 Ok(())
             }
-            Input::LinkUp(node) => self.handle_peer_up(now, node, turn, out),
+            Input::LinkUp(node) => {
+                self.handle_peer_up(now, node, out);
+                Ok(())
+            }
             Input::LinkDown(node) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                 coordinator.handle_link_down(&mut cx, node)?;
                 self.anti_entropy.peer_left(node);
+                self.abandon_snapshots_with(now, node);
                 self.deliveries.abandon(|delivery| delivery.owner == node);
                 self.disconnect_scans(now, node, turn, out)
             }
@@ -296,52 +299,34 @@ impl Shard {
 
     /// Runs all timer-driven work that is due: request deadlines, anti-entropy, scrubbing and garbage collection.
     pub fn handle_timeout(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        self.handle_deadlines(now, turn, out)?;
+        self.run_due_steps(now, turn, out)
+    }
+
+    /// Returns the monotonic time, in microseconds, at which [`Shard::handle_timeout`] should next be called.
+    pub fn poll_timeout(&self) -> u64 {
+        self.steps_due_us().into_iter().fold(self.deadlines_due_us(), u64::min)
+    }
+
+    /// Runs the timers of requests and scans. A host with a scheduler calls this and [`Shard::step`] instead of
+    /// [`Shard::handle_timeout`].
+    pub(crate) fn handle_deadlines(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if self.fenced_out {
             return Ok(());
         }
         let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
         coordinator.handle_timeout(&mut cx)?;
-        self.run_due_rounds(now, turn, out)?;
-        if now.mono_us >= self.scrub_at_us {
-            self.scrub_at_us = now.mono_us + self.options.scrub_interval_us;
-            self.begin_scrub(now, SCRUB_BACKGROUND_PAUSE_US);
-        }
-        self.scrub(now, turn, out)?;
-        if now.mono_us >= self.next_gc_step_us() {
-            self.collect(now, turn)?;
-        }
-        self.trim_logs(now, turn)?;
-        if self.anti_entropy.pulls_due_us().is_some_and(|due_us| due_us <= now.mono_us) {
-            self.pull_next(now, turn, out)?;
-        }
-        self.request_sync_pages(now, out);
-        self.adopt_leftover_rows(now, turn)?;
-        self.send_read_repairs(now, turn, out)?;
-        self.step_handover(now, turn, out)?;
         self.handle_scan_timeouts(now, turn, out)
     }
 
-    /// Returns the monotonic time, in microseconds, at which [`Shard::handle_timeout`] should next be called.
-    pub fn poll_timeout(&self) -> u64 {
-        if self.fenced_out {
-            return u64::MAX;
-        }
-        let scans = self.scans.values().map(PendingScan::due_us).min();
-        let scrub = self.scrub_at_us.min(self.scrub.poll_timeout());
-        let pages = self.anti_entropy.pages_due_us();
-        let others = [
-            self.coordinator.poll_timeout(),
-            scans,
-            Some(self.next_gc_step_us()),
-            Some(scrub),
-            pages,
-            self.anti_entropy.pulls_due_us(),
-            self.read_repairs.due_us(),
-            Some(self.adopt_at_us),
-            Some(self.trim_at_us),
-            self.handover.step_at_us,
-        ];
-        others.into_iter().flatten().fold(self.round_at_us, u64::min)
+    /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
+    pub(crate) fn deadlines_due_us(&self) -> u64 {
+        let due_us = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout()).min();
+        due_us.filter(|_| !self.fenced_out).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn options(&self) -> &ShardOptions {
+        &self.options
     }
 
     /// Ends a batch. Call it once after the batch's last input and before the commit.

@@ -297,7 +297,6 @@ impl Shard {
 
     /// Lists one page of the live keys stored locally in the namespaces that `scan` selects, in key-hash order.
     fn scan_here(&mut self, now: Now, scan: &ScanRequest, turn: &Turn) -> Result<ScanPage, StoreError> {
-        self.gc_pacer.record_scan_page(now.mono_us);
         let start = scan.partition.0.to_be_bytes();
         let from = match scan.after {
             None => start.to_vec(),

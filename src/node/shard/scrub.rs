@@ -11,18 +11,21 @@ use crate::wire::message::Body;
 use super::{Shard, background};
 
 impl Shard {
-    /// Starts a scrub (a comparison of stored rows with the other owners) of all partitions that this shard owns, with
-    /// `pause_us` between row ranges.
-    pub(super) fn begin_scrub(&mut self, now: Now, pause_us: u64) {
+    /// Starts a scrub (a comparison of stored rows with the other owners) of all partitions that this shard owns.
+    pub(super) fn begin_scrub(&mut self, now: Now) {
         let me = self.options.me;
         let (lane, lanes) = (self.options.lane, self.options.lanes);
         let view = self.view.clone();
         let mine = view.partitions_owned(me).filter(|partition| partition.0 % lanes == lane);
-        self.scrub.begin(mine, now.mono_us, pause_us);
+        self.scrub.begin(mine, now.mono_us, 0);
     }
 
     /// Computes the digest of the scrub's next row range, if one is due, and asks the other owners for theirs.
     pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        if now.mono_us >= self.scrub_at_us {
+            self.scrub_at_us = now.mono_us + self.options.scrub_interval_us;
+            self.begin_scrub(now);
+        }
         let Some(RowRange { partition, from }) = self.scrub.next(now.mono_us) else { return Ok(()) };
         let me = self.options.me;
         let others: Vec<NodeId> = self.view.owners(partition).filter(|owner| *owner != me).collect();
@@ -30,6 +33,7 @@ impl Shard {
         // back: some owners have collected values that expired early, and others keep them until they expire again.
         let busy = self.view.is_changing()
             || self.anti_entropy.is_pulling(partition)
+            || self.snapshots.is_expected(partition)
             || self.replica.state(turn, partition)?.unsure
             || self.replica.as_of(turn, now, partition)?.is_behind();
         if busy || !others.iter().all(|owner| self.view.is_up(*owner)) {

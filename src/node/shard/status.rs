@@ -13,8 +13,9 @@ use crate::node::io::Stats;
 use crate::node::replica::Turn;
 use crate::ring::view::View;
 use crate::storage::StoreError;
+use crate::wire::counters::LOG_BYTES;
 use crate::wire::message::Scope;
-use crate::wire::status::{HeldStatus, KeyStatus, ScrubStatus, SyncStatus};
+use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
 use super::Shard;
 
@@ -34,7 +35,8 @@ pub struct ShardStatus {
     pub log_entries: u64,
     /// Per peer, the number of dots that this replica has applied and the peer's last report lacks.
     pub peer_lag: BTreeMap<NodeId, u64>,
-    /// Number of dots that peers have reported and this replica lacks, summed over partitions.
+    /// Number of dots that this replica is known to lack, from its peers' reports and from the gaps in its causal contexts,
+    /// summed over partitions.
     pub behind: u64,
     /// Number of partitions for which at least one other owner has not yet reported its causal context.
     pub unheard: u64,
@@ -79,6 +81,8 @@ impl Shard {
             stats: self.stats.clone(),
             ..ShardStatus::default()
         };
+        status.sync.add(&self.snapshots.status());
+        status.stats.add(LOG_BYTES, self.replica.log_bytes());
         status.stats.add("objects_remembered_total", self.replica.objects.hits);
         status.stats.add("objects_read_total", self.replica.objects.misses);
         for (partition, state) in self.replica.partitions_loaded() {
@@ -90,12 +94,10 @@ impl Shard {
             status.due += u64::from(self.replica.has_due(partition, self.replica.clock.last().wall_ms()));
             let (mut behind, mut unheard) = (0, false);
             for peer in self.view.owners(partition).filter(|peer| *peer != self.options.me) {
+                behind = behind.max(self.anti_entropy.known_missing(peer, partition, &state.seen));
                 let lag = status.peer_lag.entry(peer).or_insert(0);
                 match self.anti_entropy.last_said(peer, partition) {
-                    Some(theirs) => {
-                        *lag += theirs.lacks(&state.seen);
-                        behind = behind.max(state.seen.lacks(theirs));
-                    }
+                    Some(theirs) => *lag += theirs.lacks(&state.seen),
                     // The peer has not reported yet, for example because this node just started. Its lag is unknown.
                     None => unheard = true,
                 }
@@ -109,7 +111,8 @@ impl Shard {
     /// Returns this node's local state for one key, for `tidewater explain`: rows, causal context, hints and GC state.
     pub fn explain(&mut self, now: Now, key: &Key, turn: &Turn) -> Result<KeyStatus, StoreError> {
         let partition = self.replica.partition_of(key);
-        let mut rows = self.replica.read(turn, key, &Scope::Glance)?;
+        let is_probe = key.bytes.starts_with(PROBE_PREFIX);
+        let mut rows = if is_probe { Vec::new() } else { self.replica.read(turn, key, &Scope::Glance)? };
         let more = rows.len() >= EXPLAINED_ROWS_MAX;
         rows.truncate(EXPLAINED_ROWS_MAX);
         let mut hints = BTreeMap::new();
@@ -120,7 +123,7 @@ impl Shard {
             }
         }
         let held = self.gc_rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
-        let syncing = self.anti_entropy.promised(partition).is_some();
+        let syncing = self.anti_entropy.promised(partition).is_some() || self.snapshots.is_expected(partition);
         let state = self.replica.state(turn, partition)?;
         Ok(KeyStatus {
             name: self.view.name_of(self.options.me).to_string(),

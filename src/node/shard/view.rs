@@ -23,6 +23,7 @@ impl Shard {
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
+        self.replica.cluster_version = self.view.version();
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {
             self.change_epoch(now, &before, turn, out)?;
@@ -36,16 +37,18 @@ impl Shard {
                 before.store_of(peer) != self.view.store_of(peer) && before.store_of(peer) != StoreId::default();
             if wiped {
                 self.anti_entropy.forget_peer(peer);
+                self.abandon_snapshots_with(now, peer);
                 // The trim frontiers were computed from the peer's old reports.
                 self.trim_frontiers.clear();
                 self.trims.clear();
             }
             match (before.is_up(peer) && !wiped, self.view.is_up(peer)) {
                 (false, true) => {
-                    self.handle_peer_up(now, peer, turn, out)?;
+                    self.handle_peer_up(now, peer, out);
                 }
                 (true, false) => {
                     self.anti_entropy.peer_left(peer);
+                    self.abandon_snapshots_with(now, peer);
                     let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                     coordinator.handle_link_down(&mut cx, peer)?;
                 }
@@ -84,25 +87,18 @@ impl Shard {
 
     /// Handles a peer that came up or whose link was restored: sends it its hints and the list of stores excluded for
     /// being down too long, and starts a whole anti-entropy round in which missing dots are pulled from it immediately.
-    pub(super) fn handle_peer_up(
-        &mut self,
-        now: Now,
-        peer: NodeId,
-        turn: &mut Turn,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
+    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
         if !self.view.is_up(peer) {
-            return Ok(());
+            return;
         }
         self.coordinator.heard(peer, now.mono_us);
         self.anti_entropy.peer_returned(peer);
         let view = self.view.clone();
         self.replica.may_lack(|partition| view.is_holder(partition, peer));
         self.send_fences(peer, out);
-        self.deliver_all(now, peer, turn, out)?;
+        self.deliveries.schedule(now);
         // Run a whole round now instead of waiting for the timer.
         self.round_at_us = now.mono_us;
         self.parts_due = ROUND_PARTS;
-        Ok(())
     }
 }

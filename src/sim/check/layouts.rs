@@ -137,11 +137,13 @@ pub(crate) fn votes(
         }
     }
     let accepted = |vote: &Vote| vote.accepted.as_ref().map(|(ballot, _)| *ballot);
+    // A promise to the node's own ballot binds nobody once its proposer has ended with the node's disk.
+    let promised = |vote: &Vote| vote.promised.filter(|ballot| ballot.proposer != world.nodes[at].id);
     match moves.votes.get(&at) {
         Some((epoch, sent, sent_us))
             if *epoch == state.record.epoch
                 && state.may_vote
-                && (state.vote.promised < sent.promised || accepted(&state.vote) < accepted(sent))
+                && (state.vote.promised < promised(sent) || accepted(&state.vote) < accepted(sent))
                 && !(0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, *sent_us))
                 && state.record.epoch == moves.latest().record.epoch =>
         {

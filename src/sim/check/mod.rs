@@ -32,6 +32,7 @@ pub mod rows;
 pub mod scans;
 pub mod sets;
 pub mod siblings;
+pub(crate) mod snapshots;
 pub(crate) mod sorted_sets;
 pub(crate) mod units;
 

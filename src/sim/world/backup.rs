@@ -12,7 +12,7 @@ use super::events::Event;
 use crate::data::id::StoreId;
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::Record;
+use crate::ring::record::{RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
 use crate::sim::disk::SimDisk;
@@ -111,7 +111,12 @@ impl World {
         let due = backups::due(self, &backup.held, (backup.began_us, backup.ended_us), backup.is_complete);
         let before: Vec<Knowledge> = all.clone().map(|at| self.knowledge(at)).collect();
         let old = Record::first((*self.base.layout).clone());
-        let mut record = restored_record("backup", "restore", old.epoch, &old.layout);
+        let mut record = restored_record(
+            "backup",
+            "restore",
+            (old.epoch, self.placement().version().max(RECORD_VERSION)),
+            &old.layout,
+        );
         if self.planted == InjectedBug::RestoreKeepsOrigin {
             record.origin = old.origin;
         }

@@ -63,7 +63,8 @@ impl World {
         let Some(attempt) = self.attempts.get_mut(&ticket) else { return };
         let (call, admitted_us) = (&self.history.calls[(ticket >> 8) as usize], attempt.admitted_us);
         attempt.deadline_us = attempt.deadline_us.min(self.now_us.max(admitted_us + call.request.timeout_us));
-        let settled = attempt.settled;
+        let (settled, now_us) = (attempt.settled, self.now_us + self.nodes[at].mono_offset_us);
+        self.nodes[at].budget.record_requests(now_us, 1, self.now_us - admitted_us);
         if response.result.is_ok()
             && let Err(message) = layouts::reply(self, at, call, &response.receipt, (admitted_us, settled))
         {

@@ -1,9 +1,8 @@
 //! Runs each node's control plane as the host does, and carries the messages of protocol version 6.
 //!
-//! Only the `moves` scenarios use this file. In all others the layout is fixed, and no node has a control plane.
+//! Only the `moves` scenarios have control planes. In all others the layout is fixed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use super::World;
 use super::events::Event;
@@ -11,7 +10,8 @@ use crate::data::id::{Dot, NodeId, Partition, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Input;
-use crate::ring::record::Record;
+use crate::node::scheduler::{Deferred, Work};
+use crate::ring::record::{FIRST_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::layouts;
 use crate::sim::random::Random;
@@ -59,11 +59,11 @@ impl Moves {
     }
 }
 
-/// A message that only layout changes use, and that protocol version 6 added.
+/// A message that protocol version 6 or a later one added.
 #[derive(Clone, Debug)]
 pub(super) enum NewMessage {
     Control(ControlMessage),
-    /// A message about a partition that is changing owners, with the revision of the sender's cluster record.
+    /// A message about a partition that is changing owners or is sent as a snapshot, with the revision of the sender's cluster record.
     Handover(u64, HandoverMessage),
 }
 
@@ -94,11 +94,8 @@ impl World {
         let node = &self.nodes[at];
         let up = self.nodes.iter().zip(&node.up).filter(|(_, up)| **up).map(|(node, _)| node.id).collect();
         let epoch = node.placement.epoch();
-        let finished = node
-            .shards()
-            .map(|shard| shard.progress())
-            .all(|progress| progress.is_done && progress.epoch == epoch)
-            .then_some(epoch);
+        let finished =
+            node.lanes.iter().all(|lane| lane.progress.is_done && lane.progress.epoch == epoch).then_some(epoch);
         let process = node.process;
         self.after(TICK_US, Event::ControlTick { node: at, process });
         self.with_control(at, |control, now_us, out| control.tick(now_us, up, finished, out));
@@ -199,10 +196,7 @@ impl World {
             NewMessage::Handover(epoch, message) => {
                 self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
                 let Some(lane) = self.nodes[to].lane_of(message.partition) else { return };
-                if self.nodes[to].lanes[lane].shard.admits(sender, epoch, None) {
-                    self.nodes[to].lanes[lane].handovers.push((sender, message));
-                    self.want_turn(to, lane);
-                }
+                self.defer(to, lane, Work::Transfer, Deferred::Handover { from: sender, epoch, message });
             }
         }
     }
@@ -268,12 +262,12 @@ impl World {
 impl Moves {
     pub(super) fn new(first: Record, mut random: Random) -> Self {
         let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect();
-        let view = View::new(Arc::new(first.layout.clone()));
+        let (view, is_old) = (View::of_record(&first), first.version == FIRST_VERSION);
         Self {
             epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
-            old_release: configured.iter().copied().filter(|_| random.chance(200_000)).collect(),
+            old_release: configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect(),
             configured,
             hints_sent: BTreeSet::new(),
             deaf_until_us: BTreeMap::new(),

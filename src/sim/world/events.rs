@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 
+use super::background::Background;
 use super::control::NewMessage;
 use crate::data::id::StoreId;
 use crate::data::op::Response;
@@ -49,6 +50,13 @@ pub(super) enum Event {
     Sync {
         node: usize,
         process: u64,
+    },
+    /// Something that a lane has started outside its batches makes progress.
+    Background {
+        node: usize,
+        lane: usize,
+        process: u64,
+        what: Background,
     },
     Resume {
         node: usize,

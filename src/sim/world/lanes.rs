@@ -2,20 +2,32 @@
 //! shard and its own batches.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::Node;
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::node::io::Input;
-use crate::node::shard::{Shard, ShardStatus};
-use crate::wire::control::HandoverMessage;
+use crate::node::scheduler::{Backlog, Output, Parked};
+use crate::node::shard::{Job, Progress, Shard, ShardStatus};
+use crate::ring::view::View;
+use crate::storage::Staging;
 
 pub struct Lane {
     pub shard: Shard,
     /// The writer ID under which this shard allocates dots: the node's, until the shard detects data loss.
     pub(super) incarnation: Incarnation,
     pub(super) inbox: VecDeque<Input>,
-    pub(super) handovers: Vec<(NodeId, HandoverMessage)>,
+    /// The latest view that the shard has handled.
+    pub(super) view: Arc<View>,
+    pub(super) backlog: Backlog,
+    /// Each output comes with the number of the disk's commit that must be durable before the output is sent.
+    pub(super) parked: Parked<(Output, u64)>,
+    /// The queue of the worker thread, and its staging area.
+    pub(super) jobs: VecDeque<Job>,
+    pub(super) staging: Box<dyn Staging>,
+    /// The shard's progress as the control plane knows it.
+    pub(super) progress: Progress,
     pub(super) turn_due: bool,
     pub(super) wake_at: u64,
     /// The partition and start time of the last GC round that was checked, so that each round is checked once.
@@ -23,12 +35,19 @@ pub struct Lane {
 }
 
 impl Lane {
-    pub(super) fn new(shard: Shard, incarnation: Incarnation) -> Self {
+    pub(super) fn new(shard: Shard, incarnation: Incarnation, view: Arc<View>, staging: Box<dyn Staging>) -> Self {
+        let (mut backlog, mut parked) = (Backlog::new(shard.options().settle_us), Parked::default());
+        (backlog.planted, parked.planted) = (shard.options().planted, shard.options().planted);
         Self {
+            progress: shard.progress(),
             shard,
             incarnation,
             inbox: VecDeque::new(),
-            handovers: Vec::new(),
+            view,
+            backlog,
+            parked,
+            jobs: VecDeque::new(),
+            staging,
             turn_due: false,
             wake_at: u64::MAX,
             cut: None,

@@ -3,7 +3,9 @@
 //! Each node runs real [`Shard`]s. Events replace the host's threads and sockets: inputs queue up, a batch handles
 //! them, the batch is committed, and only then are its messages sent.
 
+mod background;
 mod backup;
+mod batches;
 mod clients;
 mod control;
 mod events;
@@ -20,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use super::check::answers::Tickets;
+use super::check::snapshots::Snapshots;
 use super::check::{Violation, convergence};
 use super::disk::{Broken, SimDisk};
 use super::history::History;
@@ -34,8 +37,10 @@ use crate::data::row::{Register, Row};
 use crate::node::control::Control;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Input;
+use crate::node::scheduler::{Budget, Deferred};
+use crate::node::shard::Shard;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::Record;
+use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
@@ -69,6 +74,7 @@ pub struct Node {
     pub store: StoreId,
     /// The node's lanes, each of which runs one shard. Empty while the node's process is not running.
     lanes: Vec<Lane>,
+    budget: Budget,
     /// The control plane, which agrees on layout changes. Set only while the process runs in a scenario that has them.
     pub(crate) control: Option<Control>,
     /// The placement of the layout that this node has stored, without liveness.
@@ -119,6 +125,7 @@ pub struct World {
     pub violation: Option<Violation>,
     planted: InjectedBug,
     tickets: Tickets,
+    snapshots: Snapshots,
     /// The ID and start time of each node's latest GC round for each partition.
     gc_rounds: BTreeMap<(usize, Partition), (Ticket, u64)>,
     /// When the replicas of each partition were last compared.
@@ -167,13 +174,9 @@ impl World {
         let mut identity = random.fork("identity");
         let mut drifts = random.fork("drifts");
         let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
-        let moves = has_moves.then(|| Moves::new(Record::first(first.clone()), random.fork("moves")));
-        // Sorted sets need a finalized upgrade, which only an operator can bring about later.
-        let is_finalized = !has_moves && plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
-        let base = match is_finalized {
-            true => View::of_record(&Record { epoch: 1, ..Record::first(first) }),
-            false => View::new(Arc::new(first)),
-        };
+        let first = first_record(first, &plan, has_moves, &mut random.fork("version"));
+        let base = View::of_record(&first);
+        let moves = has_moves.then(|| Moves::new(first, random.fork("moves")));
         let ids: Vec<NodeId> = layout(&plan).members.iter().map(|member| member.id).collect();
         let count = ids.len();
         let nodes = ids
@@ -183,6 +186,7 @@ impl World {
                 disk: SimDisk::default(),
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
+                budget: Budget::new(1, 0),
                 control: None,
                 placement: base.clone(),
                 incarnation: Incarnation(identity.draw()),
@@ -224,6 +228,7 @@ impl World {
             violation: None,
             planted,
             tickets: Tickets::default(),
+            snapshots: Snapshots::default(),
             gc_rounds: BTreeMap::new(),
             compared_us: BTreeMap::new(),
             heap: BinaryHeap::new(),
@@ -300,6 +305,7 @@ impl World {
                 self.after(wait, Event::Notice { at: node, of, forced: None });
             }
         }
+        self.rejoin_lone_founder();
     }
 
     /// Starts a scrub on every node.
@@ -423,7 +429,10 @@ impl World {
                 let digest = hash64(&codec::encode(&message));
                 self.trace.mark(&[self.now_us, 1, to as u64, from as u64, digest]);
                 self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
-                if self.admits(to, sender, epoch, &message) {
+                let work = Shard::work_of(&message.body).filter(|_| !self.nodes[to].failed);
+                if let Some((work, lane)) = work.zip(self.nodes[to].lane_of(message.partition)) {
+                    self.defer(to, lane, work, Deferred::Message { from: sender, epoch, message });
+                } else if self.admits(to, sender, epoch, &message) {
                     self.push_input(to, Input::Message { from: sender, message });
                 }
             }
@@ -466,6 +475,11 @@ impl World {
                         }
                     }
                     self.after(self.plan.sync_every_us, Event::Sync { node, process });
+                }
+            }
+            Event::Background { node, lane, process, what } => {
+                if self.nodes[node].process == process && self.is_working(node) {
+                    self.handle_background(node, lane, what);
                 }
             }
             Event::Resume { node, process } => {
@@ -523,6 +537,19 @@ impl World {
             Event::GiveUp { ticket } => self.give_up(ticket),
         }
     }
+}
+
+/// Returns the cluster record with which a run starts. Most runs with a fixed layout use the latest cluster version. If the
+/// layout changes, the operator finalizes the upgrade during the run.
+fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Random) -> Record {
+    let needs_record = plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
+    let version = match has_moves {
+        true => *random.pick(&[FIRST_VERSION, FIRST_VERSION, RECORD_VERSION]),
+        false if random.chance(650_000) => LATEST_VERSION,
+        false if needs_record => RECORD_VERSION,
+        false => FIRST_VERSION,
+    };
+    Record { version, epoch: u64::from(!has_moves && version > FIRST_VERSION), ..Record::first(layout) }
 }
 
 fn layout(plan: &Plan) -> Layout {

@@ -1,23 +1,21 @@
-//! The life cycle of a simulated node: starting, running batches as the host does, store failures, crashes and data
-//! loss.
+//! The life cycle of a simulated node: starting, store failures, crashes and data loss.
 
-use super::control::NewMessage;
 use super::events::Event;
 use super::lanes::Lane;
-use super::{COLLECT_REST_US, INPUTS_MAX, World};
+use super::{COLLECT_REST_US, World};
 use crate::data::clock::Now;
-use crate::data::id::{Incarnation, StoreId};
+use crate::data::id::{Incarnation, Partition, StoreId};
 use crate::data::op::{RequestError, Response};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Input, Outbox, ShardOptions};
 use crate::node::replica::Turn;
+use crate::node::scheduler::Budget;
 use crate::node::shard::Shard;
-use crate::sim::check::answers::Facts;
-use crate::sim::check::receipts;
+use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Storage, StoreError};
-use crate::wire::message::{Body, PeerMessage, Refusal};
+use crate::wire::message::Refusal;
 
 /// Size of the object cache. It is small, so that evictions are frequent.
 const OBJECTS_BYTES: u64 = 8 << 10;
@@ -63,14 +61,29 @@ impl World {
         let process = node.process;
         // The number of lanes may change across restarts.
         options.lanes = self.lanes.between(1, self.plan.lanes_max.into()) as u16;
+        node.budget = Budget::new(options.lanes, now.mono_us);
+        node.budget.planted = self.planted;
+        // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
+        let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
         for lane in 0..options.lanes {
+            let node = &mut self.nodes[at];
             let mut turn = Turn::new(&node.disk as &dyn Storage);
-            let options = ShardOptions { lane, ..options.clone() };
-            let shard = Shard::start(options, view.clone(), node.incarnation, now, &mut turn)
+            let (options, incarnation) = (ShardOptions { lane, ..options.clone() }, node.incarnation);
+            let mut shard = Shard::start(options, view.clone(), incarnation, now, &mut turn)
                 .expect("a node starts on a disk that works");
+            shard.log_bytes_max = log_bytes_max;
             let batch = turn.into_batch();
-            assert!(batch.is_empty(), "a start writes nothing");
-            node.lanes.push(Lane::new(shard, node.incarnation));
+            node.lanes.push(Lane::new(shard, incarnation, view.clone(), node.disk.staging()));
+            if !batch.is_empty() {
+                node.disk.commit(&batch, false).expect("a node starts on a disk that works");
+                self.note_commit(at, incarnation, &batch, false);
+                self.count("sim_installations_undone", 1);
+            }
+        }
+        let mut sure =
+            (0..self.plan.partitions).map(Partition).filter(|it| !self.damaged && self.ghost.is_sure(at, *it));
+        if let Err(message) = sure.try_for_each(|partition| rows::seen(self, at, partition)) {
+            self.violate("rows", message);
         }
         self.trace.mark(&[self.now_us, 2, at as u64, self.nodes[at].incarnation.0]);
         self.trace.line(|| format!("{:>10} {at} starts as {:?}", self.now_us, self.nodes[at].incarnation));
@@ -120,147 +133,6 @@ impl World {
         let lag = if self.nodes[at].slow_until > self.now_us { 15_000 } else { 300 };
         let wait = self.ties.between(1, lag);
         self.after(wait, Event::Turn { node: at, lane, process });
-    }
-
-    /// Runs one batch of shard number `lane` on node `at`, as a real node does: handle inputs, commit, then send.
-    pub(super) fn turn(&mut self, at: usize, lane: usize) {
-        if self.nodes[at].paused_until > self.now_us {
-            return;
-        }
-        if self.nodes[at].failed {
-            let inputs: Vec<Input> = self.nodes[at].lanes[lane].inbox.drain(..).collect();
-            return inputs.into_iter().for_each(|input| self.refuse(at, input, None));
-        }
-        let now = self.now_of(at);
-        let inbox = &mut self.nodes[at].lanes[lane].inbox;
-        let taken = inbox.len().min(INPUTS_MAX);
-        let mut inputs: Vec<Input> = inbox.drain(..taken).collect();
-        if self.nodes[at].low_until > self.now_us {
-            let grows = |input: &Input| match input {
-                Input::Request { request, .. } => request.op.asks_for_room(),
-                Input::Message { message, .. } => message.body.grows(),
-                _ => false,
-            };
-            let (refused, rest) = inputs.into_iter().partition(grows);
-            inputs = rest;
-            let refused: Vec<Input> = refused;
-            self.count("sim_inputs_without_room", refused.len() as u64);
-            refused.into_iter().for_each(|input| self.refuse(at, input, Some("the disk is nearly full")));
-        }
-        for input in &inputs {
-            let Input::Message { message: PeerMessage { partition, body: Body::SyncPage { seen, .. } }, .. } = input
-            else {
-                continue;
-            };
-            self.ghost.saw_page(at, *partition, seen);
-        }
-        let admitted = self.note_admitted(at, &inputs);
-        let (old_copies, epoch_before) = (self.old_copies(at, lane), self.nodes[at].lanes[lane].shard.epoch());
-        let node = &mut self.nodes[at];
-        let broken = node.disk.set_broken(Broken::Nothing);
-        let facts = Facts::gather(&node.disk, &inputs).expect("injected errors are disabled");
-        node.disk.set_broken(broken);
-        // Only errors of this batch may fail it.
-        node.disk.take_error();
-        let Lane { shard, incarnation, handovers, .. } = &mut node.lanes[lane];
-        let incarnation = *incarnation;
-        let mut turn = Turn::new(&node.disk as &dyn Storage);
-        let mut out = Outbox::default();
-        let mut result = Ok(());
-        shard.begin(now);
-        let mut left = inputs.into_iter();
-        for input in left.by_ref() {
-            result = shard.handle(now, input, &mut turn, &mut out);
-            if result.is_err() {
-                break;
-            }
-        }
-        for (from, message) in handovers.drain(..) {
-            result = result.and_then(|()| shard.handle_handover(now, from, message, &mut turn, &mut out));
-        }
-        let result = result.and_then(|()| shard.handle_timeout(now, &mut turn, &mut out));
-        if let Err(error) = result {
-            let left: Vec<Input> = left.collect();
-            drop(turn);
-            left.into_iter().rev().for_each(|input| self.nodes[at].lanes[lane].inbox.push_front(input));
-            return self.fail(at, &error);
-        }
-        shard.finish(&mut turn, &mut out);
-        let (epoch, handovers) = (shard.epoch(), shard.take_handover_sends());
-        let batch = turn.into_batch();
-        // A real store is wrapped in `FailStop`, which refuses the commit after any failed read. `finish` relies on that,
-        // because it cannot return an error.
-        if let Some(error) = node.disk.take_error() {
-            return self.fail(at, &error);
-        }
-        let crash = !self.healed && self.chaos.chance(self.plan.crash_at_turn_ppm);
-        if crash && self.planted == InjectedBug::RepliesBeforeCommit {
-            self.flush_outbox(at, out);
-            return self.kill(at, false, 10_000);
-        }
-        if !batch.is_empty() || out.sync {
-            if let Err(error) = node.disk.commit(&batch, out.sync) {
-                // A commit that reports an error may still have been written.
-                if self.chaos.chance(500_000) {
-                    self.nodes[at].disk.set_broken(Broken::Nothing);
-                    self.nodes[at].disk.commit(&batch, false).expect("injected errors are disabled");
-                    self.ghost.now_us = self.now_us;
-                    if let Err(message) = self.ghost.committed(at, incarnation, &batch, false) {
-                        self.violate("dots", message);
-                    }
-                    self.nodes[at].disk.set_broken(Broken::Everything);
-                }
-                return self.fail(at, &error);
-            }
-            self.ghost.now_us = self.now_us;
-            if let Err(message) = self.ghost.committed(at, incarnation, &batch, out.sync) {
-                self.violate("dots", message);
-            }
-        }
-        self.check_batch((at, lane), incarnation, &facts, &batch, &out);
-        self.note_epoch(&admitted, epoch);
-        self.check_releases(at, lane, old_copies);
-        if epoch != epoch_before {
-            self.check_epoch_jump(at, lane, epoch_before);
-        }
-        if crash {
-            self.count("crash_between_commit_and_send", 1);
-            let down_us = self.chaos.between(10_000, 3_000_000);
-            self.kill(at, self.now_us.is_multiple_of(2), down_us);
-            return;
-        }
-        let node = &mut self.nodes[at];
-        let held = &mut node.lanes[lane];
-        if held.shard.take_data_loss_flag() {
-            held.incarnation = Incarnation(self.identity.draw());
-            held.shard.reincarnate(held.incarnation);
-            node.lost_own_writes = true;
-            self.count("amnesia", 1);
-        }
-        let mono_offset_us = self.nodes[at].mono_offset_us;
-        let held = &mut self.nodes[at].lanes[lane];
-        let next = held.shard.poll_timeout().saturating_sub(mono_offset_us).max(self.now_us + 1);
-        if next < held.wake_at {
-            held.wake_at = next;
-            let process = self.nodes[at].process;
-            self.after(next - self.now_us, Event::Wake { node: at, lane, process });
-        }
-        if !self.nodes[at].lanes[lane].inbox.is_empty() {
-            self.want_turn(at, lane);
-        }
-        let fenced_out = self.nodes[at].lanes[lane].shard.fenced_out().is_some();
-        self.flush_outbox(at, out);
-        for (to, message) in handovers {
-            self.send_new(at, to, NewMessage::Handover(epoch, message));
-        }
-        self.check_deadlines(at);
-        if fenced_out {
-            // Act as the operator would: wipe the fenced node and restart it.
-            self.count("members_fenced_out", 1);
-            let down_us = self.chaos.between(10_000, 2_000_000);
-            self.kill(at, false, down_us);
-            self.wipe(at);
-        }
     }
 
     /// Handles a store failure as the host does: discards the batch's messages and fails all waiting requests.

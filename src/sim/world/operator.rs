@@ -2,8 +2,9 @@
 
 use super::events::Event;
 use super::{World, layout};
+use crate::node::control::ControlState;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, FIRST_VERSION, Record};
+use crate::ring::record::{Command, FIRST_VERSION, LATEST_VERSION, Record};
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
@@ -63,7 +64,7 @@ impl World {
 
     fn choose_command(&self, record: &Record, random: &mut Random) -> Option<Command> {
         let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running());
-        if record.version == FIRST_VERSION {
+        if record.version == FIRST_VERSION || record.version < LATEST_VERSION && random.chance(40_000) {
             Some(Command::Finalize)
         } else if let Some(stopped) = stopped.filter(|_| random.chance(150_000)) {
             Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: random.chance(300_000) })
@@ -102,6 +103,17 @@ impl World {
         }
         self.kill(at, false, 100_000);
         self.wipe(at);
+    }
+
+    /// Gives the `join` setting to the only node of the first layout if it has lost its record and was then evicted. It
+    /// knows no peer, and would stay a cluster of its own.
+    pub(super) fn rejoin_lone_founder(&mut self) {
+        let Some(moves) = self.moves.as_ref().filter(|moves| moves.configured.contains(&0)) else { return };
+        let (node, is_lone) = (&self.nodes[0], moves.epochs[&0].record.layout.members.len() == 1);
+        let stored = ControlState::load(&node.disk).expect("injected errors are disabled");
+        if is_lone && !moves.latest().view.is_active(node.id) && stored.is_none_or(|state| state.record.epoch == 0) {
+            self.replace_retired(0);
+        }
     }
 
     /// Sometimes makes a node lose its power or its disk right after it has cast a Paxos vote, while the proposer is

@@ -8,8 +8,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{
-    FORMAT_WITH_RECORD, FolderError, MARKER, Marker, STORE, check_name, create, failed, refuse_foreign,
-    remove_if_there, sync_folder, take_lock, write_marker,
+    FolderError, MARKER, Marker, STORE, check_name, create, failed, format_at, refuse_foreign, remove_if_there,
+    sync_folder, take_lock, write_marker,
 };
 use crate::storage::wipe::WIPE;
 
@@ -55,12 +55,12 @@ impl RestoreFolder {
     }
 
     /// Makes the directory that of a node which has run before and did not shut down cleanly. The files of the store must
-    /// be fsynced and closed.
-    pub(crate) fn finish(self, node_name: &str, cluster_name: &str) -> Result<(), FolderError> {
+    /// be fsynced and closed. `version` is the cluster version in its record.
+    pub(crate) fn finish(self, node_name: &str, cluster_name: &str, version: u16) -> Result<(), FolderError> {
         check_name("node", node_name)?;
         check_name("cluster", cluster_name)?;
         sync_folder(&self.store_path())?;
-        let marker = Marker { format: FORMAT_WITH_RECORD, starts: 1, placement: String::new() };
+        let marker = Marker { format: format_at(version), starts: 1, placement: String::new() };
         write_marker(&self.path, node_name, cluster_name, &marker)?;
         remove_if_there(&self.path.join(INCOMPLETE))
     }

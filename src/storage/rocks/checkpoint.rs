@@ -4,9 +4,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
+use rocksdb::{DB, Options, ReadOptions};
 
-use super::failed;
+use super::snapshot::scan_in_total_order;
+use super::{failed, family};
 use crate::storage::contract::{Batch, Space, Storage, StoreError};
 
 /// The most table files that a reader keeps open. A node shares its file descriptors with its own store.
@@ -32,15 +33,12 @@ impl ReadOnlyStore {
         let db = DB::open_cf_for_read_only(&options, path, Space::ALL.map(Space::name), false);
         db.map(Self).map_err(|error| failed("opening a checkpoint", error))
     }
-
-    fn family(&self, space: Space) -> &ColumnFamily {
-        self.0.cf_handle(space.name()).expect("opening fails unless every space has a column family")
-    }
 }
 
 impl Storage for ReadOnlyStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.0.get_cf(self.family(space), key).map_err(|error| failed("reading a checkpoint", error))?;
+        let value =
+            self.0.get_cf(family(&self.0, space), key).map_err(|error| failed("reading a checkpoint", error))?;
         Ok(value.map(Bytes::from))
     }
 
@@ -51,19 +49,10 @@ impl Storage for ReadOnlyStore {
         to: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        if from >= to {
-            return Ok(());
-        }
         let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(to);
-        options.set_total_order_seek(true);
         options.fill_cache(false);
-        let mut entries = self.0.raw_iterator_cf_opt(self.family(space), options);
-        entries.seek(from);
-        while entries.item().is_some_and(|(key, value)| visit(key, value)) {
-            entries.next();
-        }
-        entries.status().map_err(|error| failed("scanning a checkpoint", error))
+        scan_in_total_order(&self.0, options, space, (from, to), visit)
+            .map_err(|error| failed("scanning a checkpoint", error))
     }
 
     fn commit(&self, _: &Batch, _: bool) -> Result<(), StoreError> {

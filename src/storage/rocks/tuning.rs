@@ -4,7 +4,6 @@ use std::ffi::CStr;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use rocksdb::compaction_filter::CompactionFilter;
 use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
@@ -14,15 +13,15 @@ use rocksdb::{
 };
 
 use super::{COMPACTION_BYTES_MAX, ROW_PREFIX_BYTES};
+use crate::storage::CompactionPacer;
 use crate::storage::contract::Space;
 
 /// The RocksDB option that remembers a memtable insert position per log prefix, `partition u16 | incarnation u64`.
 const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
 
-/// A compaction pauses after this many bytes, unless there is a backlog. It then uses a few percent of a core for a
-/// long time, instead of a whole core in 100 ms bursts on all owners of the same rows at once.
+/// A compaction calls its pacer after this many bytes. Unpaced, it would take a whole core in 100 ms bursts, on all
+/// owners of the same rows at once.
 const PACING_BYTES: usize = 32 << 10;
-pub(super) const PACING_PAUSE: Duration = Duration::from_millis(3);
 /// The number of level-0 tables that counts as a compaction backlog. RocksDB starts compacting at 4 and throttles
 /// writes at 20.
 const LEVEL0_TABLES_MAX: u64 = 8;
@@ -55,16 +54,18 @@ pub(super) fn lower_compaction_priority() {
     }
 }
 
-/// Paces compactions with a compaction filter that keeps every row and sleeps at intervals. RocksDB's own rate limiter
+/// Paces compactions with a compaction filter that keeps every row and calls the pacer at intervals. RocksDB's own rate limiter
 /// has one fixed rate and would also slow the flushes that lanes wait for.
 pub(super) struct PacerFactory {
     pub(super) backlog: Arc<AtomicBool>,
+    pub(super) pacer: CompactionPacer,
 }
 
 /// The pacing filter of one compaction.
 pub(super) struct Pacer {
     backlog: Arc<AtomicBool>,
-    /// Bytes processed since the last pause.
+    pacer: CompactionPacer,
+    /// Bytes processed since the last call of `pacer`.
     moved_bytes: usize,
 }
 
@@ -74,7 +75,7 @@ impl CompactionFilterFactory for PacerFactory {
     type Filter = Pacer;
 
     fn create(&mut self, _: CompactionFilterContext) -> Pacer {
-        Pacer { backlog: self.backlog.clone(), moved_bytes: 0 }
+        Pacer { backlog: self.backlog.clone(), pacer: self.pacer.clone(), moved_bytes: 0 }
     }
 
     fn name(&self) -> &CStr {
@@ -87,9 +88,7 @@ impl CompactionFilter for Pacer {
         self.moved_bytes += key.len() + value.len();
         if self.moved_bytes >= PACING_BYTES {
             self.moved_bytes = 0;
-            if !self.backlog.load(Ordering::Relaxed) {
-                std::thread::sleep(PACING_PAUSE);
-            }
+            (self.pacer)(self.backlog.load(Ordering::Relaxed));
         }
         CompactionDecision::Keep
     }

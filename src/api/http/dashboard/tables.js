@@ -55,13 +55,23 @@ function layoutChange({ counters }) {
   return progress(phase - 1, PHASES.length, `${PHASES[phase - 1]}, ${counted(counters.layout_partitions_left ?? 0, "partition")} left`);
 }
 
+/** The budget for background work, and the kinds of work that have used a second or more of it. @param {Status} status */
+function background({ counters }) {
+  if (counters.background_budget_percent === undefined) return muted("no report");
+  const used = Object.entries(counters).flatMap(([name, time]) => {
+    const work = /^background_(.+)_microseconds_total$/.exec(name)?.[1];
+    return work && time >= 1e6 ? [`${work.replace("_", "-")} ${Math.round(time / 1e6).toLocaleString("en")} s`] : [];
+  });
+  return muted(`${counters.background_budget_percent} %${used.length > 0 ? `, used by ${used.join(", ")}` : ""}`);
+}
+
 /** @param {Cluster} cluster */
 export function showRepair({ members }) {
-  const headings = ["Node", "Updates not yet confirmed", "Hints", "Anti-entropy", "Full sync", "Scrub", "Layout change"];
+  const headings = ["Node", "Updates not yet confirmed", "Hints", "Anti-entropy", "Full sync", "Scrub", "Layout change", "Background budget"];
   const rows = members.map(({ name, status }, at) => [
     nodeLabel(name, at),
     ...(status
-      ? [perNode(status.peer_lag), perNode(status.hints_for), antiEntropy(status), fullSync(status), scrubState(status), layoutChange(status)]
+      ? [perNode(status.peer_lag), perNode(status.hints_for), antiEntropy(status), fullSync(status), scrubState(status), layoutChange(status), background(status)]
       : headings.slice(1).map(() => muted("no report"))),
   ]);
   show("repair", table(headings, rows));

@@ -1,0 +1,38 @@
+//! Counts the entries and the approximate bytes of the replication log.
+
+use super::Replica;
+use crate::data::id::Partition;
+
+/// The bytes of each partition's log. Entries are deleted without being read, so each counts as one of average size.
+pub(super) struct LogSize {
+    partitions: Vec<u64>,
+    total: u64,
+}
+
+impl LogSize {
+    pub(super) fn new(partitions: u16) -> Self {
+        Self { partitions: vec![0; partitions.into()], total: 0 }
+    }
+
+    pub(super) fn add(&mut self, partition: Partition, bytes: u64) {
+        self.partitions[usize::from(partition.0)] += bytes;
+        self.total += bytes;
+    }
+}
+
+impl Replica {
+    /// Returns the approximate size of the logs of all loaded partitions, in bytes.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log_size.total
+    }
+
+    /// Records that up to `count` entries were deleted from the log of a loaded partition.
+    pub(super) fn shorten_log(&mut self, partition: Partition, count: u64) {
+        let at = usize::from(partition.0);
+        let state = self.partitions[at].as_deref_mut().expect("loaded by every caller");
+        let (count, held) = (count.min(state.log_entries), &mut self.log_size.partitions[at]);
+        let bytes = (u128::from(*held) * u128::from(count) / u128::from(state.log_entries.max(1))) as u64;
+        (state.log_entries, self.log_entries) = (state.log_entries - count, self.log_entries.saturating_sub(count));
+        (*held, self.log_size.total) = (*held - bytes, self.log_size.total - bytes);
+    }
+}

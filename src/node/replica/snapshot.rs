@@ -1,0 +1,297 @@
+//! The replica's side of a snapshot transfer: reading a partition's stored keys, and replacing the local copy by them.
+//!
+//! The store cannot ingest tables atomically, and the replica has gone on accepting writes while the snapshot arrived. An
+//! installation therefore has three steps, between which the shard handles no input:
+//!
+//! 1. [`Replica::begin_installation`] deletes the local copy and stores a *marker*, which holds the copy's writes as log
+//!    entries. The host fsyncs that batch.
+//! 2. The host ingests the tables.
+//! 3. [`Replica::finish_installation`] adopts the snapshot's causal context, applies the marker's entries as if a peer had
+//!    sent them, and deletes the marker.
+//!
+//! A node that starts with a marker deletes whatever was ingested and applies the marker's entries, which restores the
+//! copy from before step 1.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::keys::{dead_key, tagged, upper_bound};
+use super::sync::size as row_bytes;
+use super::type_filter::TypeFilter;
+use super::{Replica, STORED_BYTES_MAX, Turn, corrupt, decode, gc, score_index, state};
+use crate::data::clock::{Hlc, Now};
+use crate::data::context::Context;
+use crate::data::id::{Dot, OpId, Partition};
+use crate::node::injected_bugs::InjectedBug;
+use crate::storage::{Pairs, Space, Storage, StoreError};
+use crate::wire::codec;
+use crate::wire::control::HandoverState;
+use crate::wire::message::LogRow;
+use crate::wire::snapshot::Cursor;
+
+/// The first byte of a marker's key in the metadata space.
+const MARKER: u8 = b'p';
+/// A snapshot does not replace a copy with more log entries than this, because applying them again blocks the lane.
+const OWN_ENTRIES_MAX: u64 = 8_192;
+/// The limit on the rows of those entries, for all markers of one installation together.
+pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
+
+/// Returns the space and key prefix of each section of a partition's snapshot: its rows, GC index, operation IDs and
+/// score index.
+fn sections(partition: Partition) -> [(Space, Vec<u8>); 4] {
+    let index = |tag| (Space::Meta, tagged(tag, partition));
+    [(Space::Rows, partition.0.to_be_bytes().to_vec()), index(b'g'), index(b'o'), index(score_index::TAG)]
+}
+
+/// The state of a partition at its snapshot, apart from the stored keys of the sections.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub seen: Context,
+    dead: Vec<Dot>,
+    newest: Hlc,
+    promised: Hlc,
+    agreed: Hlc,
+    dropped: Hlc,
+    retries: bool,
+    ends: bool,
+    counted: bool,
+    mixed: TypeFilter,
+}
+
+impl Head {
+    /// Reads the head from a snapshot of a store. Returns `None` if the snapshot has nothing to offer, or if an unfinished
+    /// full sync has left rows that its causal context does not describe.
+    pub(crate) fn read(
+        store: &dyn Storage,
+        partition: Partition,
+        bug: InjectedBug,
+    ) -> Result<Option<Self>, StoreError> {
+        let (state, agreed) = (state::inspect_quickly(store, partition)?, gc::agreed(&Turn::new(store), partition)?);
+        let is_usable = !state.seen.is_empty() && (!state.unsure || bug == InjectedBug::UnsureSenderServes);
+        Ok(is_usable.then(|| Self {
+            seen: state.seen,
+            dead: state.dead.into_iter().collect(),
+            newest: state.newest,
+            promised: state.promised,
+            agreed,
+            dropped: state.dropped,
+            retries: state.retries,
+            ends: state.ends,
+            counted: state.counted,
+            mixed: state.mixed,
+        }))
+    }
+
+    /// Returns a head whose fields differ from their neighbours, so that swapped fields change its encoding.
+    #[cfg(test)]
+    pub(crate) fn sample(seen: Context) -> Self {
+        let [newest, promised, agreed, dropped] = [21, 22, 23, 24].map(Hlc);
+        let (dead, mixed) = (seen.cloud().take(1).collect(), TypeFilter::default());
+        Self { seen, dead, newest, promised, agreed, dropped, retries: true, ends: false, counted: true, mixed }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        codec::encode_v7(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode_v7(bytes, STORED_BYTES_MAX).ok()
+    }
+}
+
+/// Reads about `bytes_max` bytes of a partition's snapshot, starting at `from`. Returns them with the position of the next
+/// chunk, or with `None` at the end.
+pub(crate) fn read_chunk(
+    store: &dyn Storage,
+    partition: Partition,
+    from: &Cursor,
+    bytes_max: usize,
+    bug: InjectedBug,
+) -> Result<(Bytes, Option<Cursor>), StoreError> {
+    let (mut pairs, mut next) = (Pairs::default(), None);
+    for (section, (space, prefix)) in (0..).zip(sections(partition)).skip(from.section.into()) {
+        if next.is_some() || space == Space::Meta && bug == InjectedBug::SnapshotOmitsMeta {
+            break;
+        }
+        let start = if section == from.section { from.key.as_ref().max(&prefix) } else { &prefix };
+        store.scan(space, start, &upper_bound(&prefix), &mut |key, value| {
+            // A large value starts a chunk of its own, so that the chunk fits in a message whenever the value does.
+            if pairs.size() > 0 && pairs.size() + value.len() > bytes_max {
+                next = Some(Cursor { snapshot: from.snapshot, section, key: Bytes::copy_from_slice(key) });
+                return false;
+            }
+            pairs.push(space, key, value);
+            true
+        })?;
+    }
+    Ok((pairs.finish(), next))
+}
+
+/// Returns the number of rows in a received chunk. Fails if a key is not one of the partition's.
+pub(crate) fn check_chunk(partition: Partition, pairs: &[u8]) -> Result<u64, StoreError> {
+    let (sections, mut rows) = (sections(partition), 0);
+    Pairs::visit(pairs, &mut |space, key, _| {
+        rows += u64::from(space == Space::Rows);
+        match sections.iter().any(|(of, prefix)| *of == space && key.starts_with(prefix)) {
+            true => Ok(()),
+            false => Err(StoreError::Invalid { what: "a snapshot holds a key of another partition".into() }),
+        }
+    })?;
+    Ok(rows)
+}
+
+/// The contents of a marker: everything that the replica held of a partition before the installation.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OwnWrites {
+    entries: Vec<LogRow>,
+    /// The stored operation IDs and the agreed GC watermark. Its causal context is empty.
+    state: HandoverState,
+}
+
+impl OwnWrites {
+    /// Returns the approximate size of the marker. Each entry has its own copy of a row that was written repeatedly.
+    pub(crate) fn bytes(&self) -> usize {
+        let entry_bytes = |entry: &LogRow| {
+            let rows = entry.rows.iter().map(|(path, row)| path.member.len() + row.as_ref().map_or(0, row_bytes));
+            entry.key.bytes.len() + rows.sum::<usize>()
+        };
+        self.entries.iter().map(entry_bytes).sum()
+    }
+}
+
+impl Replica {
+    /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its short
+    /// log still describes everything that it holds.
+    pub(crate) fn is_replaceable(&self, partition: Partition) -> bool {
+        self.loaded(partition).is_some_and(|state| {
+            state.novice && !state.unsure && state.log_start.is_empty() && state.log_entries <= OWN_ENTRIES_MAX
+        })
+    }
+
+    /// Returns the writes that must be applied again after `head` has replaced the local copy, or `None` if it must not
+    /// replace the copy. If `head` has writes of this incarnation that were never allocated here, this also sets
+    /// [`Replica::amnesia`].
+    pub(crate) fn own_writes(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        head: &Head,
+    ) -> Result<Option<OwnWrites>, StoreError> {
+        if self.has_lost_own_writes(turn, partition, &head.seen)? || !self.is_replaceable(partition) {
+            return Ok(None);
+        }
+        let log = self.log_page(turn, partition, &Context::default(), OWN_BYTES_MAX, OWN_BYTES_MAX)?;
+        let state = self.handover_state(turn, partition, Some(OpId([0; 16])), OWN_BYTES_MAX / 16)?;
+        let is_whole = !log.more && !log.trimmed && state.next_operation.is_none();
+        let state = HandoverState { seen: Context::default(), ..state };
+        Ok(is_whole.then_some(OwnWrites { entries: log.entries, state }))
+    }
+
+    /// Replaces the local copy of a partition by a marker. The batch must be fsynced before any table is ingested.
+    pub(crate) fn begin_installation(
+        &mut self,
+        turn: &mut Turn,
+        partition: Partition,
+        own: &OwnWrites,
+    ) -> Result<(), StoreError> {
+        // The range tombstones would make the store flush its write buffers, so an empty partition gets none.
+        if !own.entries.is_empty() && self.planted != InjectedBug::RowsWrittenAmidInstall {
+            self.discard_partition(turn, partition)?;
+        }
+        turn.put(Space::Meta, tagged(MARKER, partition), codec::encode(own));
+        Ok(())
+    }
+
+    /// Drops everything that is cached about partitions whose rows were ingested.
+    pub(crate) fn forget_cached(&mut self, partitions: &[Partition]) {
+        if self.planted != InjectedBug::CachesKeptAfterIngest {
+            self.objects.forget(partitions);
+            partitions.iter().for_each(|partition| self.kinds.forget(*partition));
+            self.scores.forget(partitions);
+        }
+    }
+
+    /// Makes the ingested rows of a partition the local copy, and applies the replica's own writes to them.
+    pub(crate) fn finish_installation(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        partition: Partition,
+        head: Head,
+        mut own: OwnWrites,
+    ) -> Result<(), StoreError> {
+        own.entries.retain(|entry| !head.seen.contains(entry.dot));
+        self.agree(turn, partition, head.agreed)?;
+        let state = self.state(turn, partition)?;
+        state.seen.join(&head.seen);
+        // The snapshot has no log entries, so a peer that lacks any of its dots needs a full sync too.
+        state.log_start = head.seen;
+        for dot in head.dead {
+            state.dead.insert(dot);
+            turn.put(Space::Meta, dead_key(partition, dot), Bytes::new());
+        }
+        state.newest = state.newest.max(head.newest);
+        state.promised = state.promised.max(head.promised);
+        state.dropped = state.dropped.max(head.dropped);
+        state.retries |= head.retries;
+        (state.ends, state.counted, state.mixed) = (head.ends, head.counted, head.mixed);
+        state.version += 1;
+        state.rows_version += 1;
+        // Reads that are in flight restart, because their local rows do not match the new causal context.
+        state.forgotten += 1;
+        gc::load(turn, partition, state)?;
+        self.apply_own_writes(turn, now, partition, own)
+    }
+
+    /// Restores the partitions, among those for which `is_mine` is true, whose installation a crash has interrupted.
+    pub(crate) fn undo_installations(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        is_mine: impl Fn(&Partition) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut markers = Vec::new();
+        turn.scan(Space::Meta, &[MARKER], &upper_bound(&[MARKER]), &mut |key, value| {
+            markers.push((key[1..].try_into().map(u16::from_be_bytes), Bytes::copy_from_slice(value)));
+            true
+        })?;
+        for (partition, own) in markers {
+            let partition = partition.ok().filter(|number| usize::from(*number) < self.partitions.len());
+            let partition = partition.map(Partition).ok_or_else(|| corrupt("a marker's key"))?;
+            if is_mine(&partition) {
+                self.discard_partition(turn, partition)?;
+                self.apply_own_writes(turn, now, partition, decode(&own, "a marker")?)?;
+            }
+        }
+        if !turn.is_empty() {
+            self.finish(turn);
+        }
+        Ok(())
+    }
+
+    fn apply_own_writes(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        partition: Partition,
+        own: OwnWrites,
+    ) -> Result<(), StoreError> {
+        turn.delete(Space::Meta, tagged(MARKER, partition));
+        self.take_handover_state(turn, partition, &own.state)?;
+        if self.planted == InjectedBug::HeldWritesDropped {
+            return Ok(());
+        }
+        self.apply_log_page(turn, now, partition, own.entries)
+    }
+}
+
+/// Returns true if a store holds the marker of an unfinished installation, as a checkpoint may.
+pub(crate) fn is_installing(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
+    Ok(store.get(Space::Meta, &tagged(MARKER, partition))?.is_some())
+}
+
+/// Returns the dots that a store holds only in the marker of an unfinished installation, for the simulator's checkers.
+pub(crate) fn dots_in_marker(store: &dyn Storage, partition: Partition) -> Result<Vec<Dot>, StoreError> {
+    let Some(marker) = store.get(Space::Meta, &tagged(MARKER, partition))? else { return Ok(Vec::new()) };
+    Ok(decode::<OwnWrites>(&marker, "a marker")?.entries.iter().map(|entry| entry.dot).collect())
+}

@@ -1,0 +1,87 @@
+//! The parts of a snapshot transfer that read or write much, and therefore run outside the lane.
+
+use bytes::Bytes;
+
+use crate::data::id::{NodeId, Partition};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::snapshot::{Head, check_chunk, read_chunk};
+use crate::storage::{SharedStorage, Staging, StoreError, Tables};
+use crate::wire::message::Ticket;
+use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
+
+/// Work for a lane's worker thread. A transfer's ticket also names its staged stream.
+pub(crate) enum Job {
+    Read(Box<Read>),
+    /// Checks a received chunk and stages it.
+    Stage {
+        partition: Partition,
+        ticket: Ticket,
+        pairs: Bytes,
+    },
+    /// Builds the tables of a group of fully staged partitions, which are in ascending order.
+    Build {
+        group: Vec<(Partition, Ticket)>,
+    },
+    Discard {
+        ticket: Ticket,
+    },
+}
+
+/// The job of reading one chunk of a pinned snapshot for the peer `to`.
+pub(crate) struct Read {
+    pub(super) to: NodeId,
+    pub(super) partition: Partition,
+    pub(super) ticket: Ticket,
+    pub(super) store: SharedStorage,
+    /// The ID of the snapshot.
+    pub(super) id: u64,
+    /// The cursor that the peer asked for.
+    pub(super) from: Option<Cursor>,
+    pub(super) bytes_max: usize,
+    pub(super) planted: InjectedBug,
+}
+
+/// The result of a [`Job`]. Only the error of a read means that the store has failed.
+pub(crate) enum Outcome {
+    Read { to: NodeId, partition: Partition, ticket: Ticket, body: Result<SnapshotBody, StoreError> },
+    Staged { partition: Partition, ticket: Ticket, rows: Result<u64, StoreError> },
+    Built { group: Vec<(Partition, Ticket)>, tables: Result<Tables, StoreError> },
+}
+
+impl Job {
+    /// Runs the job. `rest` is called between the parts of a long one, and cancels it by returning false.
+    pub(crate) fn run(self, staging: &mut dyn Staging, rest: &mut dyn FnMut() -> bool) -> Option<Outcome> {
+        match self {
+            Job::Read(read) => {
+                Some(Outcome::Read { to: read.to, partition: read.partition, ticket: read.ticket, body: read.run() })
+            }
+            Job::Stage { partition, ticket, pairs } => {
+                let rows = check_chunk(partition, &pairs).and_then(|rows| staging.append(ticket, pairs).map(|()| rows));
+                Some(Outcome::Staged { partition, ticket, rows })
+            }
+            Job::Build { group } => {
+                let streams: Vec<Ticket> = group.iter().map(|(_, ticket)| *ticket).collect();
+                Some(Outcome::Built { tables: staging.build(&streams, rest), group })
+            }
+            Job::Discard { ticket } => {
+                staging.discard(ticket);
+                None
+            }
+        }
+    }
+}
+
+impl Read {
+    fn run(&self) -> Result<SnapshotBody, StoreError> {
+        let mut head = None;
+        if self.from.is_none() {
+            let Some(read) = Head::read(&*self.store, self.partition, self.planted)? else {
+                return Ok(SnapshotBody::Declined);
+            };
+            head = Some(read.encode());
+        }
+        let start = self.from.clone().unwrap_or(Cursor { snapshot: self.id, section: 0, key: Bytes::new() });
+        let (pairs, next) = read_chunk(&*self.store, self.partition, &start, self.bytes_max, self.planted)?;
+        Ok(SnapshotBody::Chunk(Box::new(Chunk { from: self.from.clone(), head, pairs, next })))
+    }
+}

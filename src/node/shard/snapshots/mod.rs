@@ -1,0 +1,143 @@
+//! Snapshot transfers: a bootstrapping replica copies the stored keys of a whole partition, and ingests them as tables.
+//!
+//! ```text
+//!  receiver: worker       receiver: shard                 sender: shard        sender: worker
+//!                              | -- Ask ------------------> pins a snapshot -- Read --> |
+//!      | <-- Stage ----------- | <- Chunk ----------------- | <------------------------ |
+//!      | --------------------> | -- Ask (next cursor) ----> |            until the last chunk
+//!      | <-- Build (a group) - |
+//!      | --------------------> | installs the group (`replica::snapshot`), then pulls the log
+//! ```
+//!
+//! The shard only decides. All reading and table building is done by [`Job`]s, which the host runs in order on a worker
+//! thread. See `docs/design/anti-entropy.md`.
+
+mod install;
+mod jobs;
+mod receive;
+mod send;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Shard;
+use crate::data::clock::Now;
+use crate::data::id::{NodeId, Partition};
+use crate::node::io::Outbox;
+use crate::node::replica::Turn;
+use crate::storage::StoreError;
+use crate::wire::control::{HandoverBody, HandoverMessage};
+use crate::wire::message::Ticket;
+use crate::wire::snapshot::SnapshotBody;
+use crate::wire::status::SyncStatus;
+use install::Installation;
+pub(crate) use jobs::{Job, Outcome};
+use receive::Incoming;
+use send::Pinned;
+
+/// One shard's snapshot transfers, in both directions.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// The snapshots that peers are reading, by peer and by the ticket of its transfer.
+    pinned: BTreeMap<(NodeId, Ticket), Pinned>,
+    /// The partitions that wait for a transfer to start, each with a peer that has writes which this replica lacks.
+    wanted: BTreeMap<Partition, NodeId>,
+    incoming: BTreeMap<Partition, Incoming>,
+    /// The partitions whose transfer has failed. Their next full sync merges rows instead.
+    failed: BTreeSet<Partition>,
+    /// True while the worker builds the tables of a group of partitions.
+    is_building: bool,
+    installation: Option<Installation>,
+    jobs: Vec<Job>,
+    /// The monotonic time at which the incoming transfers next need attention.
+    pub step_at_us: Option<u64>,
+}
+
+impl Snapshots {
+    /// Returns true if a snapshot of the partition has been asked for and is not installed yet.
+    pub(super) fn is_receiving(&self, partition: Partition) -> bool {
+        self.incoming.contains_key(&partition)
+    }
+
+    /// Returns true if the partition is receiving a snapshot or waits for one. It then pulls no log.
+    pub(super) fn is_expected(&self, partition: Partition) -> bool {
+        self.wanted.contains_key(&partition) || self.is_receiving(partition)
+    }
+
+    pub(super) fn expects_any(&self) -> bool {
+        !self.wanted.is_empty() || !self.incoming.is_empty()
+    }
+
+    /// Forgets that a transfer of the partition has failed.
+    pub(super) fn allow_again(&mut self, partition: Partition) {
+        self.failed.remove(&partition);
+    }
+
+    pub(super) fn status(&self) -> SyncStatus {
+        let under_way = self.incoming.len() as u64;
+        let permille = self.incoming.values().map(Incoming::permille).sum::<u64>() / under_way.max(1);
+        SyncStatus { under_way, permille, waiting: self.wanted.len() as u64, ..SyncStatus::default() }
+    }
+}
+
+impl Shard {
+    /// Returns the jobs that the current batch has created. The host runs them in order, and passes each outcome to
+    /// [`Shard::handle_outcome`].
+    pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
+        std::mem::take(&mut self.snapshots.jobs)
+    }
+
+    /// Handles a peer's message about a snapshot.
+    pub(super) fn handle_snapshot(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        partition: Partition,
+        ticket: Ticket,
+        body: SnapshotBody,
+        turn: &Turn,
+    ) {
+        match body {
+            SnapshotBody::Ask(cursor) => self.serve_chunk(now, from, partition, ticket, cursor, turn),
+            SnapshotBody::Chunk(chunk) => self.take_chunk(now, from, partition, ticket, *chunk),
+            SnapshotBody::Declined => self.take_refusal(now, from, partition, ticket),
+        }
+    }
+
+    /// Handles the outcome of a job. An error means that the store failed, as in [`Shard::handle`].
+    ///
+    /// Afterwards, the host must end the batch if [`Shard::take_tables`] returns tables.
+    pub(crate) fn handle_outcome(
+        &mut self,
+        now: Now,
+        outcome: Outcome,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        match outcome {
+            _ if self.fenced_out => {}
+            Outcome::Read { to, partition, ticket, body } => self.send_chunk(to, partition, ticket, body?, turn)?,
+            Outcome::Staged { partition, ticket, rows } => self.take_staged(now, partition, ticket, rows),
+            Outcome::Built { group, tables } => self.begin_installation(now, &group, tables, turn, out)?,
+        }
+        Ok(())
+    }
+
+    /// Ends all transfers to and from a peer that is down, or has lost its connection or its disk.
+    pub(super) fn abandon_snapshots_with(&mut self, now: Now, peer: NodeId) {
+        self.abandon_snapshots(now, |_, other| other == peer);
+    }
+
+    /// Ends the transfers of each partition and peer for which `is_over` returns true. Anti-entropy starts them again.
+    pub(super) fn abandon_snapshots(&mut self, now: Now, is_over: impl Fn(Partition, NodeId) -> bool) {
+        self.snapshots.pinned.retain(|(peer, _), pinned| !is_over(pinned.partition, *peer));
+        self.snapshots.wanted.retain(|partition, peer| !is_over(*partition, *peer));
+        let over = self.snapshots.incoming.iter().filter(|(partition, incoming)| is_over(**partition, incoming.from));
+        for partition in over.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            self.end_transfer(now, partition);
+        }
+    }
+
+    fn send_snapshot_message(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: SnapshotBody) {
+        self.handover.sends.push((to, HandoverMessage { partition, ticket, body: HandoverBody::Snapshot(body) }));
+    }
+}

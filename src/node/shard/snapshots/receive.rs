@@ -1,0 +1,227 @@
+//! The receiver's side of a snapshot transfer: chooses the senders, asks for the chunks and has them staged.
+
+use super::jobs::Job;
+use crate::data::clock::Now;
+use crate::data::id::{NodeId, Partition};
+use crate::node::replica::snapshot::Head;
+use crate::node::shard::Shard;
+use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
+
+/// The most partitions that one shard streams at once, each with one chunk in flight.
+const STREAMS_MAX: usize = 16;
+/// A question is repeated if it gets no answer within this time, and the transfer fails after [`TRIES_MAX`] questions.
+const ANSWER_US: u64 = 2_000_000;
+const TRIES_MAX: u32 = 5;
+
+/// A snapshot that this shard is receiving.
+pub(super) struct Incoming {
+    pub from: NodeId,
+    pub ticket: Ticket,
+    /// `None` until the first chunk has arrived.
+    pub head: Option<Head>,
+    /// The start of the next chunk. `None` before the first chunk and after the last.
+    cursor: Option<Cursor>,
+    pub bytes: usize,
+    pub stage: Stage,
+}
+
+/// What an incoming snapshot waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The next chunk is asked for at `at_us`, unless it arrives before. It has been asked for `tries` times.
+    Asking { at_us: u64, tries: u32 },
+    /// The worker is staging a chunk.
+    Staging,
+    /// All chunks are staged.
+    Complete,
+}
+
+impl Incoming {
+    /// Returns the share of the snapshot that has arrived, in thousandths.
+    pub(super) fn permille(&self) -> u64 {
+        match (&self.head, &self.cursor) {
+            (None, _) => 0,
+            // Row keys are ordered by a 64-bit hash after the partition number.
+            (_, Some(Cursor { section: 0, key, .. })) => {
+                let hash = key.get(2..).and_then(|rest| rest.first_chunk()).map_or(0, |hash| u64::from_be_bytes(*hash));
+                ((u128::from(hash) * 1_000) >> 64) as u64
+            }
+            _ => 999,
+        }
+    }
+}
+
+impl Shard {
+    /// Returns true if a snapshot is the way in which the partition would get the writes that no log has any more.
+    fn may_take_snapshot(&self, partition: Partition) -> bool {
+        self.view.version() >= SNAPSHOTS_VERSION
+            && self.replica.is_replaceable(partition)
+            && !self.snapshots.failed.contains(&partition)
+    }
+
+    /// Returns true if the partition waits for a snapshot and can still install it.
+    pub(in crate::node::shard) fn expects_snapshot(&self, partition: Partition) -> bool {
+        self.snapshots.is_expected(partition) && self.may_take_snapshot(partition)
+    }
+
+    /// Queues a snapshot transfer of the partition, whose copy at `peer` has writes that this replica lacks. Returns false
+    /// if the partition must be pulled or merged instead.
+    pub(in crate::node::shard) fn expect_snapshot(&mut self, now: Now, peer: NodeId, partition: Partition) -> bool {
+        let may_take = self.may_take_snapshot(partition);
+        if may_take && !self.snapshots.is_expected(partition) {
+            self.snapshots.wanted.insert(partition, peer);
+            self.schedule_snapshots(now);
+        }
+        may_take
+    }
+
+    pub(super) fn schedule_snapshots(&mut self, now: Now) {
+        self.snapshots.step_at_us = Some(self.snapshots.step_at_us.map_or(now.mono_us, |at_us| at_us.min(now.mono_us)));
+    }
+
+    /// Starts transfers, sends the questions that are due, and has the next group of partitions built.
+    pub(in crate::node::shard) fn step_snapshots(&mut self, now: Now) {
+        self.start_transfers(now);
+        let (mut asked, mut failed) = (Vec::new(), Vec::new());
+        for (partition, incoming) in &mut self.snapshots.incoming {
+            let Stage::Asking { at_us, tries } = &mut incoming.stage else { continue };
+            if now.mono_us < self.transfer_at_us.max(*at_us) {
+                continue;
+            }
+            (*at_us, *tries) = (now.mono_us + ANSWER_US, *tries + 1);
+            match *tries > TRIES_MAX {
+                true => failed.push(*partition),
+                false => asked.push((incoming.from, *partition, incoming.ticket, incoming.cursor.clone())),
+            }
+        }
+        for (to, partition, ticket, cursor) in asked {
+            self.send_snapshot_message(to, partition, ticket, SnapshotBody::Ask(cursor));
+        }
+        let due_us = |incoming: &Incoming| match incoming.stage {
+            Stage::Asking { at_us, .. } => Some(at_us.max(self.transfer_at_us)),
+            Stage::Staging | Stage::Complete => None,
+        };
+        self.snapshots.step_at_us = self.snapshots.incoming.values().filter_map(due_us).min();
+        failed.into_iter().for_each(|partition| self.fail_transfer(now, partition));
+        self.build_next_group();
+    }
+
+    /// Starts the waiting transfers in partition order, so that each group of tables covers a range of keys of its own.
+    fn start_transfers(&mut self, now: Now) {
+        // Under a low rate limit, many streams would each wait longer than their senders keep a snapshot.
+        let chunks_per_second =
+            self.options.sync_bytes_per_second.checked_sub(1).map(|rate| rate / self.options.page_bytes as u64);
+        let streams_max = chunks_per_second.map_or(STREAMS_MAX, |chunks| STREAMS_MAX.min(chunks as usize + 1));
+        let mut streams = self.snapshots.incoming.values().filter(|one| one.stage != Stage::Complete).count();
+        while streams < streams_max
+            && self.has_staging_room()
+            && let Some((partition, peer)) = self.snapshots.wanted.pop_first()
+        {
+            if !self.may_take_snapshot(partition) {
+                self.anti_entropy.queue_pull(partition, peer);
+                continue;
+            }
+            let (from, ticket) = (self.choose_sender(partition).unwrap_or(peer), self.next_ticket);
+            self.next_ticket += 1;
+            let stage = Stage::Asking { at_us: now.mono_us, tries: 0 };
+            self.snapshots
+                .incoming
+                .insert(partition, Incoming { from, ticket, head: None, cursor: None, bytes: 0, stage });
+            self.stats.add("full_syncs_total", 1);
+            streams += 1;
+        }
+    }
+
+    /// Returns the least busy of the holders whose reports show about as many writes as any other's.
+    fn choose_sender(&self, partition: Partition) -> Option<NodeId> {
+        let mine = &self.replica.loaded(partition)?.seen;
+        let is_usable = |peer: &NodeId| {
+            *peer != self.options.me && self.view.is_up(*peer) && !self.fences.is_fenced(&self.view, *peer)
+        };
+        let offer = |peer| Some((peer, mine.lacks(self.anti_entropy.seen_by(peer, partition)?)));
+        let offers: Vec<(NodeId, u64)> = self.view.holders(partition).filter(is_usable).filter_map(offer).collect();
+        let most = offers.iter().map(|(_, dots)| *dots).max().filter(|most| *most > 0)?;
+        let streams = self.snapshots.incoming.values().filter(|one| one.stage != Stage::Complete);
+        let good = offers.into_iter().filter(|(_, dots)| *dots >= most - most / 8).map(|(peer, _)| peer);
+        good.min_by_key(|peer| streams.clone().filter(|one| one.from == *peer).count())
+    }
+
+    /// Stages a chunk if it is the one that was asked for.
+    pub(super) fn take_chunk(&mut self, now: Now, from: NodeId, partition: Partition, ticket: Ticket, chunk: Chunk) {
+        let Some(incoming) = self.awaited(from, partition, ticket).filter(|one| one.cursor == chunk.from) else {
+            return;
+        };
+        if chunk.from.is_none() {
+            incoming.head = chunk.head.and_then(|head| Head::decode(&head));
+        }
+        if incoming.head.is_none() {
+            return self.fail_transfer(now, partition);
+        }
+        let bytes = chunk.pairs.len();
+        (incoming.cursor, incoming.bytes, incoming.stage) = (chunk.next, incoming.bytes + bytes, Stage::Staging);
+        self.snapshots.jobs.push(Job::Stage { partition, ticket, pairs: chunk.pairs });
+        self.stats.add("sync_bytes_total", bytes as u64);
+        self.limit_rate(now, bytes);
+    }
+
+    pub(super) fn take_refusal(&mut self, now: Now, from: NodeId, partition: Partition, ticket: Ticket) {
+        if self.awaited(from, partition, ticket).is_some() {
+            self.fail_transfer(now, partition);
+        }
+    }
+
+    /// Returns the transfer to which a peer's answer belongs, if that transfer waits for an answer.
+    fn awaited(&mut self, from: NodeId, partition: Partition, ticket: Ticket) -> Option<&mut Incoming> {
+        let incoming = self.snapshots.incoming.get_mut(&partition)?;
+        let is_awaited =
+            (incoming.from, incoming.ticket) == (from, ticket) && matches!(incoming.stage, Stage::Asking { .. });
+        is_awaited.then_some(incoming)
+    }
+
+    /// Continues a transfer after the worker has staged a chunk with `rows` rows.
+    pub(super) fn take_staged(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        ticket: Ticket,
+        rows: Result<u64, StoreError>,
+    ) {
+        let Some(incoming) = self.snapshots.incoming.get_mut(&partition).filter(|one| one.ticket == ticket) else {
+            return;
+        };
+        match rows {
+            Ok(rows) => {
+                let next = Stage::Asking { at_us: now.mono_us, tries: 0 };
+                incoming.stage = if incoming.cursor.is_some() { next } else { Stage::Complete };
+                self.stats.add("sync_rows_total", rows);
+                self.schedule_snapshots(now);
+            }
+            Err(error) => {
+                self.alarms
+                    .push(format!("cannot stage the snapshot of {partition:?}, so its rows are merged: {error}"));
+                self.fail_transfer(now, partition);
+            }
+        }
+    }
+
+    /// Ends a transfer that cannot succeed, so that the partition is pulled or merged instead.
+    pub(super) fn fail_transfer(&mut self, now: Now, partition: Partition) {
+        self.snapshots.failed.insert(partition);
+        self.stats.add("snapshots_failed_total", 1);
+        self.end_transfer(now, partition);
+    }
+
+    /// Forgets a transfer and its staged chunks, and pulls whatever the other holders have beyond the local copy.
+    pub(super) fn end_transfer(&mut self, now: Now, partition: Partition) {
+        let Some(incoming) = self.snapshots.incoming.remove(&partition) else { return };
+        self.snapshots.jobs.push(Job::Discard { ticket: incoming.ticket });
+        let (view, me) = (&self.view, self.options.me);
+        for peer in view.holders(partition).filter(|peer| *peer != me && view.is_holder(partition, me)) {
+            self.anti_entropy.queue_pull(partition, peer);
+        }
+        self.schedule_snapshots(now);
+    }
+}

@@ -1,0 +1,93 @@
+//! The sender's side of a snapshot transfer: pins a snapshot of the store and serves its chunks on request.
+
+use super::jobs::{Job, Read};
+use crate::data::clock::Now;
+use crate::data::id::{NodeId, Partition};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Turn;
+use crate::node::replica::snapshot::Head;
+use crate::node::shard::Shard;
+use crate::storage::{SharedStorage, StoreError};
+use crate::wire::message::Ticket;
+use crate::wire::snapshot::{Cursor, SnapshotBody};
+
+/// The most snapshots that a shard pins at once. It ignores further questions, which the peers repeat.
+const PINNED_MAX: usize = 1_024;
+/// A snapshot is released if no chunk was asked for in this time, because it keeps overwritten data on disk.
+const IDLE_US: u64 = 120_000_000;
+
+/// A snapshot that a peer is reading.
+pub(super) struct Pinned {
+    pub partition: Partition,
+    /// Tells this snapshot from an earlier one of the same transfer, which a duplicate question may have caused.
+    id: u64,
+    store: SharedStorage,
+    used_us: u64,
+    /// True while the worker reads a chunk. A repeated question is then ignored.
+    is_reading: bool,
+}
+
+impl Shard {
+    /// Has the worker read the chunk that a peer asks for. The first question pins the committed state of the store, from
+    /// which the worker reads both the causal context and the rows.
+    pub(super) fn serve_chunk(
+        &mut self,
+        now: Now,
+        to: NodeId,
+        partition: Partition,
+        ticket: Ticket,
+        from: Option<Cursor>,
+        turn: &Turn,
+    ) {
+        let (planted, pinned) = (self.options.planted, &mut self.snapshots.pinned);
+        let pins_again = planted == InjectedBug::ResumedOnNewSnapshot;
+        if from.is_none() && !pinned.contains_key(&(to, ticket)) || pins_again {
+            if pinned.len() >= PINNED_MAX {
+                return;
+            }
+            let id = from.as_ref().map_or(self.next_ticket, |cursor| cursor.snapshot);
+            self.next_ticket += 1;
+            let pin = |store| ((to, ticket), Pinned { partition, id, store, used_us: 0, is_reading: false });
+            pinned.extend(turn.store().snapshot().map(pin));
+        }
+        let is_asked =
+            |one: &&mut Pinned| one.partition == partition && from.as_ref().is_none_or(|at| at.snapshot == one.id);
+        let Some(pinned) = pinned.get_mut(&(to, ticket)).filter(is_asked) else {
+            return self.send_snapshot_message(to, partition, ticket, SnapshotBody::Declined);
+        };
+        pinned.used_us = now.mono_us;
+        if !std::mem::replace(&mut pinned.is_reading, true) {
+            let (store, id, bytes_max) = (pinned.store.clone(), pinned.id, self.options.page_bytes);
+            let read = Read { to, partition, ticket, store, id, from, bytes_max, planted };
+            self.snapshots.jobs.push(Job::Read(Box::new(read)));
+        }
+    }
+
+    /// Sends the chunk that the worker has read, and releases the snapshot after its last one.
+    pub(super) fn send_chunk(
+        &mut self,
+        to: NodeId,
+        partition: Partition,
+        ticket: Ticket,
+        mut body: SnapshotBody,
+        turn: &Turn,
+    ) -> Result<(), StoreError> {
+        let Some(pinned) = self.snapshots.pinned.get_mut(&(to, ticket)) else { return Ok(()) };
+        pinned.is_reading = false;
+        if !matches!(&body, SnapshotBody::Chunk(chunk) if chunk.next.is_some()) {
+            self.snapshots.pinned.remove(&(to, ticket));
+        }
+        if let SnapshotBody::Chunk(chunk) = &mut body
+            && chunk.head.is_some()
+            && self.options.planted == InjectedBug::SnapshotContextLate
+        {
+            chunk.head = Head::read(turn.store(), partition, InjectedBug::None)?.map(|head| head.encode());
+        }
+        self.send_snapshot_message(to, partition, ticket, body);
+        Ok(())
+    }
+
+    pub(in crate::node::shard) fn close_idle_snapshots(&mut self, now: Now) {
+        self.snapshots.pinned.retain(|_, pinned| now.mono_us < pinned.used_us + IDLE_US);
+    }
+}

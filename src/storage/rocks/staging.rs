@@ -1,0 +1,171 @@
+//! Stages streams of keys and values in files, builds RocksDB tables from them, and ingests those.
+//!
+//! All files are in the directory `staging` inside the store, which is emptied whenever the store opens. Streams are not
+//! kept in memory, because one may hold a whole partition.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
+use tempfile::{NamedTempFile, TempPath};
+
+use super::{failed, family, has_backlog};
+use crate::storage::bulk::{Pairs, Staging, Tables};
+use crate::storage::contract::{Batch, Op, Space, StoreError};
+
+const FOLDER: &str = "staging";
+/// Fewer bytes than this are committed as a batch. Each table costs an fsync and counts toward RocksDB's write stalls.
+const TABLE_BYTES_MIN: usize = 256 << 10;
+/// A table ends at this size, like those that RocksDB writes.
+const TABLE_BYTES_MAX: u64 = 64 << 20;
+/// While compaction has a backlog, building waits for up to this many pauses, because more tables would stall writes.
+const BACKLOG_PAUSES_MAX: u32 = 200;
+const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
+
+/// Deletes the files that an earlier process has left in the store at `store`, which this process has open.
+pub(super) fn clear(store: &Path) -> io::Result<()> {
+    fs::remove_dir_all(store.join(FOLDER)).or_else(|error| match error.kind() {
+        io::ErrorKind::NotFound => Ok(()),
+        _ => Err(error),
+    })
+}
+
+/// Links the table files into the database. RocksDB first flushes a write buffer that has keys within their range.
+pub(super) fn ingest(db: &DB, files: &[(Space, TempPath)]) -> Result<(), StoreError> {
+    let mut options = IngestExternalFileOptions::default();
+    options.set_move_files(true);
+    for space in Space::ALL {
+        let paths: Vec<&Path> = files.iter().filter(|(of, _)| *of == space).map(|(_, path)| &**path).collect();
+        if !paths.is_empty() {
+            db.ingest_external_file_cf_opts(family(db, space), &options, paths)
+                .map_err(|error| failed("ingesting tables", error))?;
+        }
+    }
+    Ok(())
+}
+
+/// The staging area of one lane.
+pub(super) struct FileStaging {
+    db: Arc<DB>,
+    /// The options of each space, so that the tables have the same filters and format as the store's own.
+    options: Arc<[Options; Space::ALL.len()]>,
+    folder: PathBuf,
+    /// Each stream's file, with the size of each sequence in it.
+    streams: BTreeMap<u64, (TempPath, Vec<usize>)>,
+}
+
+impl FileStaging {
+    pub(super) fn new(db: Arc<DB>, options: Arc<[Options; Space::ALL.len()]>) -> Self {
+        Self { folder: db.path().join(FOLDER), db, options, streams: BTreeMap::new() }
+    }
+}
+
+impl Staging for FileStaging {
+    fn append(&mut self, stream: u64, pairs: Bytes) -> Result<(), StoreError> {
+        let (path, mut sizes) = match self.streams.remove(&stream) {
+            Some(staged) => staged,
+            None => (new_file(&self.folder)?, Vec::new()),
+        };
+        // The file is not kept open, because hundreds of streams may be staged.
+        OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(&pairs)).map_err(unusable)?;
+        sizes.push(pairs.len());
+        self.streams.insert(stream, (path, sizes));
+        Ok(())
+    }
+
+    fn discard(&mut self, stream: u64) {
+        self.streams.remove(&stream);
+    }
+
+    fn build(&mut self, streams: &[u64], rest: &mut dyn FnMut() -> bool) -> Result<Tables, StoreError> {
+        for _ in 0..BACKLOG_PAUSES_MAX {
+            if !has_backlog(&self.db)? || !rest() {
+                break;
+            }
+            std::thread::sleep(BACKLOG_PAUSE);
+        }
+        let mut sections: BTreeMap<(Space, Option<u8>), Section> = BTreeMap::new();
+        let (mut tables, mut pairs) = (Tables::default(), Vec::new());
+        for stream in streams {
+            let missing = || StoreError::Invalid { what: format!("the stream {stream} is not staged") };
+            let (path, sizes) = self.streams.get(stream).ok_or_else(missing)?;
+            let mut file = File::open(path).map_err(unusable)?;
+            for size in sizes {
+                pairs.resize(*size, 0);
+                file.read_exact(&mut pairs).map_err(unusable)?;
+                Pairs::visit(&pairs, &mut |space, key, value| {
+                    let index = key.first().copied().filter(|_| space != Space::Rows);
+                    let new = || Section::new(space, &self.options[space.index()], &self.folder);
+                    sections.entry((space, index)).or_insert_with(new).put(key, value, &mut tables)
+                })?;
+                if !rest() {
+                    return Err(StoreError::Invalid { what: "building the tables was cancelled".into() });
+                }
+            }
+        }
+        sections.into_values().try_for_each(|mut section| section.finish(&mut tables))?;
+        Ok(tables)
+    }
+}
+
+/// Writes one ascending sequence of keys, such as the rows or one index, to as many tables as it needs.
+struct Section<'a> {
+    space: Space,
+    options: &'a Options,
+    folder: &'a Path,
+    /// The keys and values since the last table, while they are too few for another.
+    few: Batch,
+    table: Option<(SstFileWriter<'a>, TempPath)>,
+}
+
+impl<'a> Section<'a> {
+    fn new(space: Space, options: &'a Options, folder: &'a Path) -> Self {
+        Self { space, options, folder, few: Batch::new(), table: None }
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8], tables: &mut Tables) -> Result<(), StoreError> {
+        if let Some((writer, _)) = &mut self.table {
+            writer.put(key, value).map_err(unwritable)?;
+            return if writer.file_size() < TABLE_BYTES_MAX { Ok(()) } else { self.finish(tables) };
+        }
+        self.few.put(self.space, key.to_vec(), value.to_vec());
+        if self.few.bytes() >= TABLE_BYTES_MIN {
+            let (mut writer, path) = (SstFileWriter::create(self.options), new_file(self.folder)?);
+            writer.open(&path).map_err(unwritable)?;
+            for op in &std::mem::take(&mut self.few) {
+                if let Op::Put { key, value, .. } = op {
+                    writer.put(key, value).map_err(unwritable)?;
+                }
+            }
+            self.table = Some((writer, path));
+        }
+        Ok(())
+    }
+
+    /// Ends and fsyncs the current table, or moves the keys and values that are too few for one to the batch.
+    fn finish(&mut self, tables: &mut Tables) -> Result<(), StoreError> {
+        tables.batch.append(&mut self.few);
+        if let Some((mut writer, path)) = self.table.take() {
+            writer.finish().map_err(unwritable)?;
+            tables.files.push((self.space, path));
+        }
+        Ok(())
+    }
+}
+
+fn new_file(folder: &Path) -> Result<TempPath, StoreError> {
+    Ok(fs::create_dir_all(folder).and_then(|()| NamedTempFile::new_in(folder)).map_err(unusable)?.into_temp_path())
+}
+
+fn unusable(error: io::Error) -> StoreError {
+    StoreError::Invalid { what: format!("cannot use a staging file: {error}") }
+}
+
+fn unwritable(error: rocksdb::Error) -> StoreError {
+    StoreError::Invalid { what: format!("cannot write a table: {error}") }
+}
