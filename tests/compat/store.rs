@@ -128,17 +128,29 @@ async fn a_node_serves_everything_in_a_format_6_store() {
 /// keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_everything_in_a_format_7_store() {
+    check_finalized_store("version-6/format-7", 6, 2).await;
+}
+
+/// `version-7/format-8` is the format 7 directory after another `upgrade finalize`. A second node joined, and n1 was wiped
+/// and received its partitions as snapshots. The second node was then removed, and n1 was killed with SIGKILL.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_serves_everything_in_a_format_8_store() {
+    check_finalized_store("version-7/format-8", 7, 4).await;
+}
+
+async fn check_finalized_store(sample: &str, cluster_version: u64, layout: u64) {
     let directory = tempfile::tempdir().unwrap();
-    copy(Path::new("tests/compat/version-6/format-7"), &directory.path().join("n1"));
+    copy(&Path::new("tests/compat").join(sample), &directory.path().join("n1"));
     let [config, ..] = configs(directory.path());
     let n1 = Host::start(&config).await.expect("the finalized store opens");
     let status = n1.handle().status().await;
-    assert_eq!((status.counters["cluster_version"], status.layout, status.peers.len()), (6, 2, 0));
+    assert_eq!((status.counters["cluster_version"], status.layout, status.peers.len()), (cluster_version, layout, 0));
     for (name, owners) in [("flushed", [0, 1]), ("logged", [0, 2]), ("hinted", [1, 2])] {
         assert_eq!(mismatches(&n1, &prefix(&config.layout, name, owners)).await, Vec::<String>::new());
     }
     n1.stop().await.unwrap();
-    assert!(fs::read_to_string(config.data.join("tidewater.toml")).unwrap().contains("format = 7"));
+    let format = format!("format = {}", cluster_version + 1);
+    assert!(fs::read_to_string(config.data.join("tidewater.toml")).unwrap().contains(&format));
 }
 
 /// This build reads every record of the store, and would write the same bytes for it.
