@@ -28,7 +28,8 @@ cd "$work"
 for source in "${sources[@]}"; do
 	case $source in
 	git)
-		from=(--git "file://$checkout" --rev "$(git -C "$checkout" rev-parse HEAD)")
+		# The repository also holds the fuzz targets, so Cargo needs the package's name.
+		from=(--git "file://$checkout" --rev "$(git -C "$checkout" rev-parse HEAD)" tidewater)
 		;;
 	archive)
 		cargo package --quiet --locked --no-verify --allow-dirty --manifest-path "$checkout/Cargo.toml" --target-dir "$work"
