@@ -85,7 +85,8 @@ async fn wait(
             StatusWait::Up => cluster.is_healthy(),
             StatusWait::Level => {
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
-                // A node of an earlier release shows its causal contexts only to a user who may read every key.
+                // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
+                // wait then ends only when no node has a backlog.
                 passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync()
             }
         };

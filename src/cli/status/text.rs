@@ -225,7 +225,8 @@ fn sync_note(sync: &SyncStatus) -> Option<String> {
     ))
 }
 
-/// Describes a node's budget for background work and who has used it; `None` if no kind of work has used a second yet.
+/// Describes a node's budget for background work and the time that each kind of work has used. Returns `None` until one
+/// kind has used a full second.
 fn background_note(counters: &BTreeMap<String, u64>) -> Option<String> {
     let used = BACKGROUND_TIME.into_iter().filter_map(|(counter, work)| {
         let seconds = counters.get(counter).map(|used_us| used_us / 1_000_000).filter(|seconds| *seconds > 0)?;
