@@ -13,6 +13,7 @@ pub(super) mod checkpoint;
 mod snapshot;
 mod staging;
 mod tuning;
+mod writing;
 
 use std::ffi::CString;
 use std::fs;
@@ -20,8 +21,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use rocksdb::properties::{
@@ -35,7 +35,7 @@ use rocksdb::{
 
 use super::CompactionPacer;
 use super::bulk::{Staging, Tables};
-use super::contract::{Batch, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
+use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, prefix_end};
 use super::engine_stats::EngineStats;
 use super::sparse_cache::{self, SparseCache};
 use super::torn_log::cut_torn_logs;
@@ -43,16 +43,6 @@ use tuning::{PacerFactory, block_cache, buffer_share, db_options, level0_tables_
 
 /// The length of the row-key prefix that identifies an object: `partition u16 | key hash u64`.
 const ROW_PREFIX_BYTES: usize = 2 + 8;
-
-/// The minimum pause between attempts of a write that RocksDB refused because flushes or compactions are behind.
-const RETRY_PAUSE: Duration = Duration::from_millis(1);
-/// The cap on the exponential backoff of a throttled write, unless twice its share of the write rate takes longer.
-const BACKOFF_US_MAX: u64 = 200_000;
-/// How often a throttled writer checks whether the throttling has ended.
-const THROTTLE_POLL: Duration = Duration::from_millis(10);
-
-/// How often a throttled writer checks whether the store's files change size, which shows that the disk is working.
-const GROWTH_POLL: Duration = Duration::from_millis(500);
 
 /// The input limit of one compaction; RocksDB may double it if that saves another compaction. Input and output are both
 /// on disk until the compaction ends, so this bounds the free space needed. RocksDB's default is 1.6 GB.
@@ -99,6 +89,8 @@ pub struct RocksStore {
     throttled: AtomicBool,
     /// Held by the one writer that is waiting for RocksDB to accept its batch.
     throttled_writer: Mutex<()>,
+    /// Shared by the writes that do not take `throttled_writer`. An ingestion holds both, and so excludes all writes.
+    prompt_writers: RwLock<()>,
     /// The size of the last accepted batch.
     last_bytes: AtomicUsize,
     /// Incremented when a blocking commit finishes, or sees the store's files change size while it waits.
@@ -167,6 +159,7 @@ impl RocksStore {
             path: path.to_owned(),
             throttled: AtomicBool::new(false),
             throttled_writer: Mutex::new(()),
+            prompt_writers: RwLock::new(()),
             last_bytes: AtomicUsize::new(0),
             progress: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
@@ -177,27 +170,6 @@ impl RocksStore {
 
     fn family(&self, space: Space) -> &ColumnFamily {
         family(&self.db, space)
-    }
-
-    fn write(&self, batch: &Batch, writing: &WriteOptions) -> Result<(), rocksdb::Error> {
-        // Batches are usually sorted by space, so cache the last column family handle.
-        let mut last = None;
-        let mut family = |space: Space| match last {
-            Some((of, family)) if of == space => family,
-            _ => last.insert((space, self.family(space))).1,
-        };
-        // A 12-byte header, and per operation a tag, a column family and two lengths.
-        let mut writes = WriteBatch::with_capacity_bytes(12 + batch.bytes() + 12 * batch.len());
-        for op in batch {
-            match op {
-                Op::Put { space, key, value } => writes.put_cf(family(*space), key, value),
-                Op::Delete { space, key } => writes.delete_cf(family(*space), key),
-                Op::DeleteRange { space, from, to } => writes.delete_range_cf(family(*space), from, to),
-            }
-        }
-        self.sparse.commit(batch, || self.db.write_opt(writes, writing))?;
-        self.last_bytes.store(batch.bytes(), Ordering::Relaxed);
-        Ok(())
     }
 
     /// Scans a non-empty key range with a RocksDB iterator.
@@ -294,51 +266,8 @@ impl Storage for RocksStore {
         if batch.is_empty() {
             return if sync { self.sync_log() } else { Ok(()) };
         }
-        // On a full disk RocksDB would block writers until there is space, possibly forever. So the write is
-        // non-blocking, and this loop waits while checking for errors. A throttling RocksDB also charges refused writes
-        // against its write rate, so retrying too early delays every writer. Therefore one writer at a time retries,
-        // once its share of the rate is due.
-        let _guard = self.throttled_writer.lock().expect("no code under this lock panics");
-        let mut writing = WriteOptions::default();
-        writing.set_sync(sync);
-        writing.set_no_slowdown(true);
-        // RocksDB computes a write's delay from the size of the previous write.
-        let bytes = self.last_bytes.load(Ordering::Relaxed).max(batch.bytes()) as u64;
-        let (mut slept, mut size_bytes, mut has_stalled) = (Duration::ZERO, 0, false);
-        let mut sleep = |time: Duration| {
-            self.stalls.fetch_add(u64::from(!std::mem::replace(&mut has_stalled, true)), Ordering::Relaxed);
-            self.stalled_us.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
-            std::thread::sleep(time);
-            slept += time;
-            if slept >= GROWTH_POLL {
-                slept = Duration::ZERO;
-                let before = std::mem::replace(&mut size_bytes, self.size_bytes());
-                self.progress.fetch_add(u64::from(size_bytes != before), Ordering::Relaxed);
-            }
-        };
-        let mut attempts = 0;
-        loop {
-            if let Some(share_us) = (bytes * 1_250_000).checked_div(self.property(ACTUAL_DELAYED_WRITE_RATE)?) {
-                // A retry is charged a second share. Waiting much longer than two shares would only delay the queued
-                // writers.
-                let longest_us = BACKOFF_US_MAX.max(share_us * 2);
-                let mut left = Duration::from_micros((share_us << attempts).min(longest_us)) + RETRY_PAUSE;
-                attempts = (attempts + 1).min(20);
-                while !left.is_zero() && self.property(ACTUAL_DELAYED_WRITE_RATE)? > 0 {
-                    let step = left.min(THROTTLE_POLL);
-                    sleep(step);
-                    left -= step;
-                }
-            }
-            match self.write(batch, &writing) {
-                Err(error) if error.kind() == ErrorKind::Incomplete => self.check()?,
-                result => {
-                    self.progress.fetch_add(1, Ordering::Relaxed);
-                    return result.map_err(|error| failed("writing to the store", error));
-                }
-            }
-            sleep(RETRY_PAUSE);
-        }
+        let waiting = self.throttled_writer.lock().expect("no code under this lock panics");
+        self.write_when_accepted(&waiting, batch.bytes(), sync, &|writing| self.write(batch, writing))
     }
 
     fn commit_at_once(&self, batch: &Batch) -> Result<bool, StoreError> {
@@ -346,23 +275,7 @@ impl Storage for RocksStore {
         if batch.is_empty() {
             return Ok(true);
         }
-        // RocksDB charges for refused writes, so make no attempt while a refusal is certain.
-        if self.throttled.load(Ordering::Relaxed) {
-            if self.property(ACTUAL_DELAYED_WRITE_RATE)? + self.property(IS_WRITE_STOPPED)? > 0 {
-                return Ok(false);
-            }
-            self.throttled.store(false, Ordering::Relaxed);
-        }
-        let mut writing = WriteOptions::default();
-        writing.set_no_slowdown(true);
-        match self.write(batch, &writing) {
-            Ok(()) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::Incomplete => {
-                self.throttled.store(true, Ordering::Relaxed);
-                Ok(false)
-            }
-            Err(error) => Err(failed("writing to the store", error)),
-        }
+        self.write_at_once(batch)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -395,9 +308,7 @@ impl Storage for RocksStore {
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
         if !tables.files.is_empty() {
             let _guard = self.table_list.lock().expect("no code under this lock panics");
-            staging::ingest(&self.db, &tables.files)?;
-            self.sparse.clear_all();
-            self.progress.fetch_add(1, Ordering::Relaxed);
+            self.ingest_files(&tables.files)?;
         }
         self.commit(&tables.batch, false)
     }
@@ -604,7 +515,7 @@ fn failed(doing: &'static str, error: rocksdb::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::time::Duration;
 
     use super::*;
 
@@ -624,79 +535,6 @@ mod tests {
             // RocksDB adds a default column family to those of the spaces.
             assert_eq!(periods.collect::<Vec<_>>(), ["0"; Space::ALL.len() + 1]);
         }
-    }
-
-    /// Retrying a throttled write every millisecond would starve it, because each refused attempt delays the next.
-    #[test]
-    fn throttled_writers_make_progress() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
-        // A single level-0 table now triggers throttling, and is never compacted.
-        let behind = [("level0_file_num_compaction_trigger", "1000"), ("level0_slowdown_writes_trigger", "1")];
-        store.db.set_options_cf(store.family(Space::Rows), &behind).unwrap();
-        let batch = |number: u16| {
-            let mut batch = Batch::new();
-            // Alternate large and small batches, because each is delayed by the size of the previous one.
-            let bytes = if number.is_multiple_of(2) { 256 << 10 } else { 100 };
-            batch.put(Space::Rows, number.to_be_bytes().to_vec(), vec![7; bytes]);
-            batch
-        };
-        store.commit(&batch(0), false).unwrap();
-        store.flush().unwrap();
-        assert!(store.property(ACTUAL_DELAYED_WRITE_RATE).unwrap() > 0, "writes are throttled");
-        let (done, waiting) = mpsc::channel();
-        std::thread::spawn(move || {
-            let mut waited = 0;
-            for number in 1..=50 {
-                if !store.commit_at_once(&batch(number)).unwrap() {
-                    waited += 1;
-                    store.commit(&batch(number), false).unwrap();
-                }
-            }
-            done.send((waited, store.get(Space::Rows, &50_u16.to_be_bytes()).unwrap().is_some())).unwrap();
-        });
-        let (waited, is_there) = waiting.recv_timeout(Duration::from_secs(60)).expect("6 MB at megabytes a second");
-        assert!(waited > 0 && is_there);
-    }
-
-    #[test]
-    fn progress_distinguishes_a_slow_disk_from_a_hung_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
-        let rows = |settings: &[(&str, &str)]| store.db.set_options_cf(store.family(Space::Rows), settings).unwrap();
-        let mut batch = Batch::new();
-        batch.put(Space::Rows, "key", "value");
-        // A single level-0 table now stops writes, and is never compacted.
-        rows(&[("level0_file_num_compaction_trigger", "1000"), ("level0_slowdown_writes_trigger", "1")]);
-        rows(&[("level0_stop_writes_trigger", "1")]);
-        store.commit(&batch, false).unwrap();
-        store.flush().unwrap();
-        assert!(!store.commit_at_once(&batch).unwrap(), "writes are stopped");
-        std::thread::scope(|threads| {
-            let writer = threads.spawn(|| store.commit(&batch, false));
-            // The first size check always counts as progress.
-            std::thread::sleep(GROWTH_POLL * 3);
-            let before = store.progress();
-            std::thread::sleep(GROWTH_POLL * 3);
-            let stalled = store.progress() == before;
-            // Simulate a table that is being written.
-            let mut table = fs::File::create(folder.path().join("growing")).unwrap();
-            let mut progressed = false;
-            for _ in 0..600 {
-                io::Write::write_all(&mut table, b"more").unwrap();
-                std::thread::sleep(Duration::from_millis(50));
-                progressed = store.progress() >= before + 2;
-                if progressed {
-                    break;
-                }
-            }
-            let waited = !writer.is_finished();
-            // Unblock the writer before asserting, or a failure would hang the thread scope.
-            rows(&[("level0_slowdown_writes_trigger", "1000"), ("level0_stop_writes_trigger", "1000")]);
-            writer.join().unwrap().unwrap();
-            assert!(waited && stalled && progressed, "{waited} {stalled} {progressed}");
-        });
-        assert_eq!(store.get(Space::Rows, b"key").unwrap().as_deref(), Some(&b"value"[..]));
     }
 
     #[test]

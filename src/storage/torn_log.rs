@@ -20,6 +20,10 @@
 //! `checksum u32 | length u16 | type u8 | payload`, which never cross a block boundary. A batch is one record, or is
 //! split into first, middle and last records. It starts with `sequence number u64 | operation count u32`, and each
 //! operation uses one sequence number. Verifying checksums is left to RocksDB.
+//!
+//! An ingestion of tables also uses sequence numbers, but writes no batch. The store follows it with an
+//! [`ingestion_note`]. For example, if one log ends with number 70 and an ingestion uses 71, the next log begins with a
+//! note at 72 that names 71, which shows that no batch is missing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -27,11 +31,19 @@ use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
-const BATCH_HEADER_BYTES: usize = 12;
+/// What follows the sequence number of an ingestion note: no operations, and the tag and length of 8 bytes of log data.
+const NOTE_HEADER: [u8; 6] = [0, 0, 0, 0, 3, 8];
+/// The bytes that are read of each batch, which are those of a whole ingestion note.
+const BATCH_START_BYTES: usize = 8 + NOTE_HEADER.len() + 8;
 
 /// The write-ahead log record types that RocksDB uses only when it reuses log files. This store never does, so such a
 /// record is damage.
 const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
+
+/// Returns the log data of the batch that follows an ingestion. `first` was the next sequence number before the ingestion.
+pub(super) fn ingestion_note(first: u64) -> [u8; 8] {
+    first.to_le_bytes()
+}
 
 /// Truncates the logs in a RocksDB directory wherever replay must stop but would not. Costs one sequential read of the
 /// logs. Returns the number of bytes removed.
@@ -126,14 +138,14 @@ fn end_log(path: &Path, at: u64) -> io::Result<u64> {
 struct Log {
     /// The offset of the first record that RocksDB cannot have written.
     damaged_at: Option<u64>,
-    /// The sequence number of the first batch.
+    /// The sequence number of the first batch, or of the ingestion if that batch is its note.
     first: Option<u64>,
     /// The sequence number after the last batch. `None` if that batch is incomplete, where replay stops anyway, or
     /// empty: RocksDB starts a log with an empty batch after damage and may then skip sequence numbers.
     next: Option<u64>,
     /// The offset at which the next record would start.
     end: u64,
-    /// The header bytes of the batch being read.
+    /// The first bytes of the batch being read.
     batch: Vec<u8>,
 }
 
@@ -169,12 +181,16 @@ impl Log {
         if begins {
             self.batch.clear();
         }
-        let missing = BATCH_HEADER_BYTES - self.batch.len();
+        let missing = BATCH_START_BYTES - self.batch.len();
         self.batch.extend(payload.iter().take(missing));
-        if let (true, Some((sequence, count))) = (ends, self.batch.split_first_chunk::<8>()) {
-            let sequence = u64::from_le_bytes(*sequence);
+        let (true, Some((sequence, rest))) = (ends, self.batch.split_first_chunk::<8>()) else { return };
+        let sequence = u64::from_le_bytes(*sequence);
+        if let Some(ingested) = rest.strip_prefix(&NOTE_HEADER).and_then(<[u8]>::first_chunk::<8>) {
+            self.first.get_or_insert(u64::from_le_bytes(*ingested));
+            self.next = Some(sequence);
+        } else {
             self.first.get_or_insert(sequence);
-            let count = count.first_chunk::<4>().map_or(0, |count| u32::from_le_bytes(*count));
+            let count = rest.first_chunk::<4>().map_or(0, |count| u32::from_le_bytes(*count));
             self.next = (count > 0).then(|| sequence.saturating_add(count.into()));
         }
     }
@@ -307,7 +323,8 @@ mod tests {
     #[test]
     fn truncates_a_log_only_before_a_sequence_gap() {
         let (one, two) = (record(1, &batch(70, 3, 50)), record(1, &batch(73, 2, 0)));
-        let later = record(1, &batch(75, 1, 9));
+        let (shorter, later) = (record(1, &batch(70, 2, 0)), record(1, &batch(75, 1, 9)));
+        let note = record(1, &[&75_u64.to_le_bytes()[..], &NOTE_HEADER, &ingestion_note(73)].concat());
         let [one_and_more, one_and_zeros] = [&[7, 7, 7][..], &[0; 90]].map(|rest| [&one[..], rest].concat());
         let (nothing, ended) = (Vec::new(), |log: &[u8]| [log, &[0]].concat());
         for (before, after) in [
@@ -318,6 +335,9 @@ mod tests {
             ([&two, &one, &two], [two.clone(), one.clone(), two.clone()]),
             ([&one, &later, &nothing], [ended(&one), later.clone(), vec![]]),
             ([&one, &nothing, &later], [ended(&one), vec![], later.clone()]),
+            // An ingestion used the numbers 73 and 74.
+            ([&one, &note, &later], [one.clone(), note.clone(), later.clone()]),
+            ([&shorter, &note, &later], [ended(&shorter), note.clone(), later.clone()]),
             // Replay stops at the incomplete header anyway.
             ([&one_and_more, &nothing, &nothing], [one_and_more.clone(), vec![], vec![]]),
             ([&one_and_zeros, &later, &nothing], [ended(&one), later.clone(), vec![]]),
