@@ -49,8 +49,8 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("rcgen", &["net"]),
     ("redis", &["transfer/from_redis/source.rs"]),
     ("reqwest", &["net/http_post.rs"]),
-    ("rlimit", &["cli/node.rs"]),
-    ("rocksdb", &["storage/rocks.rs", "storage/rocks"]),
+    ("rlimit", &["cli/node/mod.rs"]),
+    ("rocksdb", &["storage/rocks"]),
     ("rustls", &["net", "host/backup/s3.rs"]),
     ("serde_json", &["api/resp/lua/json.rs", "api/http", "admin", "transfer", "cli", "host/backup/manifest.rs"]),
     ("smallvec", &["node/coordinator", "node/replica/object_cache.rs", "data/path.rs", "api/resp/queue.rs"]),
@@ -84,7 +84,7 @@ impl Source {
     }
 
     fn is_test(&self) -> bool {
-        self.name.ends_with("/tests.rs")
+        self.name.ends_with("/tests.rs") || self.name.contains("/tests/")
     }
 
     /// Returns the numbered lines of code, without comments and without the unit tests at the end of the file.
@@ -268,9 +268,7 @@ fn every_file_is_declared_as_a_module() {
             },
             file => (file.trim_end_matches(".rs"), folder),
         };
-        let parents = [format!("{parent}/mod.rs"), format!("{parent}.rs")];
-        let parents: Vec<&str> =
-            if parent.is_empty() { vec!["lib.rs"] } else { parents.iter().map(String::as_str).collect() };
+        let parent = if parent.is_empty() { "lib.rs".into() } else { format!("{parent}/mod.rs") };
         let declares = |text: &str| {
             text.lines().any(|line| {
                 let line = line.trim_start();
@@ -278,13 +276,8 @@ fn every_file_is_declared_as_a_module() {
                 line.is_some_and(|(_, rest)| rest.trim_end_matches(';').trim_end_matches(" {") == module)
             })
         };
-        let found = all.iter().any(|other| parents.contains(&other.name.as_str()) && declares(&other.text));
-        if !found {
-            violations.push(format!(
-                "src/{}: no `mod {module};` in {}: declare it or delete it",
-                source.name,
-                parents.join(" or ")
-            ));
+        if !all.iter().any(|other| other.name == parent && declares(&other.text)) {
+            violations.push(format!("src/{}: no `mod {module};` in {parent}: declare it or delete it", source.name));
         }
     }
     check(violations);
