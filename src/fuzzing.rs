@@ -20,12 +20,12 @@ use crate::node::membership::{Membership, SwimOptions};
 use crate::transfer::from_redis::hyperloglog;
 use crate::transfer::ndjson::Item;
 use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::FrameReader;
 use crate::wire::message::Body;
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::typed::TypedOp;
 use crate::wire::unit::Envelope;
 
 const BYTES_MAX: usize = 1 << 16;

@@ -10,8 +10,7 @@
 
 use bytes::Bytes;
 
-use super::extended::{self, Tag};
-use super::op::{Kind, Op, Reply};
+use super::op::{Kind, Op};
 use super::path::{Component, Path};
 
 /// The start of every field name that clients may not use in a hash. It is not valid UTF-8.
@@ -46,7 +45,7 @@ pub enum Type {
 
 impl Type {
     /// Every type, with the byte that identifies it in replies and in reserved field names.
-    const CODES: [(Type, u8); 7] = [
+    pub(crate) const CODES: [(Type, u8); 7] = [
         (Type::String, b's'),
         (Type::Set, b'e'),
         (Type::Hash, b'm'),
@@ -122,29 +121,6 @@ impl Type {
         let is_own = field.strip_prefix(RESERVED)?.first() == Some(&self.code());
         is_own.then(|| field.slice(RESERVED.len() + 1..))
     }
-
-    /// Returns the reply to [`Op::Kind`] or [`Op::Kinds`] for a key that holds `types`. The reply is an extended one
-    /// only if the released form cannot express it.
-    pub(crate) fn reply(op: &Op, mut types: Vec<Type>) -> Reply {
-        if matches!(op, Op::Kind) {
-            types.truncate(1);
-        }
-        if types.iter().any(|one| Type::from(one.kind()) != *one) {
-            return extended::reply(Tag::TYPED, types.into_iter().map(Type::code).collect());
-        }
-        let mut kinds = types.into_iter().map(Type::kind);
-        if matches!(op, Op::Kind) { Reply::Kind(kinds.next()) } else { Reply::Kinds(kinds.collect()) }
-    }
-
-    /// Returns the types in a reply to [`Op::Kind`] (at most one) or [`Op::Kinds`], or `None` for any other reply.
-    pub(crate) fn of_reply(reply: &Reply) -> Option<Vec<Type>> {
-        match (reply, extended::reply_payload(reply)) {
-            (Reply::Kind(kind), _) => Some(kind.iter().copied().map(Type::from).collect()),
-            (Reply::Kinds(kinds), _) => Some(kinds.iter().copied().map(Type::from).collect()),
-            (_, Some((Tag::TYPED, codes))) => codes.iter().copied().map(Type::from_code).collect(),
-            _ => None,
-        }
-    }
 }
 
 impl From<Kind> for Type {
@@ -185,13 +161,5 @@ mod tests {
         let tally = Path::tally(Some(&field), Generation(0), Incarnation(1));
         assert_eq!(Type::of_path(&tally), Some(Type::SortedSet));
         assert_eq!(Type::of_path(&Path::new(Component::Field, "zann")), Some(Type::Hash));
-    }
-
-    #[test]
-    fn released_types_keep_their_released_replies() {
-        assert_eq!(Type::reply(&Op::Kind, vec![Type::Hash, Type::SortedSet]), Reply::Kind(Some(Kind::Hash)));
-        assert_eq!(Type::reply(&Op::Kinds, vec![]), Reply::Kinds(vec![]));
-        let all: Vec<Type> = Type::CODES.into_iter().map(|(one, _)| one).collect();
-        assert_eq!(Type::of_reply(&Type::reply(&Op::Kinds, all.clone())), Some(all));
     }
 }

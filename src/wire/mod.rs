@@ -6,6 +6,7 @@
 pub(crate) mod admin;
 #[doc(hidden)]
 pub(crate) mod backup;
+pub(crate) mod carriers;
 pub mod client;
 #[doc(hidden)]
 pub mod codec;
@@ -25,7 +26,5 @@ pub(crate) mod snapshot;
 pub mod status;
 pub(crate) mod trace;
 pub(crate) mod transit;
-pub(crate) mod typed;
 pub(crate) mod unit;
 pub(crate) mod users;
-pub(crate) mod window;

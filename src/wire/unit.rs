@@ -6,10 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::codec;
-use crate::data::extended::{Access, Extended, Tag};
 use crate::data::id::NodeId;
-use crate::data::op::{Op, RequestError};
+use crate::data::op::Op;
 
 /// The SHA-1 digest that names a script.
 pub(crate) type ScriptId = [u8; 20];
@@ -63,99 +61,4 @@ impl Action {
 pub(crate) struct Envelope {
     pub action: Action,
     pub op: Op,
-}
-
-impl Envelope {
-    /// Returns true if `op` carries an envelope.
-    pub fn is_in(op: &Op) -> bool {
-        Extended::of(op).is_some_and(|extended| extended.tag == Tag::TRANSACTION)
-    }
-
-    /// Returns true if `op` belongs to a unit that has begun. This reads only the first byte of the payload.
-    pub fn continues_unit(op: &Op) -> bool {
-        Extended::of(op).is_some_and(|extended| extended.tag == Tag::TRANSACTION && extended.payload.starts_with(&[1]))
-    }
-
-    /// Returns the operation that carries this envelope.
-    pub fn into_op(self) -> Op {
-        let payload = [&[u8::from(self.action.hold().is_some())][..], &codec::encode(&self)[..]].concat();
-        Extended { tag: Tag::TRANSACTION, access: self.access(), payload: &payload }.into_op()
-    }
-
-    /// Returns the envelope that `op` carries, or `None` if it carries none.
-    ///
-    /// # Errors
-    /// The envelope is damaged, contains another envelope, or understates what its operation does.
-    pub fn open(op: &Op) -> Result<Option<Self>, RequestError> {
-        let Some(extended) = Extended::of(op).filter(|extended| extended.tag == Tag::TRANSACTION) else {
-            return Ok(None);
-        };
-        let (&continues, encoded) = extended.payload.split_first().ok_or(RequestError::BadContext)?;
-        let envelope: Self = codec::decode(encoded, encoded.len()).map_err(|_| RequestError::BadContext)?;
-        let is_valid = envelope.access() == extended.access
-            && continues == u8::from(envelope.action.hold().is_some())
-            && !Self::is_in(&envelope.op)
-            && (matches!(envelope.action, Action::Run(_)) || envelope.op == Op::Exists);
-        if is_valid { Ok(Some(envelope)) } else { Err(RequestError::BadContext) }
-    }
-
-    fn access(&self) -> Access {
-        match &self.op {
-            op if op.is_read() => Access::Read,
-            op if op.only_removes() => Access::Remove,
-            _ => Access::Write,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HOLD: Hold = Hold { unit: 7, node: NodeId(9) };
-
-    #[test]
-    fn an_envelope_round_trips_and_is_classified_like_its_operation() {
-        for op in [Op::Get, Op::Delete, Op::Append { value: "x".into() }] {
-            let envelope = Envelope { action: Action::Run(HOLD), op: op.clone() };
-            let carrier = envelope.clone().into_op();
-            assert_eq!((carrier.is_read(), carrier.only_removes()), (op.is_read(), op.only_removes()));
-            assert!(Envelope::continues_unit(&carrier));
-            assert_eq!(Envelope::open(&carrier), Ok(Some(envelope)));
-            assert_eq!(Envelope::open(&op), Ok(None));
-        }
-        assert!(!Envelope::continues_unit(&Action::Begin { unit: 7 }.into_op()));
-    }
-
-    #[test]
-    fn an_invalid_envelope_is_refused() {
-        let delete = Envelope { action: Action::Run(HOLD), op: Op::Delete }.into_op();
-        let extended = Extended::of(&delete).expect("an extended operation");
-        for op in [
-            Extended { access: Access::Read, ..extended }.into_op(),
-            Extended { payload: &extended.payload[..3], ..extended }.into_op(),
-            Extended { payload: &[], ..extended }.into_op(),
-            Envelope { action: Action::Run(HOLD), op: delete.clone() }.into_op(),
-            Envelope { action: Action::End(HOLD), op: Op::Delete }.into_op(),
-        ] {
-            assert_eq!(Envelope::open(&op), Err(RequestError::BadContext));
-        }
-    }
-
-    #[test]
-    fn the_encoding_of_every_action_is_pinned() {
-        let id = [1; 20];
-        let with_id = |tag: u8, rest: &[u8]| [&[tag][..], &id[..], rest].concat();
-        for (action, bytes) in [
-            (Action::Begin { unit: 7 }, vec![0, 7]),
-            (Action::Run(HOLD), vec![1, 7, 9]),
-            (Action::Renew(HOLD), vec![2, 7, 9]),
-            (Action::End(HOLD), vec![3, 7, 9]),
-            (Action::StoreScript { id, source: "s".into() }, with_id(4, b"\x01s")),
-            (Action::FetchScript { id }, with_id(5, b"")),
-            (Action::FlushScripts, vec![6]),
-        ] {
-            assert_eq!(codec::encode(&action)[1..], bytes[..], "{action:?}");
-        }
-    }
 }

@@ -13,12 +13,13 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
-use crate::api::resp::scan_types::{SORTED_SETS, TypeFilter};
+use crate::api::resp::scan_types::TypeFilter;
 use crate::data::acl::{Action, Denial};
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::host::access::Caller;
+use crate::wire::carriers::scan::unpack_count;
 
 /// Maximum number of partitions that a scan queries concurrently.
 const PARTITIONS_AT_ONCE: usize = 32;
@@ -121,7 +122,7 @@ pub(super) async fn run<B: Backend>(
     match key_scan.goal {
         Goal::Page { cursor, count } => {
             let types = TypeFilter::new(backend, key_scan, terms, budget);
-            page(&scanner, key_scan, &types, cursor, count & !SORTED_SETS).await
+            page(&scanner, key_scan, &types, cursor, unpack_count(count).0).await
         }
         Goal::Any { seed } => any(&scanner, seed).await,
         Goal::All | Goal::Count => scan_everything(&scanner, key_scan, budget).await,

@@ -9,10 +9,7 @@ use crate::api::resp::budget::Budget;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
 use crate::data::op::{Key, Kind, Op, Request, RequestError};
 use crate::data::types::Type;
-
-/// Set in the count of a [`Goal::Page`] that asks for sorted sets. [`KeyScan`] is a released type, and has no field
-/// that could say so.
-pub(super) const SORTED_SETS: u32 = 1 << 31;
+use crate::wire::carriers::scan::unpack_count;
 
 /// The maximum number of keys whose types are requested concurrently.
 const LOOKUPS_AT_ONCE: usize = 64;
@@ -33,7 +30,7 @@ pub(super) struct TypeFilter<'a, B> {
 impl<'a, B: Backend> TypeFilter<'a, B> {
     pub fn new(backend: &'a B, key_scan: &KeyScan, terms: &'a RequestOptions, budget: &'a Budget) -> Self {
         let wanted = match key_scan.goal {
-            Goal::Page { count, .. } if count & SORTED_SETS != 0 => Some(Type::SortedSet),
+            Goal::Page { count, .. } if unpack_count(count).1 => Some(Type::SortedSet),
             _ => key_scan.kind.map(Type::from),
         };
         Self { backend, wanted, terms, budget }

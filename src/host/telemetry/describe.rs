@@ -3,12 +3,11 @@
 use std::fmt::Write;
 
 use crate::data::consistency::{Ack, Receipt};
-use crate::data::extended::Extended;
 use crate::data::id::NodeId;
 use crate::data::op::Op;
 use crate::data::types::Type;
 use crate::ring::view::View;
-use crate::wire::typed::TypedOp;
+use crate::wire::carriers::op::{carried_type, is_carrier};
 
 /// Keys are shortened to this many bytes.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -66,7 +65,7 @@ macro_rules! operations {
         #[inline]
         pub(super) fn op_index(op: &Op) -> usize {
             let index = match op {
-                _ if Extended::of(op).is_some() => match TypedOp::type_of(op) {
+                _ if is_carrier(op) => match carried_type(op) {
                     Some(Type::SortedSet) => OpIndex::SortedSet,
                     Some(Type::HyperLogLog) => OpIndex::HyperLogLog,
                     _ => OpIndex::Transaction,

@@ -22,9 +22,9 @@ use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Generation;
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
+use crate::wire::carriers::op::TypedOp;
+use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{Collection, PAGE_PLACES, Scope};
-use crate::wire::typed::TypedOp;
-use crate::wire::window::{Summary, Window};
 
 /// The maximum number of members that one request returns or removes.
 const MEMBERS_MAX: u64 = 100_000;
@@ -189,7 +189,7 @@ impl RangeWalk {
             self.stride = (self.stride / 8).max(STRIDE_MIN);
             return None;
         }
-        let ends = replies.iter().filter_map(|reply| Summary::of(reply.rows.get(&Summary::path())?)?.end);
+        let ends = replies.iter().filter_map(|reply| Summary::of(reply)?.end);
         let end = self.window.earliest(ends);
         let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect();
         let effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
@@ -213,7 +213,7 @@ impl RangeWalk {
         let expired: Vec<Generation> = lives.filter(|life| !evaluated.is_alive(*life, None, wall_ms)).collect();
         let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
-        let summary = rows.rows.get(&Summary::path()).and_then(Summary::of);
+        let summary = Summary::of(rows);
         let is_done = match self.step.clone() {
             Step::Whole(_) if next.is_none() => return Ok(Progress::Done { rows: rows.clone(), skipped: 0 }),
             Step::Whole(_) => {

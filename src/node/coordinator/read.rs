@@ -23,8 +23,8 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
 use crate::storage::StoreError;
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::message::{GLANCE, Scope};
-use crate::wire::typed::TypedOp;
 
 /// The most rows of fields and members that a type check examines. Without a limit, every command on a large expired
 /// collection would scan all of it and block the shard.

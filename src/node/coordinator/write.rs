@@ -20,8 +20,8 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::storage::StoreError;
+use crate::wire::carriers::op::carried_type;
 use crate::wire::message::{RepairRow, Scope};
-use crate::wire::typed::TypedOp;
 
 /// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
 /// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
@@ -76,7 +76,7 @@ impl Coordinator {
             return self.restart(cx, running, Restart::NewerWrite(above));
         }
         // Sorted sets and HyperLogLogs are never relocated, so they take their anchor from a read at the read level.
-        let reads_first = TypedOp::type_of(&request.op).is_some();
+        let reads_first = carried_type(&request.op).is_some();
         let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
         // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
         let adds = relocate::may_be_misplaced(&request.op) && !matches!(request.op, Op::Set { .. });

@@ -22,8 +22,8 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, place_start, row_key};
 use crate::data::row::Row;
 use crate::storage::{Space, StoreError};
+use crate::wire::carriers::scope::Window;
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
-use crate::wire::window::Window;
 
 impl Replica {
     /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan

@@ -18,8 +18,8 @@ use crate::data::row::{Generation, Row};
 use crate::data::sorted::{self, Position, Range};
 use crate::data::types::FIELD_COMPONENTS;
 use crate::storage::{Space, StoreError};
+use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{PAGE_BYTES, Scope};
-use crate::wire::window::{Summary, Window};
 
 /// The maximum number of index entries that one read examines in each TTL generation. It bounds the time for which a
 /// read occupies the lane.
@@ -89,7 +89,7 @@ impl Replica {
         let fields = listed.map(|position| sorted::field(&position.member)).collect();
         let mut rows = self.read(turn, key, &Scope::Fields(fields))?;
         let names = positions.iter().fold(0, |names, position| names ^ hash64(&position.member));
-        rows.push((Summary::path(), Summary { count: positions.len() as u64, names, end }.row()));
+        rows.push(Summary { count: positions.len() as u64, names, end }.row());
         rows.sort_by(|(one, _), (two, _)| one.cmp(two));
         Ok(rows)
     }

@@ -28,8 +28,8 @@ use crate::data::types::Type;
 use crate::node::coordinator::plan;
 use crate::node::replica::score_index;
 use crate::storage::{Space, Storage};
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::codec;
-use crate::wire::typed::TypedOp;
 
 /// The largest increment in the workload.
 const LARGEST: f64 = 9.0;

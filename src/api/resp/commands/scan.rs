@@ -11,9 +11,9 @@ use crate::api::resp::error::{Refusal, SYNTAX};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::{Goal, KeyScan, Plan};
-use crate::api::resp::scan_types::SORTED_SETS;
 use crate::api::resp::session::Call;
 use crate::data::op::Kind;
+use crate::wire::carriers::scan::pack_count;
 
 /// The maximum `COUNT` of `SCAN`, `SSCAN` and `HSCAN`. A larger one is reduced to this value.
 const COUNT_MAX: i64 = 10_000;
@@ -109,7 +109,7 @@ fn scan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if parsed.matches_no_type {
         return Ok(Plan::Now(Frame::Array(vec![Frame::text("0"), Frame::Array(Vec::new())])));
     }
-    let count = if parsed.wants_sorted_sets { parsed.count | SORTED_SETS } else { parsed.count };
+    let count = pack_count(parsed.count, parsed.wants_sorted_sets);
     Ok(key_scan(Goal::Page { cursor: parsed.cursor, count }, parsed.pattern, parsed.kind))
 }
 

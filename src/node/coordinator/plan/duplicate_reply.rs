@@ -8,8 +8,8 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply};
 use crate::data::path::{Component, Path};
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::message::LogRow;
-use crate::wire::typed::TypedOp;
 
 use super::siblings;
 

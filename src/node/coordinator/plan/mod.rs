@@ -24,7 +24,7 @@ use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
-use crate::wire::typed::TypedOp;
+use crate::wire::carriers::op::TypedOp;
 
 pub use duplicate_reply::{Traces, repeated};
 pub use generation::{TargetGeneration, basis, beside};
@@ -110,7 +110,7 @@ pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u
         return typed::answer(&op, object, next, 0, wall_ms);
     }
     match op {
-        Op::Kind | Op::Kinds => Type::reply(op, typed::types(object, wall_ms)),
+        Op::Kind | Op::Kinds => Type::reply(typed::types(object, wall_ms), *op == Op::Kind),
         Op::Exists => Reply::Bool(object.is_visible(wall_ms)),
         Op::Deadline => Reply::Deadline(object.is_visible(wall_ms).then(|| deadline(object, wall_ms))),
         Op::Get => Reply::Value(object.text(None, wall_ms)),

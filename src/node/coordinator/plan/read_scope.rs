@@ -9,8 +9,8 @@ use crate::data::op::{Condition, Op, Request, SetExpiry};
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::sorted::SortedOp;
 use crate::data::types::FIELD_COMPONENTS;
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::message::{Collection, GLANCE, PAGE_PLACES, Scope};
-use crate::wire::typed::TypedOp;
 
 /// The part of a key that a request reads next. A random pick from a large set reads only one range of the set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -141,7 +141,7 @@ pub fn needs_pre_read(op: &Op) -> bool {
         | Op::HashPageRemove { .. }
         | Op::DeleteRest
         | Op::FlagSet { on: false } => true,
-        _ => TypedOp::type_of(op).is_some() && !op.is_read(),
+        _ => crate::wire::carriers::op::carried_type(op).is_some() && !op.is_read(),
     }
 }
 
@@ -231,7 +231,7 @@ pub fn own_components(op: &Op) -> Option<&'static [Component]> {
         | Op::HashRemove { .. }
         | Op::HashLength
         | Op::HashIncrement { .. } => Some(FIELD_COMPONENTS),
-        Op::SiblingsPut { .. } if TypedOp::type_of(op).is_some() => Some(FIELD_COMPONENTS),
+        Op::SiblingsPut { .. } if crate::wire::carriers::op::carried_type(op).is_some() => Some(FIELD_COMPONENTS),
         Op::SiblingsGet | Op::SiblingsPut { .. } => Some(&[Component::Sibling]),
         Op::FlagGet | Op::FlagSet { .. } => Some(&[Component::Flag]),
     }

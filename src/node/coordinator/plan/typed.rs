@@ -17,8 +17,8 @@ use crate::data::path::{Component, Path, place_order};
 use crate::data::row::Put;
 use crate::data::sorted::{self, Position, ScoreChange, ScoreRule, Scored, Selection, SortedOp};
 use crate::data::types::{self, Type};
+use crate::wire::carriers::op::TypedOp;
 use crate::wire::message::{Collection, PAGE_PLACES, Scope};
-use crate::wire::typed::TypedOp;
 
 /// The limit on the sum of a member's increments: 10^20. It leaves room for the sums of concurrent writers.
 const INCREMENTS_MAX: Decimal = Decimal(10_i128.pow(37));
@@ -37,7 +37,7 @@ pub(crate) fn check(op: &Op, is_finalized: bool, value_size_max: u64) -> Result<
     if types::names_reserved_field(op) {
         return Err(invalid(types::RESERVED_NAME));
     }
-    if TypedOp::type_of(op).is_none() {
+    if crate::wire::carriers::op::carried_type(op).is_none() {
         return Ok(());
     }
     if !is_finalized {
@@ -70,7 +70,7 @@ pub(crate) fn field_type(op: &Op) -> Option<Type> {
         | Op::HashLength
         | Op::HashIncrement { .. } => Some(Type::Hash),
         // `HashPageRemove` is a step of deleting a large key, and removes the rows of all three types.
-        _ => TypedOp::type_of(op),
+        _ => crate::wire::carriers::op::carried_type(op),
     }
 }
 

@@ -7,13 +7,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{self, MESSAGE_BYTES_MAX};
-use super::message::Scope;
 use crate::data::id::{Dot, Incarnation};
+use crate::data::object::Object;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row, Sibling};
 use crate::data::sorted::{Position, Range};
 use crate::data::types::RESERVED;
+use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::message::Scope;
 
 /// The byte after [`RESERVED`] in the name that carries a window, and in the name of the summary's row.
 const WINDOW: &[u8] = b"w";
@@ -83,17 +84,19 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub fn path() -> Path {
+    fn path() -> Path {
         Path::new(Component::Sibling, Bytes::from([RESERVED, WINDOW].concat()))
     }
 
-    pub fn row(&self) -> Row {
+    /// Returns the row that carries this summary in a reply.
+    pub fn row(&self) -> (Path, Row) {
         let dot = Dot { incarnation: Incarnation(0), counter: 0 };
-        Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v6(self) })
+        (Self::path(), Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v6(self) }))
     }
 
-    pub fn of(row: &Row) -> Option<Self> {
-        let Row::Sibling(sibling) = row else { return None };
+    /// Returns the summary among the rows of a reply, if there is one.
+    pub fn of(reply: &Object) -> Option<Self> {
+        let Row::Sibling(sibling) = reply.rows.get(&Self::path())? else { return None };
         codec::decode_v6(&sibling.payload, MESSAGE_BYTES_MAX).ok()
     }
 }

@@ -5,12 +5,12 @@
 
 use serde::Serialize;
 
-use super::codec::{self, MESSAGE_BYTES_MAX};
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::op::Op;
 use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
+use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 
 /// A decoded operation on a sorted set or a HyperLogLog.
 #[derive(Clone, PartialEq, Debug)]
@@ -24,7 +24,7 @@ impl TypedOp {
     pub fn of(op: &Op) -> Option<Self> {
         let extended = Extended::of(op)?;
         let encoded = extended.payload.get(1..)?;
-        match Self::type_of(op)? {
+        match carried_type(op)? {
             Type::SortedSet => {
                 let sorted: SortedOp = codec::decode_v6(encoded, MESSAGE_BYTES_MAX).ok()?;
                 (sorted.access() == extended.access).then_some(Self::Sorted(sorted))
@@ -36,12 +36,17 @@ impl TypedOp {
             _ => None,
         }
     }
+}
 
-    /// Returns the data type of the operation that `op` carries, without decoding it.
-    pub fn type_of(op: &Op) -> Option<Type> {
-        let extended = Extended::of(op).filter(|extended| extended.tag == Tag::TYPED)?;
-        Type::from_code(*extended.payload.first()?)
-    }
+/// Returns true if `op` carries another operation or a step of a transaction or script.
+pub(crate) fn is_carrier(op: &Op) -> bool {
+    Extended::of(op).is_some()
+}
+
+/// Returns the data type of the operation that `op` carries, without decoding it.
+pub(crate) fn carried_type(op: &Op) -> Option<Type> {
+    let extended = Extended::of(op).filter(|extended| extended.tag == Tag::TYPED)?;
+    Type::from_code(*extended.payload.first()?)
 }
 
 fn carry(of: Type, access: Access, op: &impl Serialize) -> Op {

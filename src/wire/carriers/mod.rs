@@ -1,0 +1,18 @@
+//! Converts between the engine's own types and the released types that carry them.
+//!
+//! The released types cannot gain variants or fields, so newer features travel in values that no earlier release
+//! produces. Only this module knows those encodings, apart from the header in `data::extended`.
+//!
+//! | Module | Meaning | Travels as |
+//! |---|---|---|
+//! | `op` | an operation on a sorted set or a HyperLogLog | `Op::SiblingsPut` with a reserved context |
+//! | `unit` | a step of a transaction or script | the same |
+//! | `reply` | the exact type of a key | `Reply::Siblings` with a reserved context |
+//! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
+//! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
+
+pub(crate) mod op;
+mod reply;
+pub(crate) mod scan;
+pub(crate) mod scope;
+mod unit;

@@ -1,0 +1,109 @@
+//! Carries the options that the released scan requests have no field for.
+//!
+//! A scan of a namespace other than 0 carries its selection in the upper half of [`ScanRequest::limit`], which real page
+//! sizes never reach. Every other scan, including all that released clients send, lists namespace 0 only.
+
+use crate::data::id::Namespace;
+use crate::data::op::{Key, ScanRequest};
+
+/// The top byte of a `limit` whose next byte selects namespaces.
+const SELECTS: u8 = 0xdb;
+/// The selection of every namespace.
+const EVERY: u8 = 0xff;
+/// The most keys in one page of a key scan.
+const PAGE_KEYS_MAX: u32 = 10_000;
+/// The bit in the count of a Redis `SCAN` that restricts the scan to sorted sets.
+const SORTED_SETS: u32 = 1 << 31;
+
+/// Returns the count of a Redis `SCAN` that lists `keys` keys, and only sorted sets if `only_sorted_sets` is set.
+pub(crate) fn pack_count(keys: u32, only_sorted_sets: bool) -> u32 {
+    if only_sorted_sets { keys | SORTED_SETS } else { keys }
+}
+
+/// Returns the two arguments from which [`pack_count`] made `count`.
+pub(crate) fn unpack_count(count: u32) -> (u32, bool) {
+    (count & !SORTED_SETS, count & SORTED_SETS != 0)
+}
+
+impl ScanRequest {
+    /// Returns this scan restricted to `namespace`. A namespace that is out of range holds no keys.
+    pub(crate) fn in_namespace(self, namespace: Namespace) -> Self {
+        match namespace.0 {
+            0 => Self { limit: self.page_keys(), ..self },
+            number => self.selecting(number.min(Namespace::COUNT) as u8),
+        }
+    }
+
+    /// Returns this scan extended to the keys of all namespaces.
+    pub(crate) fn in_every_namespace(self) -> Self {
+        self.selecting(EVERY)
+    }
+
+    fn selecting(self, selection: u8) -> Self {
+        Self { limit: u32::from_be_bytes([SELECTS, selection, 0, 0]) | self.page_keys(), ..self }
+    }
+
+    fn selection(&self) -> Option<u8> {
+        match self.limit.to_be_bytes() {
+            [SELECTS, selection, ..] if selection == EVERY || u16::from(selection) <= Namespace::COUNT => {
+                Some(selection)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the number of keys after which a page of this scan ends.
+    pub(crate) fn page_keys(&self) -> u32 {
+        let limit = if self.selection().is_some() { self.limit & 0xffff } else { self.limit };
+        limit.clamp(1, PAGE_KEYS_MAX)
+    }
+
+    /// Returns true if `key` is in a namespace that this scan lists.
+    pub(crate) fn selects(&self, key: &Key) -> bool {
+        match self.selection().unwrap_or(0) {
+            EVERY => true,
+            selection => key.namespace.0 == u16::from(selection),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::Partition;
+
+    fn scan(limit: u32) -> ScanRequest {
+        ScanRequest { partition: Partition(1), after: None, limit, timeout_us: 1, majority: false }
+    }
+
+    fn selected(scan: &ScanRequest) -> Vec<u16> {
+        let key = |number| Key { namespace: Namespace(number), bytes: "k".into() };
+        (0..Namespace::COUNT).filter(|number| scan.selects(&key(*number))).collect()
+    }
+
+    #[test]
+    fn a_released_scan_lists_only_the_default_namespace() {
+        for (limit, keys) in [(0, 1), (512, 512), (1 << 16, 10_000), (i32::MAX as u32, 10_000), (u32::MAX, 10_000)] {
+            assert_eq!((selected(&scan(limit)), scan(limit).page_keys()), (vec![0], keys));
+        }
+    }
+
+    #[test]
+    fn a_selection_keeps_the_page_size() {
+        for limit in [1, 512, u32::MAX] {
+            for number in 0..Namespace::COUNT {
+                let selecting = scan(limit).in_every_namespace().in_namespace(Namespace(number));
+                assert_eq!((selected(&selecting), selecting.page_keys()), (vec![number], scan(limit).page_keys()));
+            }
+            assert_eq!(selected(&scan(limit).in_every_namespace()).len(), 16);
+            assert!(selected(&scan(limit).in_namespace(Namespace(255))).is_empty());
+        }
+    }
+
+    #[test]
+    fn the_encoding_of_a_selection_is_fixed() {
+        assert_eq!(scan(512).in_namespace(Namespace(0)).limit, 512);
+        assert_eq!(scan(512).in_namespace(Namespace(3)).limit, 0xdb03_0200);
+        assert_eq!(scan(512).in_every_namespace().limit, 0xdbff_0200);
+    }
+}
