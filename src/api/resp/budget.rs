@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
-use crate::api::resp::key_scan::Scope;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
+use crate::api::resp::plan::Scope;
 use crate::data::acl::Action;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::host::access::Caller;

@@ -1,13 +1,48 @@
-//! The state of a connection that other tasks read: its namespace, its subscriptions and the size of its buffers.
+//! The state of one connection: its [`Session`], and its [`Client`], which other tasks can read too.
 
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use crate::api::resp::key_scan::Scope;
-use crate::api::resp::session::Client;
-use crate::api::resp::unit::scripts::ScriptTurns;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::error::Refusal;
+use super::frame::{Frame, Version};
+use super::lock::lock;
+use super::options::RespOptions;
+use super::plan::Scope;
+use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::Namespace;
+use crate::host::access::{Caller, Origin, Protocol};
 
-/// Only the connection's own task changes this state.
+/// The details of one connection that `CLIENT LIST` reports.
+pub struct Client {
+    pub id: u64,
+    /// The client's `host:port`; `local` is the server's.
+    pub peer: String,
+    pub local: String,
+    pub since_ms: u64,
+    pub active_ms: AtomicU64,
+    /// Index of the latest command in the command table, or `usize::MAX` before the first command.
+    pub command: AtomicUsize,
+    texts: Mutex<ClientTexts>,
+    /// True after `READONLY`, which a cluster client sends before it reads from replicas.
+    pub(super) reads_replicas: AtomicBool,
+    pub(super) state: ClientState,
+    pub(super) login: Login,
+}
+
+/// The name, library and protocol version that a client has declared.
+#[derive(Clone, Default)]
+pub struct ClientTexts {
+    pub name: String,
+    pub library: String,
+    pub library_version: String,
+    pub three: bool,
+}
+
+/// The namespace, subscriptions and buffer sizes of a connection. Only the connection's own task changes them.
 #[derive(Default)]
 pub(super) struct ClientState {
     namespace: AtomicU16,
@@ -24,7 +59,57 @@ pub(super) struct ClientState {
     pub script_turns: ScriptTurns,
 }
 
+/// The last step of a deferred command, which may change the session and builds the reply.
+pub(super) type Finish = Box<dyn FnOnce(&mut Session) -> Result<Frame, Refusal> + Send>;
+/// The work of a command that waits for a login or for other nodes. No later command starts before it has finished.
+pub(super) type Deferred = Pin<Box<dyn Future<Output = Finish> + Send>>;
+
+/// The access state of one connection.
+#[derive(Default)]
+pub(super) struct Login {
+    pub caller: Mutex<Option<Caller>>,
+    pub deferred: Mutex<Option<Deferred>>,
+}
+
 impl Client {
+    pub(super) fn new(id: u64, peer: String, local: String, now_ms: u64) -> Self {
+        Self {
+            id,
+            peer,
+            local,
+            since_ms: now_ms,
+            active_ms: AtomicU64::new(now_ms),
+            command: AtomicUsize::new(usize::MAX),
+            texts: Mutex::default(),
+            reads_replicas: AtomicBool::new(false),
+            state: ClientState::default(),
+            login: Login::default(),
+        }
+    }
+
+    pub fn texts(&self) -> ClientTexts {
+        lock(&self.texts).clone()
+    }
+
+    pub(crate) fn update_texts(&self, change: impl FnOnce(&mut ClientTexts)) {
+        change(&mut lock(&self.texts));
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `update_texts`")]
+    pub fn tell(&self, change: impl FnOnce(&mut ClientTexts)) {
+        self.update_texts(change);
+    }
+
+    /// Returns the connection's user, or `None` before it has authenticated.
+    pub(crate) fn caller(&self) -> Option<Caller> {
+        lock(&self.login.caller).clone()
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        Origin { protocol: Protocol::Resp, address: self.peer.parse().ok() }
+    }
+
     /// Returns the namespace that the connection has chosen with `SELECT`.
     pub(crate) fn namespace(&self) -> Namespace {
         Namespace(self.state.namespace.load(Ordering::Relaxed))
@@ -43,5 +128,135 @@ impl Client {
     pub(super) fn scope(&self) -> Scope {
         let has_own_slots_only = self.state.asks_every_master.load(Ordering::Relaxed);
         Scope { namespace: Some(self.namespace()), has_own_slots_only }
+    }
+}
+
+/// The maximum number of scripts that one connection runs at once, so that one pipeline cannot take every thread.
+const RUNNING_PER_CONNECTION_MAX: usize = 8;
+
+/// Limits the scripts that one connection runs at once.
+pub(super) struct ScriptTurns(Semaphore);
+
+impl Default for ScriptTurns {
+    fn default() -> Self {
+        Self(Semaphore::new(RUNNING_PER_CONNECTION_MAX))
+    }
+}
+
+impl ScriptTurns {
+    /// Waits, for at most `limit`, until the connection may run another script.
+    pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, Frame> {
+        let turn = tokio::time::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
+        turn.ok_or_else(|| Frame::error("OVERLOADED earlier scripts of this connection are still running"))
+    }
+}
+
+/// Which replies the client wants, as set by `CLIENT REPLY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// Suppress the reply to the next command.
+    SkipNext,
+    /// Suppress the reply to the current command.
+    Skipping,
+}
+
+impl ReplyMode {
+    /// Turns replies back on after the one command whose reply `CLIENT REPLY SKIP` suppressed has been processed.
+    pub fn skipped(&mut self) {
+        if *self == Self::Skipping {
+            *self = Self::On;
+        }
+    }
+}
+
+/// The lowest acknowledgement count among a connection's recent writes, which `WAIT` reports.
+#[derive(Clone, Copy, Default)]
+pub struct WriteAcks {
+    least: Option<usize>,
+    reported: bool,
+}
+
+impl WriteAcks {
+    /// Records a write that `acks` replicas had acknowledged when it was answered.
+    pub fn note(&mut self, acks: usize) {
+        let before = self.least.filter(|_| !self.reported);
+        *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), reported: false };
+    }
+
+    /// Returns, for `WAIT`, the fewest replica acknowledgements that any write in the current series had, or `None` if
+    /// there has been no write. Later calls return the same count until the next write starts a new series.
+    pub(crate) fn report(&mut self) -> Option<usize> {
+        self.reported = true;
+        self.least
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `report`")]
+    pub fn tell(&mut self) -> Option<usize> {
+        self.report()
+    }
+}
+
+/// The state of one connection.
+pub struct Session {
+    pub client: Arc<Client>,
+    pub version: Version,
+    pub authenticated: bool,
+    pub consistency: Consistency,
+    pub timeout_ms: u64,
+    pub reply_mode: ReplyMode,
+    /// The receipt (the report of which replicas answered) of the latest command that produced one, and the number of
+    /// requests that command made.
+    pub receipt: Option<(Receipt, usize)>,
+    pub reached: WriteAcks,
+    /// True between `MULTI` and `EXEC` or `DISCARD`, where other commands are queued.
+    pub in_transaction: bool,
+    /// True if the connection is to be closed once all pending replies are sent.
+    pub closing: bool,
+}
+
+impl Session {
+    pub fn new(client: Arc<Client>, options: &RespOptions) -> Self {
+        Self {
+            client,
+            version: Version::Two,
+            authenticated: options.passwords.is_empty(),
+            consistency: options.consistency,
+            timeout_ms: options.timeout_ms,
+            reply_mode: ReplyMode::On,
+            receipt: None,
+            reached: WriteAcks::default(),
+            in_transaction: false,
+            closing: false,
+        }
+    }
+
+    /// Restores the state of a new connection (`RESET`).
+    pub fn reset(&mut self, options: &RespOptions) {
+        *self = Self::new(self.client.clone(), options);
+        self.client.select(Namespace::default());
+        self.client.update_texts(|texts| {
+            *texts = ClientTexts { library: std::mem::take(&mut texts.library), ..Default::default() }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ack_count_is_reported_until_the_next_write() {
+        let mut reached = WriteAcks::default();
+        assert_eq!(reached.report(), None);
+        reached.note(3);
+        reached.note(2);
+        reached.note(3);
+        assert_eq!([reached.report(), reached.report()], [Some(2), Some(2)]);
+        reached.note(3);
+        assert_eq!(reached.report(), Some(3));
     }
 }

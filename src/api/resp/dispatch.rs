@@ -5,12 +5,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use crate::api::resp::access;
+use crate::api::resp::client_state::Session;
 use crate::api::resp::commands::{self, Command, tidewater, transactions};
+use crate::api::resp::context::{Call, Server};
 use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::namespace;
+use crate::api::resp::node_info::NodeInfo;
 use crate::api::resp::parser::{self, Oversize};
 use crate::api::resp::plan::{Plan, RequestOptions};
-use crate::api::resp::session::{Call, NodeInfo, Server, Session};
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
 

@@ -1,5 +1,7 @@
 //! Executes multi-request plans against the backend.
 
+use std::sync::Arc;
+
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::backend::Backend;
@@ -11,6 +13,7 @@ use crate::data::acl::Action;
 use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
 const PARTS_AT_ONCE: usize = 256;
@@ -179,6 +182,18 @@ pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
         Some((receipt, count)) => (if strength(&new) < strength(&receipt) { new } else { receipt }, count + 1),
         None => (new, 1),
     });
+}
+
+/// Submits an action of a transaction or script that carries no operation.
+pub(super) async fn send_action<B: Backend>(
+    backend: &B,
+    key: &Key,
+    action: unit::Action,
+    terms: RequestOptions,
+) -> Response {
+    let RequestOptions { consistency, timeout_us, .. } = terms;
+    let request = Request { consistency, timeout_us, ..Request::new(key.clone(), action.into_op()) };
+    backend.submit(request, &Arc::default()).await
 }
 
 #[cfg(test)]

@@ -10,8 +10,9 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
+use crate::api::resp::client_state::Client;
 use crate::api::resp::error::MAY_HAVE_HAPPENED;
-use crate::api::resp::session::{Client, NodeInfo};
+use crate::api::resp::node_info::NodeInfo;
 use crate::data::consistency::Consistency;
 use crate::node::availability::coverage;
 use crate::ring::slot;

@@ -12,7 +12,7 @@ use crate::api::resp::failover;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
-use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
+use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
 use crate::api::resp::scan_types::TypeFilter;
 use crate::data::acl::{Action, Denial};
 use crate::data::id::{Namespace, Partition, mix64};
@@ -31,21 +31,6 @@ const KEYS_MAX: usize = 1_000_000;
 const PAGE_KEYS: u32 = 1_000;
 /// The number of high bits of a key's hash that a `SCAN` cursor stores.
 const CURSOR_HASH_BITS: u32 = 39;
-
-/// The keys that a scan covers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Scope {
-    /// `None` selects every namespace.
-    pub namespace: Option<Namespace>,
-    /// True to cover only the slots that have this node as their master in its slot map.
-    pub has_own_slots_only: bool,
-}
-
-impl Default for Scope {
-    fn default() -> Self {
-        Self { namespace: Some(Namespace::default()), has_own_slots_only: false }
-    }
-}
 
 /// Reads pages of the keys within one [`Scope`].
 pub(super) struct Scanner<'a, B> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::resp::execute::request;
-use crate::api::resp::key_scan::{Scanner, Scope};
-use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};
 use crate::host::clock;

@@ -9,30 +9,40 @@
 //! command order. The node never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
 //! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
+//! Imports run one way: shared types (`frame`, `plan`, `client_state`, `context`), then the command families, the command
+//! table, `dispatch`, `unit`, `connection` and `listener`. A handler that needs the table reads `Server::commands`.
+//!
 //! Features that an eventually consistent store cannot provide (`WATCH`, lists, streams, blocking commands) are
 //! rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts, siblings and
 //! operation IDs.
 
 mod access;
+mod arguments;
 mod backpressure;
 pub mod budget;
 mod client_state;
 pub mod commands;
 pub mod connection;
+mod context;
 pub(crate) mod dispatch;
 pub mod error;
 pub mod execute;
 mod failover;
+mod flags;
 mod flush;
 pub mod frame;
 pub mod glob;
 mod key_scan;
 mod keyspace;
+mod listener;
+mod lock;
 mod lua;
 pub mod mailbox;
 mod memory;
 mod namespace;
+mod node_info;
 mod observer;
+mod options;
 pub mod paged_read;
 pub mod parser;
 mod placement;
@@ -42,11 +52,17 @@ pub mod queue;
 pub mod read_ahead;
 mod redirect;
 mod scan_types;
+mod scripts;
 pub mod session;
 #[cfg(test)]
 mod tests;
 mod unit;
 mod wait;
+
+pub(crate) use listener::serve_both;
+pub use listener::{Accept, Plain, serve};
+pub use options::RespOptions;
+pub(crate) use options::{ServerSettings, UnitSettings};
 
 // Module paths used by the first release.
 #[doc(hidden)]
@@ -64,274 +80,4 @@ pub mod refusal {
 #[doc(hidden)]
 pub mod whole {
     pub use super::paged_read::*;
-}
-
-use std::future::Future;
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-
-use crate::api::backend::Backend;
-use crate::api::stream::AnyStream;
-use crate::data::consistency::Consistency;
-use crate::net::socket::keep_alive;
-use crate::net::task;
-pub(crate) use unit::UnitSettings;
-
-/// Settings of the RESP server.
-#[derive(Clone, Debug)]
-pub struct RespOptions {
-    /// Passwords accepted for the user `default`. If empty, clients need not authenticate.
-    pub passwords: Vec<String>,
-    /// Maximum number of open connections. Further connections get an error and are closed.
-    pub max_connections: usize,
-    /// Maximum size in bytes of a value, set member, hash field or hash value.
-    pub value_size_max: usize,
-    /// Maximum size of a key in bytes.
-    pub key_size_max: usize,
-    /// Maximum size in bytes of a message between nodes. A write to several members is rejected above half of this
-    /// size.
-    pub message_size_max: usize,
-    /// Maximum total size in bytes of the arguments of one command.
-    pub command_size_max: usize,
-    /// Default request timeout in milliseconds. `TW.CONSISTENCY` and `TW.WITH` override it.
-    pub timeout_ms: u64,
-    /// Maximum number of unanswered commands per connection; further commands wait in the socket. In bulk loads of ten
-    /// million keys, 64 to 256 gave the same throughput as 1,024, which raised latency and caused timeouts.
-    pub pipeline_max: usize,
-    /// Default consistency of a new connection.
-    pub consistency: Consistency,
-    /// Time allowed for the TLS handshake, and again for authentication if passwords are set. Slower clients are
-    /// disconnected; otherwise unauthenticated clients could occupy every connection.
-    pub stranger_wait: Duration,
-}
-
-impl Default for RespOptions {
-    fn default() -> Self {
-        Self {
-            passwords: Vec::new(),
-            max_connections: 10_000,
-            value_size_max: 8 << 20,
-            key_size_max: 32 << 10,
-            message_size_max: 15 << 20,
-            command_size_max: 64 << 20,
-            timeout_ms: 2_000,
-            pipeline_max: 128,
-            consistency: Consistency::default(),
-            stranger_wait: Duration::from_secs(10),
-        }
-    }
-}
-
-/// Settings of the RESP server that [`RespOptions`] cannot hold, because its fields are part of the public API.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ServerSettings {
-    /// If true, errors that applied no change start with `TRYAGAIN` or `CLUSTERDOWN`, on which cluster clients retry.
-    pub retry_prefixes: bool,
-    /// The node's `memory` setting, from which the budget for client buffers is derived.
-    pub memory_bytes: u64,
-    /// If true, `FLUSHDB` and `FLUSHALL` are allowed.
-    pub allows_flush: bool,
-    /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
-    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots.
-    pub cluster_port_offset: u16,
-    pub units: UnitSettings,
-}
-
-impl Default for ServerSettings {
-    fn default() -> Self {
-        Self {
-            retry_prefixes: false,
-            memory_bytes: 256 << 20,
-            allows_flush: false,
-            cluster_port_offset: 0,
-            units: UnitSettings::default(),
-        }
-    }
-}
-
-/// Turns an accepted TCP connection into the stream to serve, either unchanged or wrapped in TLS.
-pub trait Accept: Clone + Send + Sync + 'static {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send;
-
-    /// Performs the handshake, if any. An error closes only this connection.
-    fn accept(&self, stream: TcpStream) -> impl Future<Output = io::Result<Self::Stream>> + Send;
-}
-
-/// Accepts connections without TLS.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Plain;
-
-impl Accept for Plain {
-    type Stream = TcpStream;
-
-    async fn accept(&self, stream: TcpStream) -> io::Result<TcpStream> {
-        Ok(stream)
-    }
-}
-
-/// How long shutdown waits for commands in flight.
-const DRAIN: Duration = Duration::from_secs(5);
-/// How long a rejected client has to read the error before its connection is closed.
-const REJECT_LINGER: Duration = Duration::from_secs(1);
-/// Interval at which the server checks whether the node's store has failed.
-const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after `accept` fails, typically for lack of file descriptors. An immediate retry would only burn CPU.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Serves RESP on `listener` until `shutdown` becomes true or its sender is dropped. The server then stops accepting,
-/// answers the commands in flight and returns.
-///
-/// If the node's store fails, open connections are closed, and new connections get the error and are closed. Cluster
-/// clients look for another node when a connection closes, but not after an error code they do not know.
-pub async fn serve<A: Accept, B: Backend>(
-    listener: TcpListener,
-    accept: A,
-    backend: B,
-    options: RespOptions,
-    shutdown: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_with(listener, accept, backend, options, ServerSettings::default(), shutdown).await
-}
-
-/// Like [`serve`], with additional settings.
-pub(crate) async fn serve_with<A: Accept, B: Backend>(
-    listener: TcpListener,
-    accept: A,
-    backend: B,
-    options: RespOptions,
-    settings: ServerSettings,
-    shutdown: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_both((listener, None), accept, backend, options, settings, shutdown).await
-}
-
-/// Like [`serve_with`], with an optional second listener for cluster clients (see
-/// [`ServerSettings::cluster_port_offset`]).
-pub(crate) async fn serve_both<A: Accept, B: Backend>(
-    (listener, cluster_listener): (TcpListener, Option<TcpListener>),
-    accept: A,
-    backend: B,
-    options: RespOptions,
-    settings: ServerSettings,
-    mut shutdown: watch::Receiver<bool>,
-) -> io::Result<()> {
-    let port = listener.local_addr()?.port();
-    let server = Arc::new(session::Server::with_settings(options, settings, port));
-    if let Some(node) = backend.as_handle() {
-        server.attach(node);
-    }
-    let mut connections = JoinSet::new();
-    let (leave, stop) = watch::channel(false);
-    let mut failure_check = tokio::time::interval(FAILURE_CHECK_INTERVAL);
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(accepted) = accept_if_any(cluster_listener.as_ref()) => accepted,
-            _ = shutdown.wait_for(|stop| *stop) => break,
-            _ = failure_check.tick() => {
-                if !*leave.borrow() && backend.failure().is_some() {
-                    tracing::warn!(connections = connections.len(), "the store has failed; closing all RESP connections");
-                    leave.send_replace(true);
-                }
-                continue;
-            }
-            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                connections.spawn(task::boxed(serve_one(
-                    stream,
-                    accept.clone(),
-                    backend.clone(),
-                    server.clone(),
-                    stop.clone(),
-                )));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "a RESP connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-    drop((listener, cluster_listener));
-    leave.send_replace(true);
-    let drained = tokio::time::timeout(DRAIN, async { while connections.join_next().await.is_some() {} }).await;
-    if drained.is_err() {
-        tracing::warn!(
-            connections = connections.len(),
-            "RESP connections were closed at shutdown with commands in flight"
-        );
-    }
-    Ok(())
-}
-
-async fn accept_if_any(listener: Option<&TcpListener>) -> Option<io::Result<(TcpStream, std::net::SocketAddr)>> {
-    Some(listener?.accept().await)
-}
-
-async fn serve_one<A: Accept, B: Backend>(
-    stream: TcpStream,
-    accept: A,
-    backend: B,
-    server: Arc<session::Server>,
-    stop: watch::Receiver<bool>,
-) {
-    let address =
-        |found: io::Result<std::net::SocketAddr>| found.map_or_else(|_| "?".into(), |found| found.to_string());
-    let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
-    if let Some(error) = backend.failure() {
-        let error = error::of(&error);
-        let prefix = failover::retry_prefix(&error, || true).filter(|_| server.retry_prefixes);
-        let error = prefix.map_or(error.to_string(), |prefix| format!("{prefix} {error}"));
-        return reject(&server, stream, &error).await;
-    }
-    let Some(client) = server.enter(peer, local, backend.wall_ms()) else {
-        return reject(&server, stream, "ERR max number of clients reached").await;
-    };
-    let _registration = Registration { server: &server, id: client.id };
-    if stream.local_addr().is_ok_and(|local| local.port() != server.port) {
-        client.scan_own_slots();
-    }
-    // Replies are already batched, so Nagle's algorithm would only delay them.
-    let _ = stream.set_nodelay(true);
-    keep_alive(&stream);
-    match tokio::time::timeout(server.options.stranger_wait, accept.accept(stream)).await {
-        Ok(Ok(stream)) => connection::run(AnyStream::new(stream), backend, server.clone(), client.clone(), stop).await,
-        Ok(Err(error)) => tracing::debug!(%error, peer = client.peer, "TLS handshake with a RESP client failed"),
-        Err(_) => tracing::debug!(peer = client.peer, "TLS handshake with a RESP client timed out"),
-    }
-}
-
-async fn reject(server: &session::Server, mut stream: TcpStream, why: &str) {
-    let mut discarded = [0; 1024];
-    let sent = tokio::time::timeout(REJECT_LINGER, async {
-        stream.write_all(format!("-{why}\r\n").as_bytes()).await?;
-        // Closing with unread input resets the connection, and the reset may discard the error before the client reads
-        // it.
-        if let Ok(_permit) = server.turned_away.try_acquire() {
-            stream.shutdown().await?;
-            while stream.read(&mut discarded).await? > 0 {}
-        }
-        io::Result::Ok(())
-    });
-    // A failure only means that the client does not see the error.
-    let _ = sent.await;
-}
-
-/// Unregisters a connection when dropped, however the connection ends.
-struct Registration<'a> {
-    server: &'a session::Server,
-    id: u64,
-}
-
-impl Drop for Registration<'_> {
-    fn drop(&mut self) {
-        self.server.leave(self.id);
-    }
 }

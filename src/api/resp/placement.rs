@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::api::resp::session::NodeInfo;
+use crate::api::resp::node_info::NodeInfo;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
-use crate::ring::layout::Layout;
+use crate::ring::layout::{Layout, Member};
 
 /// A node whose layout, liveness and owners were all read under one layout.
 pub(super) struct Placement<'a> {
@@ -92,4 +92,13 @@ impl NodeInfo for Placement<'_> {
     fn is_misconfigured(&self) -> bool {
         self.node.is_misconfigured()
     }
+}
+
+/// Returns the host and port of a member's RESP listener. For a wildcard address the host is empty, which makes clients
+/// reuse the host they connected to.
+pub(super) fn address(member: &Member) -> (String, u16) {
+    let (host, port) = member.resp.rsplit_once(':').unwrap_or((member.resp.as_str(), "0"));
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = if matches!(host, "0.0.0.0" | "::" | "*") { "" } else { host };
+    (host.to_string(), port.parse().unwrap_or(0))
 }

@@ -7,7 +7,7 @@ use crate::api::resp::error;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::queue::Touched;
 use crate::data::consistency::Consistency;
-use crate::data::id::{OpId, hash64};
+use crate::data::id::{Namespace, OpId, hash64};
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
 use crate::wire::status::NodeStatus;
 
@@ -59,6 +59,21 @@ pub struct KeyScan {
     pub goal: Goal,
     pub pattern: Option<Bytes>,
     pub kind: Option<Kind>,
+}
+
+/// The keys that a scan covers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Scope {
+    /// `None` selects every namespace.
+    pub namespace: Option<Namespace>,
+    /// True to cover only the slots that have this node as their master in its slot map.
+    pub has_own_slots_only: bool,
+}
+
+impl Default for Scope {
+    fn default() -> Self {
+        Self { namespace: Some(Namespace::default()), has_own_slots_only: false }
+    }
 }
 
 /// The command that a key scan serves.

@@ -3,10 +3,9 @@
 //! A member forwards any request, so it never redirects. A node that waits to join, or has left, runs no request.
 
 use crate::api::backend::Backend;
-use crate::api::resp::commands::cluster::address;
 use crate::api::resp::failover::code_if_not_applied;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::placement::Placement;
+use crate::api::resp::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
 use crate::ring::slot;
 

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::commands::{self, ADMIN, Command, MOVABLE, READ, WRITE, is};
+use crate::api::resp::arguments::is;
+use crate::api::resp::context::{Command, Table};
+use crate::api::resp::flags::{ADMIN, MOVABLE, READ, WRITE};
 use crate::data::acl::Category;
 
 /// The right that a command needs before its handler runs.
@@ -63,7 +65,7 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
 const CLIENT_SELF: [&str; 9] = ["id", "getname", "setname", "setinfo", "info", "reply", "no-evict", "no-touch", "help"];
 
 /// Returns the commands that need `category`, for `ACL CAT`. A command with subcommands counts by its strictest one.
-pub(in crate::api::resp) fn commands_of(category: Category) -> Vec<&'static str> {
+pub(in crate::api::resp) fn commands_of(table: Table, category: Category) -> Vec<&'static str> {
     let has = |command: &Command| match need(command, &[]) {
         Need::Connect => false,
         Need::Monitor => category == Category::Monitor,
@@ -73,12 +75,13 @@ pub(in crate::api::resp) fn commands_of(category: Category) -> Vec<&'static str>
         Need::Channels { .. } => category == Category::PubSub,
         Need::Admin { .. } => category == Category::Admin,
     };
-    commands::all().iter().filter(|command| has(command)).map(|command| command.name).collect()
+    table.iter().filter(|command| has(command)).map(|command| command.name).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::resp::commands;
 
     #[test]
     fn an_unclassified_command_or_subcommand_needs_admin() {

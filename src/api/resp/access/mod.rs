@@ -5,52 +5,24 @@
 
 mod classify;
 
-use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
 
-use super::commands::{self, Command};
+use super::arguments::word;
+use super::client_state::{Client, Deferred, Finish, Session};
+use super::context::{Call, Command, Server};
 use super::error::{self, Refusal};
-use super::frame::Frame;
+use super::flags::{MOVABLE, NO_AUTH};
+use super::lock::lock;
 use super::plan::Plan;
-use super::session::{Call, Client, Server, Session};
 use crate::data::acl::{Action, Category, Denial};
-use crate::host::access::{Access, Caller, Origin, Protocol};
+use crate::host::access::{Access, Caller};
 
 pub(super) use classify::commands_of;
 use classify::{Need, need};
 
-/// The error of a handler that has left its work in [`Login::deferred`]. A connection awaits that work instead of
+/// The error of a handler that has left its work in `Login::deferred`. A connection awaits that work instead of
 /// sending the error; a transaction or script cannot.
 const DEFERRED: &str = "ERR this command must be sent on its own, outside a transaction or script";
-
-/// The last step of a deferred command, which may change the session and builds the reply.
-pub(super) type Finish = Box<dyn FnOnce(&mut Session) -> Result<Frame, Refusal> + Send>;
-/// The work of a command that waits for a login or for other nodes. No later command starts before it has finished.
-pub(super) type Deferred = Pin<Box<dyn Future<Output = Finish> + Send>>;
-
-/// The access state of one connection.
-#[derive(Default)]
-pub(super) struct Login {
-    caller: Mutex<Option<Caller>>,
-    deferred: Mutex<Option<Deferred>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Client {
-    /// Returns the connection's user, or `None` before it has authenticated.
-    pub(crate) fn caller(&self) -> Option<Caller> {
-        lock(&self.login.caller).clone()
-    }
-
-    pub(super) fn origin(&self) -> Origin {
-        Origin { protocol: Protocol::Resp, address: self.peer.parse().ok() }
-    }
-}
 
 impl From<Denial> for Refusal {
     fn from(denial: Denial) -> Self {
@@ -117,14 +89,14 @@ pub(super) fn check_command(
     if is_restricted && caller.as_ref().is_some_and(|caller| !caller.allows(Action::Connect)) {
         // The client keeps its caller, which refuses the remaining steps of commands in flight.
         session.authenticated = false;
-        if !command.has(commands::NO_AUTH) {
+        if !command.has(NO_AUTH) {
             // Client libraries authenticate only when they connect.
             session.closing = true;
             return Err(Denial::Revoked.into());
         }
     }
     let caller = match caller {
-        _ if command.has(commands::NO_AUTH) => return Ok(None),
+        _ if command.has(NO_AUTH) => return Ok(None),
         Some(caller) => caller,
         // A server without a node has no users, and `resolve` has checked the session.
         None if server.access.get().is_none() => return Ok(None),
@@ -147,14 +119,13 @@ pub(super) fn audit(command: &Command, arguments: &[Bytes], client: &Client) {
     {
         // Only the subcommand and the name of a setting are known not to be secret.
         let shown = arguments.iter().skip(1).take(if command.name == "config" { 2 } else { 1 });
-        caller
-            .audit(command.name, &shown.map(|word| commands::word(word).to_lowercase()).collect::<Vec<_>>().join(" "));
+        caller.audit(command.name, &shown.map(|argument| word(argument).to_lowercase()).collect::<Vec<_>>().join(" "));
     }
 }
 
 /// Checks a command that a transaction queues. `check_command` checks it again, and audits it, when it runs.
 pub(super) fn check_queued(command: &Command, arguments: &[Bytes], client: &Client) -> Result<(), Denial> {
-    match client.caller().filter(|caller| !caller.is_unrestricted() && !command.has(commands::NO_AUTH)) {
+    match client.caller().filter(|caller| !caller.is_unrestricted() && !command.has(NO_AUTH)) {
         Some(caller) => authorize(&caller, need(command, arguments), command, arguments),
         None => Ok(()),
     }
@@ -163,7 +134,7 @@ pub(super) fn check_queued(command: &Command, arguments: &[Bytes], client: &Clie
 fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]) -> Result<(), Denial> {
     let check = |action| caller.authorize(action, command.name);
     // The positions of movable keys are not declared; the check of the plan covers them.
-    let is_key = |at: usize| !command.has(commands::MOVABLE) && command.is_key(at);
+    let is_key = |at: usize| !command.has(MOVABLE) && command.is_key(at);
     let mut keys = arguments.iter().enumerate().filter(|(at, _)| is_key(*at)).map(|(_, key)| &key[..]);
     match need {
         Need::Connect => check(Action::Connect),

@@ -2,14 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{
-    Command, LOADING, NOSCRIPT, STALE, barrier, integer, is, plain, subcommand_arity, unknown_subcommand, word,
-};
-use crate::api::resp::access::{self, Finish};
-use crate::api::resp::error::{NO_AUTH, Refusal};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, Session};
+use super::prelude::*;
+use crate::api::resp::access;
+use crate::api::resp::client_state::{Finish, Session};
+use crate::api::resp::error::NO_AUTH;
 use crate::data::acl::user::User;
 use crate::data::acl::{Category, rules, user_name};
 use crate::host::access::{Access, Caller, ChangeError, DenialEntry};
@@ -74,7 +70,7 @@ fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "CAT" => {
             subcommand_arity(call, 2..=3)?;
-            Frame::Array(categories(rest.first())?.into_iter().map(Frame::text).collect())
+            Frame::Array(categories(call, rest.first())?.into_iter().map(Frame::text).collect())
         }
         "GENPASS" => {
             subcommand_arity(call, 2..=3)?;
@@ -158,10 +154,11 @@ fn log_entry(entry: DenialEntry, now_ms: u64) -> Frame {
 }
 
 /// Returns the names of the categories, or the commands of the category `name`.
-fn categories(name: Option<&Bytes>) -> Result<Vec<&'static str>, Refusal> {
+fn categories(call: &Call<'_>, name: Option<&Bytes>) -> Result<Vec<&'static str>, Refusal> {
     let Some(name) = name else { return Ok(Category::ALL.map(Category::name).to_vec()) };
     let category = Category::ALL.into_iter().find(|category| is(name, category.name()));
-    category.map(access::commands_of).ok_or_else(|| format!("ERR Unknown category '{}'", word(name)).into())
+    let category = category.ok_or_else(|| format!("ERR Unknown category '{}'", word(name)))?;
+    Ok(access::commands_of(call.server.commands, category))
 }
 
 fn generate_password(bits: Option<&Bytes>) -> Result<String, Refusal> {

@@ -3,15 +3,9 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
-use super::{
-    Command, LOADING, STALE, all, integer_or, is, plain,
-    server::{check_client_text, set_name},
-    subcommand_arity, unknown_subcommand, word,
-};
-use crate::api::resp::error::{Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, Client, ReplyMode};
+use super::prelude::*;
+use super::server::{check_client_text, set_name};
+use crate::api::resp::client_state::{Client, ReplyMode};
 use crate::data::acl::DEFAULT_USER;
 
 pub const COMMANDS: &[Command] =
@@ -44,7 +38,7 @@ fn client(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "INFO" => {
             subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(line(&own, call.facts.wall_ms()) + "\n")
+            Frame::Verbatim(line(&own, call) + "\n")
         }
         "LIST" => list(call, rest)?,
         "REPLY" => {
@@ -127,11 +121,10 @@ fn list(call: &Call<'_>, options: &[bytes::Bytes]) -> Result<Frame, Refusal> {
         ),
         _ => return Err(SYNTAX.into()),
     };
-    let now = call.facts.wall_ms();
     let clients = call.server.clients();
     let wanted = clients.iter().filter(|client| ids.as_ref().is_none_or(|ids| ids.contains(&client.id)));
     let wanted = wanted.filter(|client| wants_subscribers.is_none_or(|wants| wants == is_subscriber(client)));
-    Ok(Frame::Verbatim(wanted.map(|client| line(client, now) + "\n").collect()))
+    Ok(Frame::Verbatim(wanted.map(|client| line(client, call) + "\n").collect()))
 }
 
 /// Returns true if the client has a subscription.
@@ -140,10 +133,11 @@ pub(super) fn is_subscriber(client: &Client) -> bool {
 }
 
 /// Formats one line of `CLIENT LIST`. Fields that do not apply to Tidewater have Redis's default values.
-fn line(client: &Client, now_ms: u64) -> String {
-    let texts = client.texts();
+fn line(client: &Client, call: &Call<'_>) -> String {
+    let (texts, now_ms) = (client.texts(), call.facts.wall_ms());
     let seconds = |since: u64| now_ms.saturating_sub(since) / 1_000;
-    let command = all().get(client.command.load(Ordering::Relaxed)).map_or("NULL", |command| command.name);
+    let command =
+        call.server.commands.get(client.command.load(Ordering::Relaxed)).map_or("NULL", |command| command.name);
     let (state, db) = (&client.state, client.namespace().0);
     let [sub, psub, ssub] = state.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed));
     let [qbuf, omem, total] =

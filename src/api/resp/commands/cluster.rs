@@ -9,16 +9,12 @@
 
 use std::fmt::Write;
 
-use super::{Command, LOADING, STALE, plain, subcommand_arity, unknown_subcommand, word};
-use crate::api::resp::error::Refusal;
+use super::prelude::*;
 use crate::api::resp::failover;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::placement::Placement;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, NodeInfo};
+use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::placement::{Placement, address};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
-use crate::ring::layout::Member;
 
 pub const COMMANDS: &[Command] =
     &[plain("cluster", -2, LOADING | STALE, "cluster", "Describe the layout as a Redis Cluster", cluster)];
@@ -66,15 +62,6 @@ fn ranges(facts: &dyn NodeInfo, up: &[bool]) -> Vec<Range> {
         }
     }
     ranges
-}
-
-/// Returns the host and port of a member's RESP listener. For a wildcard address the host is empty, which makes clients
-/// reuse the host they connected to.
-pub(in crate::api::resp) fn address(member: &Member) -> (String, u16) {
-    let (host, port) = member.resp.rsplit_once(':').unwrap_or((member.resp.as_str(), "0"));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let host = if matches!(host, "0.0.0.0" | "::" | "*") { "" } else { host };
-    (host.to_string(), port.parse().unwrap_or(0))
 }
 
 fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {

@@ -11,12 +11,10 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::{Command, DENYOOM, FAST, WRITE, databases, is, keyed};
+use super::databases;
+use super::prelude::*;
 use crate::api::resp::budget;
-use crate::api::resp::error::{self, Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Many, Part, Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use crate::api::resp::plan::{Many, Part};
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};

@@ -1,9 +1,7 @@
 //! Counter commands. Concurrent increments add up exactly, and a counter reads as a string.
 
-use super::{Command, DENYOOM, FAST, WRITE, decimal, integer, keyed};
-use crate::api::resp::error::{INFINITE_SUM, Refusal};
-use crate::api::resp::plan::{Plan, shape};
-use crate::api::resp::session::Call;
+use super::prelude::*;
+use crate::api::resp::error::INFINITE_SUM;
 use crate::data::decimal::Decimal;
 use crate::data::op::Op;
 

@@ -1,10 +1,7 @@
 //! `SELECT`, `FLUSHDB` and `FLUSHALL`. A Redis database is a namespace.
 
-use super::{ADMIN, Command, FAST, LOADING, NOSCRIPT, STALE, WRITE, barrier, integer, is, plain};
-use crate::api::resp::error::{Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, Server};
+use super::prelude::*;
+use crate::api::resp::context::Server;
 use crate::data::id::Namespace;
 
 pub const COMMANDS: &[Command] = &[
@@ -45,5 +42,5 @@ fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if call.is_named {
         return Err(format!("ERR {name} cannot have an operation ID: a repeated {name} also deletes newer keys").into());
     }
-    Ok(super::outside_transactions(call))
+    Ok(outside_transactions(call))
 }

@@ -4,13 +4,11 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use super::prelude::*;
 use super::scan::{ScanOptions, page};
-use super::{Command, DENYOOM, FAST, READ, WRITE, decimal, distinct, integer, is, keyed, pick};
 use crate::api::resp::budget;
-use crate::api::resp::error::{self, INFINITE, Refusal, SYNTAX};
-use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::plan::{Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use crate::api::resp::error::INFINITE;
+use crate::api::resp::frame::Version;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
 

@@ -2,11 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Command, DENYOOM, FAST, READ, WRITE, distinct, keyed, multi};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use super::prelude::*;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::op::{Key, Reply};
 

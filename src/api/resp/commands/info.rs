@@ -6,14 +6,10 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 use super::client::is_subscriber;
+use super::prelude::*;
 use super::server::REDIS_VERSION;
-use super::{Command, LOADING, STALE, barrier, plain};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
 use crate::api::resp::keyspace::KeyCount;
-use crate::api::resp::plan::Plan;
 use crate::api::resp::pubsub::Topic;
-use crate::api::resp::session::Call;
 use crate::host::clock;
 use crate::wire::status::NodeStatus;
 

@@ -1,11 +1,8 @@
 //! Commands for keys of any type: deletion, existence, type and expiry.
 
-use super::{Command, FAST, READ, WRITE, distinct, integer, keyed, multi, plain, subcommand_arity, word};
-use crate::api::resp::error::{self, Refusal};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Many, Plan, shape, unexpected};
+use super::prelude::*;
+use crate::api::resp::plan::Many;
 use crate::api::resp::scan_types::in_redis;
-use crate::api::resp::session::Call;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 use crate::data::types::Type;
 
@@ -173,6 +170,6 @@ fn object(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 .map(Frame::Simple)
                 .collect(),
         ))),
-        _ => Err(super::unknown_subcommand(call)),
+        _ => Err(unknown_subcommand(call)),
     }
 }

@@ -4,14 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{
-    ADMIN, Command, Flags, LOADING, NOSCRIPT, STALE, barrier, integer_or, is, plain, subcommand_arity,
-    unknown_subcommand, word,
-};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::Call;
+use super::prelude::*;
 use crate::host::telemetry::{HotKey, SLOW_ENTRIES_MAX, SlowEntry, Telemetry, log_filter};
 
 /// These commands reveal the keys of all users.

@@ -3,16 +3,9 @@
 
 use bytes::Bytes;
 
-use super::{
-    Command, FAST, Flags, LOADING, NOSCRIPT, STALE, barrier, keyed, multi, plain, subcommand_arity, unknown_subcommand,
-    word,
-};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
+use super::prelude::*;
 use crate::api::resp::glob::Matcher;
-use crate::api::resp::plan::Plan;
 use crate::api::resp::pubsub::Topic;
-use crate::api::resp::session::Call;
 use crate::data::acl::Action;
 use crate::data::op::RequestError;
 use crate::host::handle::relay::Subscribers;
@@ -47,7 +40,7 @@ fn check_name(call: &Call<'_>, name: &[u8]) -> Result<(), Refusal> {
 /// Checks the names of a command that changes subscriptions. Its plan runs only in a transaction or a script.
 fn subscription(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     call.arguments[1..].iter().try_for_each(|name| check_name(call, name))?;
-    Ok(super::outside_transactions(call))
+    Ok(outside_transactions(call))
 }
 
 fn publish(call: &mut Call<'_>) -> Result<Plan, Refusal> {

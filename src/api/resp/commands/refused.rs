@@ -1,7 +1,6 @@
 //! Redis commands that Tidewater does not support, each with the reason and an alternative.
 
-use super::{is, word};
-use crate::api::resp::error::Refusal;
+use super::prelude::*;
 
 /// The explanation given for `WATCH` and `UNWATCH`.
 pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys to detect a concurrent write, which nodes \

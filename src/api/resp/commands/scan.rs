@@ -6,12 +6,10 @@
 
 use bytes::Bytes;
 
-use super::{Command, FAST, READ, barrier, integer, is, keys::kind_name, plain, word};
-use crate::api::resp::error::{Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
+use super::keys::kind_name;
+use super::prelude::*;
 use crate::api::resp::glob::Matcher;
-use crate::api::resp::plan::{Goal, KeyScan, Plan};
-use crate::api::resp::session::Call;
+use crate::api::resp::plan::{Goal, KeyScan};
 use crate::data::op::Kind;
 use crate::wire::carriers::scan::pack_count;
 

@@ -3,13 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{
-    Command, Flags, MOVABLE, NOSCRIPT, STALE, barrier, integer, is, plain, subcommand_arity, unknown_subcommand, word,
-};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::Call;
+use super::prelude::*;
 use crate::data::acl::Action;
 use crate::data::op::RequestError;
 use crate::node::script_cache::SCRIPT_BYTES_MAX;

@@ -5,16 +5,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::{
-    Command, ENDS_MULTI, FAST, LOADING, NO_AUTH, NOSCRIPT, READ, STALE, all, barrier, find, integer, integer_or, is,
-    plain, subcommand_arity, unknown_subcommand, word,
-};
+use super::prelude::*;
 use crate::api::resp::access;
-use crate::api::resp::error::{self, Refusal, SYNTAX};
-use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::client_state::{Client, Session};
+use crate::api::resp::context::{Table, find_in};
+use crate::api::resp::frame::Version;
 use crate::api::resp::glob::Matcher;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::{Call, Client, Session};
 use crate::data::acl::DEFAULT_USER;
 
 /// The Redis version reported to clients, which use it to detect features.
@@ -38,7 +34,7 @@ pub const COMMANDS: &[Command] = &[
     plain("config", -2, LOADING | STALE, "server", "Read settings, and change those of the logs", config),
 ];
 
-const FREE: super::Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
+const FREE: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
 /// Maximum number of names in `COMMAND INFO` and `COMMAND DOCS`. Each description is about 100 times as long as the
 /// name.
 const DESCRIBED_MAX: usize = 1_000;
@@ -224,7 +220,7 @@ fn key_specs(command: &Command) -> Vec<Frame> {
     if first == 0 {
         return Vec::new();
     }
-    let access = if command.has(super::WRITE) { "RW" } else { "RO" };
+    let access = if command.has(WRITE) { "RW" } else { "RO" };
     // A key spec gives the last key relative to the first, or relative to the end if negative.
     let last = if last < 0 { last } else { last - first };
     vec![Frame::map(vec![
@@ -263,8 +259,10 @@ fn documented(command: &Command) -> (Frame, Frame) {
 }
 
 fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    let table = call.server.commands;
+    let find = |name: &Bytes| find_in(table, name);
     let Some(subcommand) = call.arguments.get(1) else {
-        return now(Frame::Array(all().iter().map(|command| described(command)).collect()));
+        return now(Frame::Array(table.iter().map(|command| described(command)).collect()));
     };
     let rest = &call.arguments[2..];
     match word(subcommand).as_str() {
@@ -273,21 +271,19 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "COUNT" => {
             subcommand_arity(call, 2..=2)?;
-            now(Frame::Integer(all().len() as i64))
+            now(Frame::Integer(table.len() as i64))
         }
-        "INFO" if rest.is_empty() => now(Frame::Array(all().iter().map(|command| described(command)).collect())),
+        "INFO" if rest.is_empty() => now(Frame::Array(table.iter().map(|command| described(command)).collect())),
         "INFO" => now(Frame::Array(
             rest.iter().map(|name| find(name).map_or(Frame::NullArray, |(_, command)| described(command))).collect(),
         )),
-        "DOCS" if rest.is_empty() => now(Frame::Map(all().iter().map(|command| documented(command)).collect())),
-        "DOCS" => {
-            now(Frame::Map(rest.iter().filter_map(|name| find(name)).map(|(_, command)| documented(command)).collect()))
-        }
+        "DOCS" if rest.is_empty() => now(Frame::Map(table.iter().map(|command| documented(command)).collect())),
+        "DOCS" => now(Frame::Map(rest.iter().filter_map(find).map(|(_, command)| documented(command)).collect())),
         "LIST" => match rest {
-            [] => now(Frame::Array(all().iter().map(|command| Frame::text(command.name)).collect())),
+            [] => now(Frame::Array(table.iter().map(|command| Frame::text(command.name)).collect())),
             [filter, by, pattern] if is(filter, "FILTERBY") && is(by, "PATTERN") => {
                 let (mut matcher, mut named) = (Matcher::default(), Vec::new());
-                for command in all() {
+                for command in table {
                     if matcher.matches(pattern, command.name.as_bytes())? {
                         named.push(Frame::text(command.name));
                     }
@@ -298,7 +294,7 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         },
         "GETKEYS" => {
             subcommand_arity(call, 3..)?;
-            keys_of(rest)
+            keys_of(table, rest)
         }
         "HELP" => now(Frame::Array(
             [
@@ -318,12 +314,12 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 /// Implements `COMMAND GETKEYS`, skipping `TW.WITH` and `TW.ID` prefixes.
-fn keys_of(line: &[Bytes]) -> Result<Plan, Refusal> {
-    let (_, found) = find(&line[0]).ok_or("ERR Invalid command specified")?;
-    if found.has(super::MOVABLE) && found.group == "tidewater" {
+fn keys_of(table: Table, line: &[Bytes]) -> Result<Plan, Refusal> {
+    let (_, found) = find_in(table, &line[0]).ok_or("ERR Invalid command specified")?;
+    if found.has(MOVABLE) && found.group == "tidewater" {
         let inner = line.iter().position(|word| word.as_ref() == b"--").map(|at| &line[at + 1..]);
         return match inner {
-            Some(inner @ [_, ..]) => keys_of(inner),
+            Some(inner @ [_, ..]) => keys_of(table, inner),
             _ => Err("ERR The command has no key arguments".into()),
         };
     }

@@ -4,11 +4,7 @@
 use bytes::Bytes;
 
 use super::copy::read_first;
-use super::{Command, DENYOOM, WRITE, integer, keyed};
-use crate::api::resp::error::{self, Refusal};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Plan, unexpected};
-use crate::api::resp::session::Call;
+use super::prelude::*;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
 pub const COMMANDS: &[Command] =

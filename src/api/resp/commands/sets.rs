@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::prelude::*;
 use super::scan::page;
-use super::{Command, DENYOOM, FAST, MOVABLE, READ, WRITE, distinct, integer, integer_or, is, keyed, multi, pick};
 use crate::api::resp::budget::{self, BYTES_MAX, ENTRIES_MAX};
-use crate::api::resp::error::{self, Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Many, Part, Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use crate::api::resp::plan::{Many, Part};
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};

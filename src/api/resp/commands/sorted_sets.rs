@@ -4,13 +4,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::prelude::*;
 use super::scan::{ScanOptions, page};
-use super::{Command, DENYOOM, FAST, MOVABLE, READ, WRITE, integer, integer_or, is, keyed, pick, plain, word};
 use crate::api::resp::budget;
-use crate::api::resp::error::{self, NOT_FLOAT, Refusal, SYNTAX};
-use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::plan::{Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use crate::api::resp::error::NOT_FLOAT;
+use crate::api::resp::frame::Version;
 use crate::data::op::{Condition, Reply};
 use crate::data::sorted::{self, Range, ScoreChange, ScoreRule, Scored, Selection, SortedOp};
 

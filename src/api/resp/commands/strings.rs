@@ -2,11 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Command, DENYOOM, FAST, READ, WRITE, integer, keyed, multi, word};
-use crate::api::resp::error::{self, Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Many, Plan, shape, unexpected};
-use crate::api::resp::session::Call;
+use super::prelude::*;
+use crate::api::resp::plan::Many;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
 pub const COMMANDS: &[Command] = &[

@@ -4,13 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::{
-    Command, DENYOOM, FAST, LOADING, MOVABLE, READ, STALE, WRITE, barrier, integer_or, is, keyed, plain, word,
-};
-use crate::api::resp::error::{self, Refusal, SYNTAX};
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::{Plan, RequestOptions, unexpected};
-use crate::api::resp::session::{Call, NodeInfo, parse_op_id};
+use super::prelude::*;
+use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::plan::RequestOptions;
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::extended::is_reserved_context;
 use crate::data::id::NodeId;

@@ -1,11 +1,7 @@
 //! `MULTI`, `EXEC` and `DISCARD`. The handlers open and close the transaction; the connection queues and runs its
 //! commands (see `api::resp::unit`).
 
-use super::{Command, ENDS_MULTI, FAST, LOADING, NOSCRIPT, STALE, plain};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::session::Call;
+use super::prelude::*;
 
 pub const COMMANDS: &[Command] = &[
     plain("multi", 1, NOSCRIPT | LOADING | STALE | FAST, "transactions", "Start a transaction", multi),

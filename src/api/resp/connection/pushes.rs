@@ -13,7 +13,8 @@ use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{self, Threshold};
-use crate::api::resp::pubsub::{Subscriber, Topic};
+use crate::api::resp::pubsub::Topic;
+use crate::api::resp::pubsub::subscriber::Subscriber;
 use crate::data::acl::Action;
 
 /// A change to the subscriptions of one kind.

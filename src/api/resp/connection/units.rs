@@ -11,7 +11,8 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::{self, Threshold};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::redirect;
-use crate::api::resp::unit::{Dispatched, Unit};
+use crate::api::resp::unit::Unit;
+use crate::api::resp::unit::transaction::Dispatched;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Queues a command of `bytes` bytes in the open transaction, or prepares a unit.

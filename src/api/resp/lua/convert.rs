@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
-use super::{message, out_of_memory};
+use super::errors::{message, out_of_memory};
 use crate::api::resp::frame::Frame;
 
 /// The maximum nesting of the tables in a reply.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mlua::{Error, Lua, Table, Value};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::{out_of_memory, stopped};
+use super::errors::{out_of_memory, stopped};
 
 /// The maximum nesting of encoded tables. The parser has the same limit.
 const DEPTH_MAX: usize = 128;

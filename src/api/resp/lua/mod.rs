@@ -7,6 +7,7 @@
 //! library function that could ignore the hook's error or run for long without executing an instruction.
 
 mod convert;
+mod errors;
 mod json;
 mod pattern;
 #[cfg(test)]
@@ -21,15 +22,12 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Ta
 
 use crate::api::resp::frame::Frame;
 use crate::wire::unit::ScriptId;
+use errors::{NO_MEMORY, message, stopped};
 use pattern::Capture;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The number of instructions between two checks of the stop flag. One instruction can copy megabytes, so it is small.
 const HOOK_INSTRUCTIONS: u32 = 100;
-/// The maximum length of an error message that a script produces.
-const MESSAGE_BYTES_MAX: usize = 4 << 10;
-/// The message of Lua's error for a refused allocation.
-const NO_MEMORY: &str = "not enough memory";
 
 /// A script with its inputs and limits.
 pub(super) struct Job {
@@ -172,19 +170,6 @@ fn find(
         });
     }
     Ok(values)
-}
-
-fn stopped() -> Error {
-    Error::runtime("the script was stopped")
-}
-
-fn out_of_memory() -> Error {
-    Error::MemoryError(NO_MEMORY.into())
-}
-
-/// Converts text from a script to an error message of bounded length.
-fn message(text: &[u8]) -> String {
-    String::from_utf8_lossy(&text[..text.len().min(MESSAGE_BYTES_MAX)]).into_owned()
 }
 
 fn failure(error: Error) -> Failure {

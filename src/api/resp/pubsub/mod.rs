@@ -9,7 +9,7 @@
 //! subscriber whose inbox overflows is disconnected.
 
 mod inbox;
-mod subscriber;
+pub(super) mod subscriber;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,6 @@ use crate::host::handle::relay::Subscribers;
 use crate::wire::relay::Publication;
 
 use inbox::{Inbox, Push};
-pub(super) use subscriber::Subscriber;
 
 /// The matching steps that each pattern may take per message, beyond a linear scan of the channel.
 const PATTERN_STEPS: usize = 4_096;

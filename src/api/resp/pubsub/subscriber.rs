@@ -11,9 +11,9 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use super::inbox::{Inbox, Push};
 use super::{Broker, Table, Topic};
+use crate::api::resp::client_state::Client;
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::session::Client;
 use crate::data::acl::Action;
 
 /// The most channels and patterns to which one connection can subscribe.

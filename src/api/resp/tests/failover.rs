@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::resp::failover::{advertised_liveness, retry_prefix};
-use crate::api::resp::{ServerSettings, redirect};
+use crate::api::resp::{ServerSettings, commands, redirect};
 use crate::data::consistency::Level;
 use crate::ring::slot;
 
@@ -127,7 +127,7 @@ async fn a_pipeline_with_an_applied_write_is_answered_completely() {
 #[tokio::test]
 async fn retry_prefixes_mark_only_errors_that_applied_nothing() {
     let settings = ServerSettings { retry_prefixes: true, ..ServerSettings::default() };
-    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001));
+    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands::all()));
     let node = node_seeing("+--");
     let mut client = TestClient::on(&server, &node);
     assert!(client.ask("SET a 1\r\n").await.starts_with("-CLUSTERDOWN NOREPLICAS "));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::api::backend::Backend;
+use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
@@ -29,7 +30,7 @@ impl<B: Backend> Lease<B> {
     /// Waits until the key is free, for at most the request timeout.
     pub async fn take(backend: &B, key: &Key, terms: RequestOptions) -> Result<Self, RequestError> {
         let unit = backend.random_u64();
-        let Response { result, receipt } = send(backend, key, Action::Begin { unit }, terms).await;
+        let Response { result, receipt } = send_action(backend, key, Action::Begin { unit }, terms).await;
         result?;
         let node = receipt.coordinator.unwrap_or_else(|| backend.me());
         let held =
@@ -48,13 +49,6 @@ impl<B: Backend> Lease<B> {
     pub fn backend_for_any_key(&self) -> Held<B> {
         Held { allows_other_keys: true, ..self.held.clone() }
     }
-}
-
-/// Submits an action that carries no operation.
-pub(super) async fn send<B: Backend>(backend: &B, key: &Key, action: Action, terms: RequestOptions) -> Response {
-    let RequestOptions { consistency, timeout_us, .. } = terms;
-    let request = Request { consistency, timeout_us, ..Request::new(key.clone(), action.into_op()) };
-    backend.submit(request, &Arc::default()).await
 }
 
 /// A backend that sends every request to the held key, as a command of the unit.
@@ -76,14 +70,14 @@ impl<B: Backend> Held<B> {
         let renew = async {
             loop {
                 tokio::time::sleep(RENEW_INTERVAL).await;
-                send(&self.backend, &self.key, Action::Renew(self.hold), terms).await;
+                send_action(&self.backend, &self.key, Action::Renew(self.hold), terms).await;
             }
         };
         tokio::select! {
             _ = released => {}
             _ = renew => {}
         }
-        send(&self.backend, &self.key, Action::End(self.hold), terms).await;
+        send_action(&self.backend, &self.key, Action::End(self.hold), terms).await;
     }
 
     fn enclose(&self, request: Request) -> Result<Request, Box<Response>> {

@@ -7,47 +7,31 @@
 //! A unit runs as a task of its own, so that a client that disconnects does not leave it half done.
 
 mod lease;
+mod runner;
 mod script;
-pub(super) mod scripts;
-mod transaction;
+pub(super) mod transaction;
 
 use std::sync::Arc;
 
 use super::budget::Budget;
-use super::error::{self, MAY_HAVE_HAPPENED};
-use super::execute::{Done, execute, keep_weaker};
+use super::context::Server;
+use super::execute::Done;
+use super::failover::code_if_not_applied;
 use super::frame::Frame;
-use super::key_scan::Scope;
-use super::plan::{Plan, RequestOptions};
+use super::plan::{Plan, RequestOptions, Scope};
 use super::queue::Touched;
-use super::session::Server;
+use super::scripts::CacheCommand;
 use crate::api::backend::Backend;
-use crate::data::consistency::Receipt;
 use crate::data::id::{Namespace, hash64};
-use crate::data::op::{Key, RequestError};
-use crate::host::reply::HungUp;
+use crate::data::op::Key;
 use crate::ring::slot;
-use lease::{Held, Lease};
-use script::Invocation;
-use scripts::CacheCommand;
-pub(super) use transaction::{Dispatched, Transaction};
+use lease::Lease;
+use runner::{Runner, cluster_failure};
+use script::{Invocation, add_plan_keys};
 
-/// The settings of transactions and scripts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct UnitSettings {
-    /// If false, `EXEC` refuses a transaction that names more than one key.
-    pub multi_key_transactions: bool,
-    /// The longest time for which one script may run, including its commands.
-    pub script_timeout_ms: u64,
-    /// The memory limit of one script.
-    pub script_memory_bytes: u64,
-}
-
-impl Default for UnitSettings {
-    fn default() -> Self {
-        Self { multi_key_transactions: true, script_timeout_ms: 5_000, script_memory_bytes: 64 << 20 }
-    }
-}
+/// A reply of at most this size is kept even if the transaction's reply is over its size limit.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
+const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
 
 /// The work of one command.
 enum Step {
@@ -68,17 +52,6 @@ impl Step {
             Step::Script(invocation) => keys.extend(invocation.key.clone()),
             Step::Scan(..) | Step::Cache(..) => {}
         }
-    }
-}
-
-fn add_plan_keys(plan: &Plan, namespace: Namespace, keys: &mut Vec<Key>) {
-    match plan {
-        Plan::One(key, ..) => keys.push(key.clone()),
-        Plan::Many(many) => {
-            keys.extend(many.parts.iter().map(|(key, _)| key.clone()));
-            keys.extend(many.later.iter().map(|bytes| Key { namespace, bytes: bytes.clone() }));
-        }
-        Plan::Now(_) | Plan::Walk(_) | Plan::Status(_) => {}
     }
 }
 
@@ -136,22 +109,6 @@ impl Unit {
     }
 }
 
-/// The state of a running unit.
-struct Runner<B> {
-    backend: B,
-    server: Arc<Server>,
-    /// Records whether the unit's client has disconnected.
-    client: Arc<HungUp>,
-    /// Counts the replies of a transaction, and is the model for the budget of each command.
-    budget: Budget,
-    /// The weakest receipt so far, and the number of requests.
-    receipt: Option<(Receipt, usize)>,
-    /// True if `receipt` is that of a write.
-    has_write_receipt: bool,
-    /// True once a write has been submitted.
-    mutation: bool,
-}
-
 impl<B: Backend> Runner<B> {
     /// Runs one command. `lease` is the hold of the surrounding transaction, if it has one.
     async fn step(&mut self, step: Step, lease: Option<&Lease<B>>) -> Frame {
@@ -171,67 +128,35 @@ impl<B: Backend> Runner<B> {
         }
     }
 
-    /// Runs a plan under `lease`. Returns its reply, and true if it submitted a write.
-    async fn plan(&mut self, plan: Plan, terms: RequestOptions, lease: Option<&Lease<B>>) -> (Frame, bool) {
-        self.plan_on(plan, terms, lease.map(Lease::backend)).await
-    }
-
-    async fn plan_on(&mut self, plan: Plan, terms: RequestOptions, held: Option<Held<B>>) -> (Frame, bool) {
-        let budget = self.budget.detached().charged_to(self.server.memory.clone());
-        let has_requests = matches!(plan, Plan::One(..) | Plan::Many(_));
-        let done = match held.filter(|_| has_requests) {
-            Some(held) => execute(held, 0, plan, terms, budget).await,
-            None => execute(self.backend.clone(), 0, plan, terms, budget).await,
+    /// Runs the commands of a transaction in order. If `keys` has one key, the transaction holds it throughout.
+    async fn transaction(&mut self, steps: Vec<Step>, keys: &[Key], terms: RequestOptions) -> Frame {
+        let lease: Result<Option<Lease<B>>, Frame> = match keys {
+            [key] => self.take_key(key, terms).await.map(Some),
+            _ => self.check_client().map(|()| None),
         };
-        if let Some((receipt, requests)) = done.receipt {
-            let is_write = done.mutation && !receipt.unchanged;
-            self.keep_receipt(receipt, requests, is_write);
+        let lease = match lease {
+            Ok(lease) => lease,
+            Err(reply) => return reply,
+        };
+        let count = steps.len();
+        let mut replies = Vec::with_capacity(count);
+        for step in steps {
+            let reply = self.step(step, lease.as_ref()).await;
+            // Nothing was applied, so the error stands for the whole transaction and cluster clients may try another node.
+            let code = cluster_failure(&reply).and_then(code_if_not_applied);
+            if replies.is_empty() && code.is_some_and(|code| code != "INCOMPLETE") {
+                return reply;
+            }
+            let (has_failed, bytes) = (cluster_failure(&reply).is_some(), reply.weight());
+            let fits = has_failed || bytes <= SMALL_REPLY_BYTES || self.budget.take(1, bytes);
+            replies.push(if fits { reply } else { Frame::error(REPLY_DROPPED) });
+            // A command whose outcome is unknown may still take effect, after the commands that should follow it.
+            if has_failed {
+                let text = format!("ERR not executed, because command {} of the transaction failed", replies.len());
+                replies.resize(count, Frame::error(text));
+                break;
+            }
         }
-        self.mutation |= done.mutation;
-        (done.frame, done.mutation)
+        Frame::Array(replies)
     }
-
-    /// Records the receipt of a command. Once the unit has changed data, only the receipts of such writes count, because
-    /// `WAIT` takes the unit's receipt for a list of the nodes that have its writes.
-    fn keep_receipt(&mut self, receipt: Receipt, requests: usize, is_write: bool) {
-        if is_write && !std::mem::replace(&mut self.has_write_receipt, true) {
-            self.receipt = None;
-        }
-        if is_write || !self.has_write_receipt {
-            keep_weaker(&mut self.receipt, receipt);
-            self.receipt.iter_mut().for_each(|(_, count)| *count += requests - 1);
-        }
-    }
-
-    /// Waits for the unit's turn at `key`. The error is the unit's reply; nothing has run.
-    async fn take_key(&self, key: &Key, terms: RequestOptions) -> Result<Lease<B>, Frame> {
-        let lease = Lease::take(&self.backend, key, terms).await.map_err(|error| error::frame(&error))?;
-        self.check_client()?;
-        Ok(lease)
-    }
-
-    /// Fails if the client has stopped waiting, because it may have sent the unit to another node since.
-    fn check_client(&self) -> Result<(), Frame> {
-        if self.client.has_given_up() { Err(error::frame(&RequestError::given_up())) } else { Ok(()) }
-    }
-}
-
-/// The error codes that report the state of the cluster, rather than a fault in the command or its data.
-const FAILURE_CODES: [&str; 9] = [
-    "NOREPLICAS",
-    "TIMEOUT",
-    "OVERLOADED",
-    "STOREFAILED",
-    "CLOCKAHEAD",
-    "DISCONNECTED",
-    "STOPPING",
-    "OUTOFSERVICE",
-    "INCOMPLETE",
-];
-
-/// Returns the text of a reply that must end its unit: the cluster could not run the command, or its outcome is unknown.
-fn cluster_failure(reply: &Frame) -> Option<&str> {
-    let Frame::Error(text) = reply else { return None };
-    let code = text.split(' ').next().unwrap_or_default();
-    (FAILURE_CODES.contains(&code) || text.ends_with(MAY_HAVE_HAPPENED)).then_some(&**text)
 }

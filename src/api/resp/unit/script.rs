@@ -9,18 +9,19 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::lease::Lease;
-use super::scripts::{ask_directory, parse_id};
-use super::{Runner, add_plan_keys, cluster_failure};
+use super::runner::{Runner, cluster_failure};
 use crate::api::backend::Backend;
 use crate::api::resp::commands::scripting::{NO_SCRIPT, declared_keys};
-use crate::api::resp::commands::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
 use crate::api::resp::dispatch::{self, Prepared};
 use crate::api::resp::error::{MAY_HAVE_HAPPENED, Refusal};
+use crate::api::resp::flags::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::lua::{self, Failure, Job};
 use crate::api::resp::parser;
-use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::scripts::{ask_directory, parse_id};
 use crate::api::resp::session::{Server, Session};
+use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::wire::unit::{Action, ScriptId};
 
@@ -243,6 +244,18 @@ impl<B: Backend> Runner<B> {
 }
 
 const INTERPRETER_FAILED: &str = "INCOMPLETE the interpreter failed; the commands that it had called were applied";
+
+/// Appends the keys that `plan` reads or writes. `namespace` is the one that its connection has selected.
+pub(super) fn add_plan_keys(plan: &Plan, namespace: Namespace, keys: &mut Vec<Key>) {
+    match plan {
+        Plan::One(key, ..) => keys.push(key.clone()),
+        Plan::Many(many) => {
+            keys.extend(many.parts.iter().map(|(key, _)| key.clone()));
+            keys.extend(many.later.iter().map(|bytes| Key { namespace, bytes: bytes.clone() }));
+        }
+        Plan::Now(_) | Plan::Walk(_) | Plan::Status(_) => {}
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,21 +1,18 @@
 //! Queues the commands between `MULTI` and `EXEC`, and runs them in order.
 
-use super::lease::Lease;
+use bytes::Bytes;
+
 use super::script::Invocation;
-use super::scripts::CacheCommand;
-use super::{Body, Runner, Step, Unit, cluster_failure};
-use crate::api::backend::Backend;
-use crate::api::resp::commands::ENDS_MULTI;
+use super::{Body, Step, Unit};
+use crate::api::resp::arguments::word;
 use crate::api::resp::dispatch::{self, Prepared, Resolved};
 use crate::api::resp::error::Refusal;
-use crate::api::resp::failover::code_if_not_applied;
+use crate::api::resp::flags::ENDS_MULTI;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::scripts::{CacheCommand, parse_id};
 use crate::api::resp::session::{NodeInfo, Server, Session};
 use crate::data::op::Key;
-
-/// A reply of at most this size is kept even if the transaction's reply is over its size limit.
-const SMALL_REPLY_BYTES: usize = 1 << 10;
 
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several keys, which would run without isolation \
@@ -24,7 +21,6 @@ const CONSISTENCY_OF_EXEC: &str =
     "EXECABORT Transaction discarded: put TW.WITH before each queued command, not before EXEC";
 const LATE_SELECT: &str = "EXECABORT Transaction discarded: it uses the selected database and ends in another, so it \
     could not be retried safely; send SELECT first, or after EXEC";
-const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
 
 /// The result of dispatching a command that concerns transactions or scripts.
 pub(in crate::api::resp) enum Dispatched {
@@ -179,7 +175,7 @@ fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &d
     Ok(match scripting {
         None if matches!(plan, Plan::Walk(_)) => Step::Scan(plan, terms, session.client.scope()),
         None => Step::Plan(plan, terms),
-        Some(arguments) if command.name == "script" => match CacheCommand::parse(&arguments) {
+        Some(arguments) if command.name == "script" => match cache_command(&arguments) {
             Some(command) => Step::Cache(command, terms),
             None => Step::Plan(plan, terms),
         },
@@ -187,36 +183,12 @@ fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &d
     })
 }
 
-impl<B: Backend> Runner<B> {
-    /// Runs the commands of a transaction in order. If `keys` has one key, the transaction holds it throughout.
-    pub(super) async fn transaction(&mut self, steps: Vec<Step>, keys: &[Key], terms: RequestOptions) -> Frame {
-        let lease: Result<Option<Lease<B>>, Frame> = match keys {
-            [key] => self.take_key(key, terms).await.map(Some),
-            _ => self.check_client().map(|()| None),
-        };
-        let lease = match lease {
-            Ok(lease) => lease,
-            Err(reply) => return reply,
-        };
-        let count = steps.len();
-        let mut replies = Vec::with_capacity(count);
-        for step in steps {
-            let reply = self.step(step, lease.as_ref()).await;
-            // Nothing was applied, so the error stands for the whole transaction and cluster clients may try another node.
-            let code = cluster_failure(&reply).and_then(code_if_not_applied);
-            if replies.is_empty() && code.is_some_and(|code| code != "INCOMPLETE") {
-                return reply;
-            }
-            let (has_failed, bytes) = (cluster_failure(&reply).is_some(), reply.weight());
-            let fits = has_failed || bytes <= SMALL_REPLY_BYTES || self.budget.take(1, bytes);
-            replies.push(if fits { reply } else { Frame::error(REPLY_DROPPED) });
-            // A command whose outcome is unknown may still take effect, after the commands that should follow it.
-            if has_failed {
-                let text = format!("ERR not executed, because command {} of the transaction failed", replies.len());
-                replies.resize(count, Frame::error(text));
-                break;
-            }
-        }
-        Frame::Array(replies)
+/// Returns the work of a valid `SCRIPT` command, or `None` if its handler has already produced the reply.
+fn cache_command(arguments: &[Bytes]) -> Option<CacheCommand> {
+    match word(&arguments[1]).as_str() {
+        "LOAD" => arguments.get(2).cloned().map(CacheCommand::Load),
+        "EXISTS" => Some(CacheCommand::Exists(arguments[2..].iter().map(|text| parse_id(text)).collect())),
+        "FLUSH" => Some(CacheCommand::Flush),
+        _ => None,
     }
 }

@@ -8,14 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::UnitSettings;
-use super::lease::send;
 use crate::api::backend::Backend;
-use crate::api::resp::commands::word;
+use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::lua::{self, Failure};
+use crate::api::resp::options::UnitSettings;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Reply};
 use crate::node::script_cache::ScriptCache;
@@ -23,33 +22,14 @@ use crate::wire::unit::{Action, ScriptId};
 
 /// The maximum number of scripts that run on one node at once. Each has a thread.
 const RUNNING_MAX: usize = 64;
-/// The maximum number of those that belong to one connection, so that one pipeline cannot take every thread.
-const RUNNING_PER_CONNECTION_MAX: usize = 8;
 /// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
 const DIRECTORY_KEY: &str = "tidewater:scripts";
 
 /// The scripts of one RESP server.
-pub(in crate::api::resp) struct Scripts {
+pub(super) struct Scripts {
     pub(super) settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
-}
-
-/// Limits the scripts that one connection runs at once.
-pub(in crate::api::resp) struct ScriptTurns(Semaphore);
-
-impl Default for ScriptTurns {
-    fn default() -> Self {
-        Self(Semaphore::new(RUNNING_PER_CONNECTION_MAX))
-    }
-}
-
-impl ScriptTurns {
-    /// Waits, for at most `limit`, until the connection may run another script.
-    pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, Frame> {
-        let turn = tokio::time::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
-        turn.ok_or_else(|| Frame::error("OVERLOADED earlier scripts of this connection are still running"))
-    }
 }
 
 /// A `SCRIPT` subcommand that may involve the script directory.
@@ -58,18 +38,6 @@ pub(super) enum CacheCommand {
     /// The digests to look for; `None` for an argument that is not a digest.
     Exists(Vec<Option<ScriptId>>),
     Flush,
-}
-
-impl CacheCommand {
-    /// Returns the work of a valid `SCRIPT` command, or `None` if its handler has already produced the reply.
-    pub fn parse(arguments: &[Bytes]) -> Option<Self> {
-        match word(&arguments[1]).as_str() {
-            "LOAD" => arguments.get(2).cloned().map(Self::Load),
-            "EXISTS" => Some(Self::Exists(arguments[2..].iter().map(|text| parse_id(text)).collect())),
-            "FLUSH" => Some(Self::Flush),
-            _ => None,
-        }
-    }
 }
 
 pub(super) fn parse_id(text: &[u8]) -> Option<ScriptId> {
@@ -160,5 +128,5 @@ impl Scripts {
 
 /// Sends one request to the script directory. A failure is not an error, because the directory is only a cache.
 pub(super) async fn ask_directory<B: Backend>(action: Action, backend: &B, terms: RequestOptions) -> Option<Reply> {
-    send(backend, &Key::new(DIRECTORY_KEY), action, terms).await.result.ok()
+    send_action(backend, &Key::new(DIRECTORY_KEY), action, terms).await.result.ok()
 }

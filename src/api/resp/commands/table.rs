@@ -1,0 +1,69 @@
+//! The command table, which joins the `COMMANDS` of all families.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::{
+    acl, client, cluster, copy, counters, databases, hashes, hyperloglog, info, keys, observability, pubsub, refused,
+    scan, scripting, server, setrange, sets, sorted_sets, strings, tidewater, transactions,
+};
+use crate::api::resp::context::{Command, find_in};
+use crate::api::resp::error::Refusal;
+
+/// All commands, sorted by name.
+static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
+    let families: &[&'static [Command]] = &[
+        strings::COMMANDS,
+        counters::COMMANDS,
+        sets::COMMANDS,
+        hashes::COMMANDS,
+        sorted_sets::COMMANDS,
+        hyperloglog::COMMANDS,
+        keys::COMMANDS,
+        copy::COMMANDS,
+        setrange::COMMANDS,
+        databases::COMMANDS,
+        pubsub::COMMANDS,
+        scan::COMMANDS,
+        server::COMMANDS,
+        info::COMMANDS,
+        observability::COMMANDS,
+        client::COMMANDS,
+        acl::COMMANDS,
+        cluster::COMMANDS,
+        tidewater::COMMANDS,
+        transactions::COMMANDS,
+        scripting::COMMANDS,
+    ];
+    let mut all: Vec<&'static Command> = families.iter().copied().flatten().collect();
+    all.sort_unstable_by_key(|command| command.name);
+    all
+});
+
+/// All commands, sorted by name.
+pub fn all() -> &'static [&'static Command] {
+    &ALL
+}
+
+/// Looks up a command by name, ignoring case. Also returns its index in [`all`].
+pub fn find(name: &[u8]) -> Option<(usize, &'static Command)> {
+    find_in(all(), name)
+}
+
+/// Returns the error for a command that is not in the table: the reason if it is an unsupported Redis command,
+/// otherwise Redis's "unknown command" text with up to 128 bytes of the arguments.
+pub fn unknown(arguments: &[Bytes]) -> Refusal {
+    if let Some(refusal) = refused::reason(&arguments[0]) {
+        return refusal;
+    }
+    let shown = |bytes: &[u8], most: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(most)]).into_owned();
+    let mut rest = String::new();
+    for argument in &arguments[1..] {
+        if rest.len() >= 128 {
+            break;
+        }
+        rest.push_str(&format!("'{}' ", shown(argument, 128 - rest.len())));
+    }
+    format!("ERR unknown command '{}', with args beginning with: {rest}", shown(&arguments[0], 128)).into()
+}

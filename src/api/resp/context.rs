@@ -1,0 +1,233 @@
+//! The interface of command handlers. A [`Command`] has a handler, the handler receives a [`Call`], the call refers to
+//! the [`Server`], and the server holds the table of commands.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use super::client_state::{Client, Session};
+use super::error::Refusal;
+use super::failover::CutOffCache;
+use super::flags::{ADMIN, FAST, FLAG_NAMES, Flags, READ, WRITE};
+use super::keyspace::KeyCounter;
+use super::lock::lock;
+use super::memory::{self, ClientMemory};
+use super::node_info::NodeInfo;
+use super::options::{RespOptions, ServerSettings};
+use super::parser;
+use super::plan::{Plan, Scope};
+use super::pubsub::Broker;
+use super::scripts::Scripts;
+use crate::host::access::Access;
+use crate::host::handle::{Handle, WeakHandle};
+
+/// A function that builds the plan for one command.
+pub type Handler = fn(&mut Call<'_>) -> Result<Plan, Refusal>;
+
+/// All commands, sorted by name.
+pub(super) type Table = &'static [&'static Command];
+
+/// The arguments and context passed to a command handler.
+pub struct Call<'a> {
+    /// The command's name in lower case.
+    pub name: &'static str,
+    /// All arguments, starting with the command name.
+    pub arguments: &'a [Bytes],
+    /// True if the client supplied an operation ID (`TW.ID`), so the command may be a retry.
+    pub is_named: bool,
+    pub session: &'a mut Session,
+    pub server: &'a Server,
+    pub facts: &'a dyn NodeInfo,
+}
+
+/// An entry of the command table: a command's metadata and handler.
+pub struct Command {
+    /// The command name in lower case.
+    pub name: &'static str,
+    /// Number of arguments including the name. A negative number `-n` means at least `n`.
+    pub arity: i64,
+    pub flags: Flags,
+    /// Positions of the first and last key and the step between keys, or zeros if there are no keys. A negative last
+    /// position counts from the end.
+    pub keys: (i64, i64, i64),
+    /// The command's group in Redis's terms, such as `string`, `set` or `generic`; `tidewater` for `TW.*`.
+    pub group: &'static str,
+    pub summary: &'static str,
+    pub handler: Handler,
+    /// True if the command runs alone: after all earlier commands of its connection and before all later ones.
+    pub barrier: bool,
+}
+
+impl Command {
+    pub fn has(&self, flag: Flags) -> bool {
+        self.flags & flag != 0
+    }
+
+    /// Returns true if the argument at index `at` is a key.
+    pub fn is_key(&self, at: usize) -> bool {
+        let (first, last, step) = self.keys;
+        let at = at as i64;
+        first > 0 && at >= first && (last < 0 || at <= last) && (at - first) % step.max(1) == 0
+    }
+
+    pub fn flag_names(&self) -> impl Iterator<Item = &'static str> {
+        FLAG_NAMES.into_iter().filter(|(flag, _)| self.has(*flag)).map(|(_, name)| name)
+    }
+
+    /// Returns the command's Redis ACL categories.
+    pub fn categories(&self) -> Vec<&'static str> {
+        let family = match self.group {
+            "string" => Some("@string"),
+            "set" => Some("@set"),
+            "hash" => Some("@hash"),
+            "sorted-set" => Some("@sortedset"),
+            "hyperloglog" => Some("@hyperloglog"),
+            "generic" => Some("@keyspace"),
+            "connection" => Some("@connection"),
+            "pubsub" => Some("@pubsub"),
+            "scripting" => Some("@scripting"),
+            "transactions" => Some("@transaction"),
+            _ => None,
+        };
+        let speed = if self.has(FAST) { "@fast" } else { "@slow" };
+        let access = [(WRITE, "@write"), (READ, "@read"), (ADMIN, "@admin")];
+        let access = access.into_iter().filter(|(flag, _)| self.has(*flag)).map(|(_, name)| name);
+        family.into_iter().chain(access).chain([speed]).collect()
+    }
+}
+
+/// Looks up a command in a table that is sorted by name, ignoring case. Also returns its index.
+pub(super) fn find_in(table: &[&'static Command], name: &[u8]) -> Option<(usize, &'static Command)> {
+    let mut lower = [0; 24];
+    let lower = lower.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    let place = table.binary_search_by(|command| command.name.as_bytes().cmp(lower)).ok()?;
+    Some((place, table[place]))
+}
+
+/// State shared by all connections of one RESP server.
+pub struct Server {
+    pub options: RespOptions,
+    /// The listening port, reported by `INFO`.
+    pub port: u16,
+    /// The command table, for the handlers that report on other commands.
+    pub(super) commands: Table,
+    clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+    client_next: AtomicU64,
+    pub connections_total: AtomicU64,
+    pub rejected_total: AtomicU64,
+    pub commands_total: AtomicU64,
+    /// The total bytes of unparsed input buffered for all clients that keep sending without reading their replies (see
+    /// [`ReadAhead`](crate::api::resp::read_ahead::ReadAhead)).
+    pub ahead_bytes: AtomicUsize,
+    /// Permits that let a connection rejected at the connection limit stay open until the client has read the error.
+    /// Without a permit the connection is closed immediately, and the client may not see the error.
+    pub turned_away: Semaphore,
+    pub(super) memory: Arc<ClientMemory>,
+    /// Time unit of the timeouts for clients that hold memory: one second, except in tests.
+    pub(super) tick: Duration,
+    /// See [`ServerSettings::retry_prefixes`].
+    pub(super) retry_prefixes: bool,
+    /// See [`ServerSettings::allows_flush`].
+    pub(super) allows_flush: bool,
+    /// See [`ServerSettings::cluster_port_offset`].
+    pub(super) cluster_port_offset: u16,
+    cut_off: CutOffCache,
+    pub(super) scripts: Scripts,
+    pub(super) broker: Arc<Broker>,
+    /// The key counts of the whole cluster and of this node's own slots.
+    key_counters: [Arc<KeyCounter>; 2],
+    node: OnceLock<WeakHandle>,
+    /// The node's access rules, from the first connection on.
+    pub(super) access: OnceLock<Access>,
+}
+
+/// The maximum number of connections, rejected at the connection limit, that stay open until the client has read the
+/// error.
+const TURNED_AWAY_MAX: usize = 64;
+
+impl Server {
+    pub(super) fn with_settings(options: RespOptions, settings: ServerSettings, port: u16, commands: Table) -> Self {
+        Self {
+            options,
+            port,
+            commands,
+            clients: Mutex::new(BTreeMap::new()),
+            client_next: AtomicU64::new(1),
+            connections_total: AtomicU64::new(0),
+            rejected_total: AtomicU64::new(0),
+            commands_total: AtomicU64::new(0),
+            ahead_bytes: AtomicUsize::new(0),
+            turned_away: Semaphore::new(TURNED_AWAY_MAX),
+            memory: Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes))),
+            tick: Duration::from_secs(1),
+            retry_prefixes: settings.retry_prefixes,
+            allows_flush: settings.allows_flush,
+            cluster_port_offset: settings.cluster_port_offset,
+            cut_off: CutOffCache::default(),
+            scripts: Scripts::new(settings.units),
+            broker: Arc::default(),
+            key_counters: Default::default(),
+            node: OnceLock::new(),
+            access: OnceLock::new(),
+        }
+    }
+
+    /// Connects the server to the node that it runs on, so that its subscribers receive other nodes' messages.
+    pub(super) fn attach(&self, node: &Handle) {
+        self.node.get_or_init(|| node.downgrade());
+        let broker = Arc::downgrade(&self.broker);
+        node.set_subscribers(broker);
+    }
+
+    /// Returns the node that the server runs on, or `None` if its backend is not a [`Handle`].
+    pub(super) fn node(&self) -> Option<Handle> {
+        self.node.get()?.upgrade()
+    }
+
+    pub(super) fn key_counter(&self, scope: Scope) -> Arc<KeyCounter> {
+        self.key_counters[usize::from(scope.has_own_slots_only)].clone()
+    }
+
+    /// Returns true if clients that use the default consistency should move to other nodes, because this node is
+    /// misconfigured, or can serve at most half of the keys while the members that it cannot reach could serve them.
+    pub(super) fn is_cut_off(&self, node: &dyn NodeInfo) -> bool {
+        self.cut_off.get(node, &self.options.consistency)
+    }
+
+    /// Registers a connection, or returns `None` if the connection limit is reached.
+    pub fn enter(&self, peer: String, local: String, now_ms: u64) -> Option<Arc<Client>> {
+        let mut clients = lock(&self.clients);
+        if clients.len() >= self.options.max_connections {
+            self.rejected_total.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        self.connections_total.fetch_add(1, Ordering::Relaxed);
+        let id = self.client_next.fetch_add(1, Ordering::Relaxed);
+        let client = Arc::new(Client::new(id, peer, local, now_ms));
+        clients.insert(id, client.clone());
+        self.memory.set_connections(clients.len());
+        Some(client)
+    }
+
+    pub fn leave(&self, id: u64) {
+        let mut clients = lock(&self.clients);
+        clients.remove(&id);
+        self.memory.set_connections(clients.len());
+    }
+
+    pub fn clients(&self) -> Vec<Arc<Client>> {
+        lock(&self.clients).values().cloned().collect()
+    }
+
+    /// Returns the parser limits: an argument too large to be either a key or a value is discarded.
+    pub fn parser_limits(&self) -> parser::Limits {
+        let argument_bytes_max = self.options.value_size_max.max(self.options.key_size_max);
+        parser::Limits { argument_bytes_max, command_bytes_max: self.options.command_size_max }
+    }
+}

@@ -1,0 +1,53 @@
+//! The facts about a node that are available without a request: its layout, its clock and random numbers.
+
+use std::sync::Arc;
+
+use crate::api::backend::Backend;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Key, KeyLocation};
+use crate::ring::layout::Layout;
+
+/// The synchronous part of [`Backend`], as an object-safe trait so that command handlers need not be generic.
+pub trait NodeInfo {
+    fn wall_ms(&self) -> u64;
+    fn random_u64(&self) -> u64;
+    fn whereabouts(&self, key: &Key) -> KeyLocation;
+    fn layout(&self) -> (Arc<Layout>, Vec<bool>);
+    fn owners(&self, partition: Partition) -> Vec<usize>;
+    fn me(&self) -> NodeId;
+
+    /// Returns true if the node rejects all requests because of a configuration error.
+    fn is_misconfigured(&self) -> bool {
+        false
+    }
+}
+
+impl<B: Backend> NodeInfo for B {
+    fn wall_ms(&self) -> u64 {
+        Backend::wall_ms(self)
+    }
+
+    fn random_u64(&self) -> u64 {
+        Backend::random_u64(self)
+    }
+
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
+        Backend::whereabouts(self, key)
+    }
+
+    fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
+        Backend::layout(self)
+    }
+
+    fn owners(&self, partition: Partition) -> Vec<usize> {
+        Backend::owners(self, partition)
+    }
+
+    fn me(&self) -> NodeId {
+        Backend::me(self)
+    }
+
+    fn is_misconfigured(&self) -> bool {
+        Backend::misfit(self).is_some()
+    }
+}
