@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Connection, READ_BYTES_MIN};
+use super::state::{Connection, READ_BYTES_MIN};
 use crate::api::resp::backpressure::Tick;
 use crate::api::resp::error;
 use crate::api::resp::frame::Frame;

@@ -5,27 +5,13 @@
 //! reply that it would have had alone. After an overflow the first command runs again alone; any other error of the
 //! request is the reply to all of them.
 
-use std::collections::BTreeMap;
-
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Connection, Finished, ReplyStyle, Work};
+use super::state::{Connection, Finished, Group, ReplyStyle, Work};
 use crate::api::resp::execute::Done;
-use crate::api::resp::plan::{Plan, RequestOptions, Shape};
+use crate::api::resp::plan::{Plan, Shape};
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, Response, SetExpiry};
 use crate::host::telemetry::Phases;
-
-/// The combined requests in flight, by the ticket of their first command.
-pub(super) type Groups = BTreeMap<u64, Group>;
-
-/// The commands that share one request.
-pub(super) struct Group {
-    /// The first command's own request.
-    first: (Key, Op, RequestOptions),
-    /// The number of further commands, and the sum of their increments.
-    followers: usize,
-    later_sum: i64,
-}
 
 /// Returns the integer that `op` adds; 0 for any other operation.
 fn amount(op: &Op) -> i64 {

@@ -3,16 +3,14 @@
 //! Their handlers check the arguments like any other, and return the plan that applies inside a transaction. Outside a
 //! transaction, the connection adds a job or changes its subscriptions once the handler has accepted the command.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Connection;
 use super::pushes::subscription_change;
+use super::state::{Connection, Job};
 use crate::api::backend::Backend;
-use crate::api::resp::budget::Budget;
 use crate::api::resp::commands::{integer, is};
 use crate::api::resp::dispatch::{self, Prepared, Resolved};
 use crate::api::resp::error::Refusal;
@@ -22,9 +20,6 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::unit::Unit;
 use crate::api::resp::wait::Wait;
-
-/// Work that runs in place of `execute`. It receives the command's ticket, plan and budget.
-pub(super) type Job = Box<dyn FnOnce(u64, Plan, Budget) -> Pin<Box<dyn Future<Output = Done> + Send>> + Send>;
 
 /// The part of a command that its plan does not cover.
 pub(super) enum Extra {

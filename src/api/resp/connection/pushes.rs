@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Connection, OUT_BYTES_HIGH};
+use super::state::{Connection, OUT_BYTES_HIGH};
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::error::{self, Refusal};
 use crate::api::resp::frame::{Frame, Version};

@@ -2,8 +2,8 @@
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::jobs::{Extra, Job};
-use super::{Connection, ReplyStyle, Work};
+use super::jobs::Extra;
+use super::state::{Connection, Job, ReplyStyle, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::dispatch::{Prepared, Resolved};
 use crate::api::resp::error::{self, Refusal};

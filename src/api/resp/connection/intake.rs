@@ -1,0 +1,208 @@
+//! Parses and plans the commands in the input buffer, and queues them until a limit is reached.
+
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::jobs::Extra;
+use super::state::{Connection, IN_FLIGHT_BYTES_MAX, ReplyStyle, Work};
+use crate::api::backend::Backend;
+use crate::api::resp::client_state::ReplyMode;
+use crate::api::resp::dispatch::{self, Prepared, Resolved};
+use crate::api::resp::frame::Frame;
+use crate::api::resp::plan::Plan;
+use crate::api::resp::{access, error, memory, paged_read, redirect};
+
+/// Maximum number of unanswered commands before authentication.
+const UNAUTHENTICATED_PIPELINE_MAX: usize = 8;
+/// Total size of queued commands above which no more are parsed. Writes to one key wait for each other while holding
+/// their values.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Starts the complete commands in the buffer until a limit is reached.
+    pub(super) fn dispatch<B: Backend>(&mut self, backend: &B, started: &mut Vec<(u64, Work)>) {
+        self.observer.tick();
+        self.blocked = false;
+        let (mut count, mut window, mut is_paced) = (0, None, false);
+        let is_overflowing = !self.session.closing && self.reject_overflow();
+        while !self.session.closing && !is_overflowing {
+            if self.is_full() {
+                self.blocked = true;
+                break;
+            }
+            if let Some((resolved, style)) = self.held.take() {
+                self.run_command(resolved, style, backend, started);
+                count += 1;
+                continue;
+            }
+            if self.must_pace(backend, &mut window) {
+                (self.blocked, is_paced) = (true, true);
+                break;
+            }
+            match self.parser.next(&mut self.buffer, self.session.authenticated) {
+                Ok(Some(command)) => {
+                    let queue_bytes = command.weight();
+                    let style =
+                        ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes, slot: None };
+                    let has_waited = self.backpressure.end_command();
+                    let resolved = match command.is_discarded() {
+                        true => Err(memory::exhausted().into()),
+                        false => dispatch::resolve(command, &self.session, backend),
+                    };
+                    match resolved {
+                        // The client may have timed out and retried elsewhere. Check for that before running it.
+                        Ok(resolved) if has_waited => {
+                            self.held = Some((resolved, style));
+                            (self.was_delayed, self.blocked) = (true, true);
+                            break;
+                        }
+                        Ok(resolved) if resolved.is_barrier() && !self.queue.is_empty() => {
+                            self.held = Some((resolved, style));
+                        }
+                        Ok(resolved) => {
+                            self.run_command(resolved, style, backend, started);
+                            count += 1;
+                        }
+                        Err(refusal) => {
+                            self.session.reply_mode.skipped();
+                            self.transaction.note_refusal(&self.session);
+                            self.answer(Frame::Error(refusal), style);
+                        }
+                    }
+                }
+                Ok(None) => {
+                    self.pacing.record_drained();
+                    if !self.read_ahead.give(&mut self.buffer) {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    let style = ReplyStyle { version: self.session.version, silent: false, queue_bytes: 0, slot: None };
+                    self.answer(Frame::error(error.to_string()), style);
+                    self.session.closing = true;
+                }
+            }
+        }
+        self.pacing.set_held(is_paced);
+        if count > 0 {
+            self.server.commands_total.fetch_add(count, Ordering::Relaxed);
+            self.session.client.active_ms.store(backend.wall_ms(), Ordering::Relaxed);
+        }
+        if self.session.closing {
+            self.buffer = BytesMut::new();
+            self.read_ahead.clear();
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        let pipeline_max = self.server.options.pipeline_max.max(1);
+        let pipeline_max =
+            if self.session.authenticated { pipeline_max } else { pipeline_max.min(UNAUTHENTICATED_PIPELINE_MAX) };
+        self.exclusive
+            || self.awaited.is_some()
+            || (self.held.is_some() && !self.queue.is_empty())
+            || self.queue.len() >= pipeline_max
+            || self.out.len() >= self.out_bytes_high()
+            || self.queue_bytes >= QUEUE_BYTES_MAX
+            || (!self.queue.is_empty() && self.queue.len().saturating_mul(self.reply_estimate) >= IN_FLIGHT_BYTES_MAX)
+            || self.is_throttled()
+    }
+
+    /// Returns true if the next command must wait for a response to an earlier one. `window` caches the node's current
+    /// limit of commands in flight per connection, so that the backend is asked once per pass over the input buffer.
+    fn must_pace<B: Backend>(&self, backend: &B, window: &mut Option<usize>) -> bool {
+        let in_flight = self.queue.unfinished();
+        let has_choice = in_flight > 0 && !self.buffer.is_empty() && !self.pacing.is_shedding;
+        has_choice
+            && (self.pacing.read_credit == 0 || in_flight >= *window.get_or_insert_with(|| backend.pipeline_window()))
+    }
+
+    /// Returns true if dispatching can resume although there is no output to write.
+    ///
+    /// This happens when suppressed replies (`CLIENT REPLY`) leave the queue. No event would wake the task then: no
+    /// response is due, and the stream is not read while commands are waiting. Rejecting an overflowed pipeline can
+    /// always resume.
+    pub(super) fn can_resume(&self) -> bool {
+        self.blocked && (self.overflow.is_some() || (self.out.is_empty() && !self.is_full() && !self.pacing.is_held()))
+    }
+
+    pub(super) fn is_silent(&mut self) -> bool {
+        match self.session.reply_mode {
+            ReplyMode::On => false,
+            ReplyMode::Off | ReplyMode::Skipping => true,
+            ReplyMode::SkipNext => {
+                self.session.reply_mode = ReplyMode::Skipping;
+                true
+            }
+        }
+    }
+
+    fn run_command<B: Backend>(
+        &mut self,
+        resolved: Resolved,
+        mut style: ReplyStyle,
+        backend: &B,
+        started: &mut Vec<(u64, Work)>,
+    ) {
+        let barrier = resolved.is_barrier();
+        let (prepared, extra) = self.prepare(resolved, style.queue_bytes, backend);
+        // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
+        style.version = self.session.version;
+        match self.session.reply_mode {
+            ReplyMode::On => style.silent = false,
+            // The command that selects `OFF` or `SKIP` gets no reply either.
+            ReplyMode::Off | ReplyMode::SkipNext => style.silent = true,
+            ReplyMode::Skipping => self.session.reply_mode.skipped(),
+        }
+        style.silent |= matches!(extra, Extra::Pushed);
+        let job = match extra {
+            Extra::Unit(unit, terms) => return self.queue_unit(unit, terms, style, backend, started),
+            Extra::Job(job) => Some(job),
+            Extra::None | Extra::Pushed => None,
+        };
+        match prepared {
+            Err(refusal) => match access::take_deferred(&self.session.client, &refusal) {
+                Some(work) => self.awaited = Some((work, style)),
+                None => self.answer(Frame::Error(refusal), style),
+            },
+            Ok(Prepared { plan: Plan::Now(frame), .. }) if job.is_none() => self.answer(frame, style),
+            Ok(Prepared { plan, .. }) if self.lacks_memory_for(&plan) => {
+                self.answer(error::frame(&memory::exhausted()), style)
+            }
+            Ok(Prepared { plan, terms }) => {
+                style.slot = redirect::slot_of(&plan);
+                if let Some(moved) = redirect::moved(backend, style.slot) {
+                    return self.answer(moved, style);
+                }
+                if let Some(error) = self.pacing.shed_error() {
+                    return self.answer(error::frame(&error), style);
+                }
+                if matches!(&plan, Plan::One(_, op, _) if op.is_read()) {
+                    self.pacing.record_read();
+                }
+                self.cluster_client.record_command(style.slot);
+                self.exclusive = barrier;
+                let touched = plan.touched();
+                self.queue_bytes += style.queue_bytes;
+                let is_single = job.is_none() && matches!(&plan, Plan::One(_, op, _) if !paged_read::is_whole(op));
+                let scope = self.observer.enqueue(self.next_ticket(), !is_single);
+                started.extend(self.queue.push_work(Work { plan, terms, style, job, scope }, touched));
+            }
+        }
+    }
+
+    /// Returns `Ready` when the awaited command has finished and its reply is queued.
+    pub(super) fn poll_awaited(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some((work, _)) = &mut self.awaited else { return Poll::Pending };
+        let finish = ready!(work.as_mut().poll(context));
+        if let Some((_, mut style)) = self.awaited.take() {
+            let frame = finish(&mut self.session).unwrap_or_else(Frame::Error);
+            style.version = self.session.version;
+            self.answer(frame, style);
+        }
+        Poll::Ready(())
+    }
+}

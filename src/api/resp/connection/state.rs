@@ -1,0 +1,215 @@
+//! The state of one connection, and the types of the commands and replies in its queue.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use tokio::time::Sleep;
+
+use super::pacing::Pacing;
+use crate::api::backend::Backend;
+use crate::api::resp::access;
+use crate::api::resp::backpressure::Backpressure;
+use crate::api::resp::budget::Budget;
+use crate::api::resp::client_state::{Client, Deferred, Session};
+use crate::api::resp::context::Server;
+use crate::api::resp::dispatch::Resolved;
+use crate::api::resp::execute::Done;
+use crate::api::resp::failover::ClusterClient;
+use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::memory::Account;
+use crate::api::resp::observer::Observer;
+use crate::api::resp::parser::Parser;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pubsub::subscriber::Subscriber;
+use crate::api::resp::queue::Queue;
+use crate::api::resp::read_ahead::ReadAhead;
+use crate::api::resp::unit::transaction::Transaction;
+use crate::api::resp::wait::RecentWrites;
+use crate::data::consistency::Receipt;
+use crate::data::op::{Key, Op};
+use crate::host::telemetry::Scope;
+
+/// Size of unsent output above which no more commands are started and no more replies are encoded.
+pub(super) const OUT_BYTES_HIGH: usize = 1 << 20;
+/// The unsent output limit before authentication. It is small because unauthenticated clients can open every
+/// connection.
+const UNAUTHENTICATED_OUT_BYTES_HIGH: usize = 4 << 10;
+/// Limit on the expected total size of the replies to commands in flight, estimated from recent replies.
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+/// Time after an outage within which the node has accepted every connection that was opened during the outage.
+const BACKLOG_DRAINED_US: u64 = 100_000;
+pub(super) const READ_BYTES_MIN: usize = 1 << 10;
+pub(super) const READ_BYTES_MAX: usize = 64 << 10;
+
+/// How to send the reply to one command, captured when the command is parsed.
+#[derive(Clone, Copy)]
+pub(super) struct ReplyStyle {
+    pub version: Version,
+    pub silent: bool,
+    /// Bytes the command adds to the queue size: its arguments, or its reply if the reply was available immediately.
+    pub queue_bytes: usize,
+    /// The slot of the command's first key, once the command is planned.
+    pub slot: Option<u16>,
+}
+
+pub(super) struct QueuedReply {
+    pub frame: Frame,
+    pub style: ReplyStyle,
+    pub receipt: Option<(Receipt, usize)>,
+    pub mutation: bool,
+    /// Bytes that the reply adds to `Connection::reply_bytes`.
+    pub bytes: usize,
+}
+
+/// Work that runs in place of `execute`. It receives the command's ticket, plan and budget.
+pub(super) type Job = Box<dyn FnOnce(u64, Plan, Budget) -> Pin<Box<dyn Future<Output = Done> + Send>> + Send>;
+
+pub(super) struct Work {
+    pub plan: Plan,
+    pub terms: RequestOptions,
+    pub style: ReplyStyle,
+    /// If set, this runs in place of the plan.
+    pub job: Option<Job>,
+    /// If set, the command runs as a future in this telemetry scope.
+    pub scope: Option<Arc<Scope>>,
+}
+
+/// The result of a command together with how to send its reply.
+pub(super) struct Finished {
+    pub done: Done,
+    pub style: ReplyStyle,
+}
+
+/// The commands that share one request.
+pub(super) struct Group {
+    /// The first command's own request.
+    pub first: (Key, Op, RequestOptions),
+    /// The number of further commands, and the sum of their increments.
+    pub followers: usize,
+    pub later_sum: i64,
+}
+
+pub(super) struct Connection<S> {
+    pub stream: S,
+    pub server: Arc<Server>,
+    pub session: Session,
+    pub parser: Parser,
+    pub buffer: BytesMut,
+    /// Input that follows `buffer`. Empty unless dispatching stopped at a limit.
+    pub read_ahead: ReadAhead,
+    pub out: BytesMut,
+    pub queue: Queue<Work, QueuedReply>,
+    /// Sum of `ReplyStyle::queue_bytes` over all queued commands.
+    pub queue_bytes: usize,
+    /// A barrier command that is waiting for all earlier commands to be answered.
+    pub held: Option<(Resolved, ReplyStyle)>,
+    /// True while a barrier command is in flight; later commands wait for it.
+    pub exclusive: bool,
+    /// True if dispatching stopped at a limit and not for lack of input.
+    pub blocked: bool,
+    /// True once the client has closed its sending side.
+    pub ended: bool,
+    /// True if written bytes may still be in the stream's own (TLS) buffer.
+    pub unflushed: bool,
+    /// Size of the next read. Grows while reads fill the buffer.
+    pub read_bytes: usize,
+    /// Estimated reply size: a decaying maximum of recent replies.
+    pub reply_estimate: usize,
+    /// Timer that disconnects a client that has not authenticated in time.
+    pub auth_deadline: Option<Pin<Box<Sleep>>>,
+    /// True if input has arrived since the last check for commands abandoned during an outage.
+    pub has_new_input: bool,
+    /// Start time of the last node outage for which that check was made.
+    pub checked_outage_us: Option<u64>,
+    /// True if the held command waited for memory, so its client may have given up in the meantime.
+    pub was_delayed: bool,
+    pub backpressure: Backpressure,
+    pub pacing: Pacing,
+    /// Total size of the responses that wait in the queue to be encoded.
+    pub reply_bytes: usize,
+    /// Largest length of `out` since it was allocated, which is the memory that it occupies.
+    pub out_peak: usize,
+    /// Reads whose large result arrived out of order and was dropped, by ticket. Each runs again when its reply is next.
+    pub deferred: BTreeMap<u64, Work>,
+    /// The combined requests in flight, by the ticket of their first command.
+    pub groups: BTreeMap<u64, Group>,
+    /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
+    pub overflow: Option<u64>,
+    pub cluster_client: ClusterClient,
+    pub observer: Observer,
+    /// `None` until the connection first changes its subscriptions.
+    pub subscriber: Option<Subscriber>,
+    pub recent_writes: RecentWrites,
+    pub transaction: Transaction,
+    /// True if the latest command is a long job that must stop when the client disconnects.
+    pub watches_eof: bool,
+    /// A login or a change to users that has not finished. No later command starts before it has.
+    pub awaited: Option<(Deferred, ReplyStyle)>,
+}
+
+impl<S> Connection<S> {
+    pub(super) fn new<B: Backend>(stream: S, backend: &B, server: Arc<Server>, client: Arc<Client>) -> Self {
+        let read_ahead = ReadAhead::new(server.clone(), client.clone());
+        let cluster_client = ClusterClient::new(client.since_ms);
+        let backpressure = Backpressure::new(Account::new(server.memory.clone()), server.tick);
+        let observer = Observer::new(backend.as_handle().map(|node| node.telemetry()), client.clone());
+        let mut session = Session::new(client, &server.options);
+        access::start(&mut session, &server, || backend.access());
+        Self {
+            stream,
+            parser: Parser::new(server.parser_limits()),
+            server,
+            session,
+            buffer: BytesMut::new(),
+            read_ahead,
+            out: BytesMut::new(),
+            queue: Queue::default(),
+            queue_bytes: 0,
+            held: None,
+            exclusive: false,
+            blocked: false,
+            ended: false,
+            unflushed: false,
+            read_bytes: READ_BYTES_MIN,
+            reply_estimate: IN_FLIGHT_BYTES_MAX / 64,
+            auth_deadline: None,
+            has_new_input: false,
+            was_delayed: false,
+            backpressure,
+            pacing: Pacing::new(),
+            reply_bytes: 0,
+            out_peak: 0,
+            deferred: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            overflow: None,
+            cluster_client,
+            observer,
+            subscriber: None,
+            recent_writes: RecentWrites::default(),
+            transaction: Transaction::default(),
+            watches_eof: false,
+            awaited: None,
+            // A connection accepted well after an outage cannot carry commands sent during it, so it skips the check.
+            checked_outage_us: backend
+                .last_away()
+                .filter(|outage| outage.over_us >= BACKLOG_DRAINED_US)
+                .map(|outage| outage.since_us),
+        }
+    }
+
+    pub(super) fn out_bytes_high(&self) -> usize {
+        if self.session.authenticated { OUT_BYTES_HIGH } else { UNAUTHENTICATED_OUT_BYTES_HIGH }
+    }
+
+    /// Returns the ticket that the next queued command gets.
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.queue.first_ticket() + self.queue.len() as u64
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        let quiet = self.queue.is_empty() && self.awaited.is_none() && self.out.is_empty() && !self.unflushed;
+        quiet && (self.session.closing || (self.ended && self.held.is_none() && !self.blocked))
+    }
+}
