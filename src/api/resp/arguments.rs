@@ -45,11 +45,13 @@ pub fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal, Refus
 
 /// Checks the argument count of a subcommand. The error names it as Redis does, for example `config|get`.
 pub fn subcommand_arity(call: &Call<'_>, allowed: impl std::ops::RangeBounds<usize>) -> Result<(), Refusal> {
-    if allowed.contains(&call.arguments.len()) {
-        return Ok(());
-    }
+    if allowed.contains(&call.arguments.len()) { Ok(()) } else { Err(wrong_subcommand_arity(call)) }
+}
+
+/// Returns Redis's error for a subcommand that has too few or too many arguments.
+pub(super) fn wrong_subcommand_arity(call: &Call<'_>) -> Refusal {
     let subcommand = String::from_utf8_lossy(&call.arguments[1]).to_ascii_lowercase();
-    Err(error::wrong_arity(&format!("{}|{subcommand}", call.name)))
+    error::wrong_arity(&format!("{}|{subcommand}", call.name))
 }
 
 /// Returns `values` without duplicates, in order of first occurrence.

@@ -2,11 +2,12 @@
 //! many times, and the whole reply is built in memory before it is sent.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
+use crate::api::resp::lock::lock;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
 use crate::data::acl::Action;
@@ -111,7 +112,7 @@ impl Budget {
         let all_bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // Results of writes add no entries, so a command is never stopped between its writes.
         if let Some(account) = self.account.as_ref().filter(|_| entries > 0) {
-            let mut account = account.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut account = lock(account);
             let total = all_bytes + all_entries * size_of::<Frame>();
             self.is_denied.fetch_or(!account.allows(total, Threshold::Reject), Ordering::Relaxed);
             account.charge(total);

@@ -67,6 +67,11 @@ impl Command {
         self.flags & flag != 0
     }
 
+    /// Returns true if the command can have `count` arguments, including its name.
+    pub(super) fn accepts(&self, count: usize) -> bool {
+        if self.arity > 0 { count as i64 == self.arity } else { count as i64 >= -self.arity }
+    }
+
     /// Returns true if the argument at index `at` is a key.
     pub fn is_key(&self, at: usize) -> bool {
         let (first, last, step) = self.keys;
@@ -131,12 +136,7 @@ pub struct Server {
     pub(super) memory: Arc<ClientMemory>,
     /// Time unit of the timeouts for clients that hold memory: one second, except in tests.
     pub(super) tick: Duration,
-    /// See [`ServerSettings::retry_prefixes`].
-    pub(super) retry_prefixes: bool,
-    /// See [`ServerSettings::allows_flush`].
-    pub(super) allows_flush: bool,
-    /// See [`ServerSettings::cluster_port_offset`].
-    pub(super) cluster_port_offset: u16,
+    pub(super) settings: ServerSettings,
     cut_off: CutOffCache,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
@@ -166,9 +166,7 @@ impl Server {
             turned_away: Semaphore::new(TURNED_AWAY_MAX),
             memory: Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes))),
             tick: Duration::from_secs(1),
-            retry_prefixes: settings.retry_prefixes,
-            allows_flush: settings.allows_flush,
-            cluster_port_offset: settings.cluster_port_offset,
+            settings,
             cut_off: CutOffCache::default(),
             scripts: Scripts::new(settings.units),
             broker: Arc::default(),

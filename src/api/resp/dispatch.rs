@@ -25,12 +25,12 @@ pub struct Prepared {
 /// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
 #[derive(Clone)]
 pub struct Resolved {
-    command: &'static Command,
+    pub(super) command: &'static Command,
     place: usize,
     arguments: Vec<Bytes>,
     /// The number of leading arguments that belong to `TW.WITH` and `TW.ID` prefixes and not to the wrapped command.
     offset: usize,
-    terms: RequestOptions,
+    pub(super) terms: RequestOptions,
     oversize: Option<Oversize>,
 }
 
@@ -50,18 +50,10 @@ impl Resolved {
         &self.arguments[self.offset..]
     }
 
-    pub(super) fn command(&self) -> &'static Command {
-        self.command
-    }
-
     /// Makes the checks that need no plan: the user's rights to the command, and the size of its arguments.
     pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), Refusal> {
         access::check_queued(self.command, self.arguments(), &session.client)?;
         self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server)))
-    }
-
-    pub(super) fn terms(&self) -> RequestOptions {
-        self.terms
     }
 
     /// Returns the command's position in the table, all its arguments, the number of those that belong to prefixes, and
@@ -83,8 +75,7 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
     loop {
         let rest = &arguments[offset..];
         let Some((place, found)) = commands::find(&rest[0]) else { return Err(commands::unknown(rest)) };
-        let count = rest.len() as i64;
-        if (found.arity > 0 && count != found.arity) || count < -found.arity {
+        if !found.accepts(rest.len()) {
             return Err(error::wrong_arity(found.name));
         }
         if !session.authenticated && !found.has(commands::NO_AUTH) {

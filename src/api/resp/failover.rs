@@ -7,11 +7,12 @@
 //! - With `resp.retry_prefixes`, errors start with `CLUSTERDOWN` or `TRYAGAIN` ([`retry_prefix`]).
 //! - Without that setting, the node closes a cluster client's connection in place of an error ([`ClusterClient`]).
 
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 
 use crate::api::resp::client_state::Client;
 use crate::api::resp::error::MAY_HAVE_HAPPENED;
+use crate::api::resp::lock::lock;
 use crate::api::resp::node_info::NodeInfo;
 use crate::data::consistency::Consistency;
 use crate::node::availability::coverage;
@@ -71,7 +72,7 @@ impl CutOffCache {
             return true;
         }
         let (layout, up) = node.layout();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         match &*last {
             Some((version, seen, result)) if *version == layout.version && *seen == up => *result,
             _ => last.insert((layout.version, up, is_cut_off(node, default))).2,

@@ -62,6 +62,16 @@ impl Frame {
         values.into_iter().map(Frame::Bulk).collect()
     }
 
+    /// Returns an integer reply, limited to the largest integer that RESP allows.
+    pub(super) fn unsigned(value: u64) -> Self {
+        Frame::Integer(i64::try_from(value).unwrap_or(i64::MAX))
+    }
+
+    /// Returns an array of status lines, which is the reply to a `HELP` subcommand.
+    pub(super) fn lines(lines: &[&'static str]) -> Self {
+        Frame::Array(lines.iter().copied().map(Frame::Simple).collect())
+    }
+
     /// Returns a map with string keys.
     pub fn map(entries: Vec<(&'static str, Frame)>) -> Self {
         Frame::Map(entries.into_iter().map(|(name, frame)| (Frame::text(name), frame)).collect())
@@ -127,24 +137,14 @@ impl Frame {
                 frames.iter().for_each(|frame| frame.encode(version, out));
             }
             Frame::Map(entries) => {
-                let length = entries.len() as i64;
-                if three {
-                    head(b'%', length, out)
-                } else {
-                    head(b'*', 2 * length, out)
-                }
+                map_head(entries.len() as i64, three, out);
                 for (name, frame) in entries {
                     name.encode(version, out);
                     frame.encode(version, out);
                 }
             }
             Frame::Pairs(pairs) => {
-                let length = pairs.len() as i64;
-                if three {
-                    head(b'%', length, out)
-                } else {
-                    head(b'*', 2 * length, out)
-                }
+                map_head(pairs.len() as i64, three, out);
                 for (field, value) in pairs {
                     bulk(field, out);
                     bulk(value, out);
@@ -159,6 +159,11 @@ fn bulk(bytes: &[u8], out: &mut BytesMut) {
     head(b'$', bytes.len() as i64, out);
     out.put_slice(bytes);
     out.put_slice(b"\r\n");
+}
+
+/// Starts a map of `pairs` entries in RESP3, or the equivalent flat array in RESP2.
+fn map_head(pairs: i64, three: bool, out: &mut BytesMut) {
+    if three { head(b'%', pairs, out) } else { head(b'*', 2 * pairs, out) }
 }
 
 /// Writes a type byte, a number and CRLF. Nearly every reply starts this way, so it avoids the overhead of `write!`.

@@ -3,13 +3,14 @@
 //! Nodes keep no running count, because it would cost every write a read. A count scans the keys instead. Keys are stored
 //! in hash order, so the first page of a partition gives an estimate of its size, and a large store is only sampled.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::resp::execute::request;
 use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::lock::lock;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};
@@ -60,13 +61,9 @@ pub(super) struct KeyCounter {
 }
 
 impl KeyCounter {
-    fn lock(&self) -> MutexGuard<'_, Latest> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the result of the latest count that succeeded.
     pub fn latest(&self) -> Vec<KeyCount> {
-        self.lock().counts.clone()
+        lock(&self.latest).counts.clone()
     }
 
     /// Counts the keys unless the latest count is recent. If `is_fresh`, only a count that starts after this call is
@@ -77,12 +74,12 @@ impl KeyCounter {
             latest.began_us.is_some_and(|began_us| began_us > asked_us)
                 || !is_fresh && asked_us < latest.reused_until_us
         };
-        if is_recent(&self.lock()) {
+        if is_recent(&lock(&self.latest)) {
             return;
         }
         let counted = async move {
             let turn = self.turn.clone().lock_owned().await;
-            if !is_recent(&self.lock()) {
+            if !is_recent(&lock(&self.latest)) {
                 let counting = task::spawn(async move {
                     self.update(node, scope, terms).await;
                     drop(turn);
@@ -99,7 +96,7 @@ impl KeyCounter {
         let began_us = clock::mono_us();
         let counted = count(&node, Scope { namespace: None, ..scope }, &terms).await;
         let ended_us = clock::mono_us();
-        let mut latest = self.lock();
+        let mut latest = lock(&self.latest);
         latest.began_us = Some(began_us);
         latest.reused_until_us = ended_us + REUSED_MIN_US.max((ended_us - began_us) * REUSE_FACTOR);
         match counted {

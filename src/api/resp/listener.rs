@@ -143,7 +143,7 @@ async fn serve_one<A: Accept, B: Backend>(
     let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
     if let Some(error) = backend.failure() {
         let error = error::of(&error);
-        let prefix = failover::retry_prefix(&error, || true).filter(|_| server.retry_prefixes);
+        let prefix = failover::retry_prefix(&error, || true).filter(|_| server.settings.retry_prefixes);
         let error = prefix.map_or(error.to_string(), |prefix| format!("{prefix} {error}"));
         return reject(&server, stream, &error).await;
     }

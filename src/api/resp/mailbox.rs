@@ -1,11 +1,12 @@
 //! Delivers responses from the shard tasks to one connection. A shard task appends the response to the connection's
 //! mailbox and wakes the connection's task.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Context;
 
 use futures_util::task::AtomicWaker;
 
+use crate::api::resp::lock::lock;
 use crate::api::resp::plan::Shape;
 use crate::data::op::Response;
 use crate::host::reply::{Answered, HungUp, Reply};
@@ -44,7 +45,7 @@ struct Inner<S> {
 impl<S> Inner<S> {
     fn deliver(&self, pending: PendingReply<S>, response: Option<Response>) {
         // No code panics while holding this lock.
-        self.delivered.lock().unwrap_or_else(PoisonError::into_inner).push((pending, response));
+        lock(&self.delivered).push((pending, response));
         self.waker.wake();
     }
 }
@@ -120,7 +121,7 @@ impl<S: Send + 'static> Mailbox<S> {
             return;
         }
         self.inner.waker.register(context.waker());
-        let mut delivered = self.inner.delivered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delivered = lock(&self.inner.delivered);
         std::mem::swap(&mut *delivered, into);
         self.awaited -= into.len();
         if self.awaited == 0 && delivered.capacity() > IDLE_CAPACITY {

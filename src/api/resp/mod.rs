@@ -6,11 +6,11 @@
 //! ```
 //!
 //! Pipelined commands run concurrently if their keys differ and in order if they share a key. Replies are sent in
-//! command order. The node never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
+//! command order. A member never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
 //! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
-//! Imports run one way: shared types (`frame`, `plan`, `client_state`, `context`), then the command families, the command
-//! table, `dispatch`, `unit`, `connection` and `listener`. A handler that needs the table reads `Server::commands`.
+//! Imports run one way: shared types (`frame`, `plan`, `client_state`, `context`), then the command families, the
+//! command table, `dispatch`, `unit`, `connection` and `listener`. Handlers read the table from `Server::commands`.
 //!
 //! Features that an eventually consistent store cannot provide (`WATCH`, lists, streams, blocking commands) are
 //! rejected with the reason and an alternative. The `TW.*` commands add consistency levels, receipts, siblings and

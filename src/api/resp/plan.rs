@@ -133,11 +133,20 @@ impl Plan {
     /// Plans concurrent requests followed by the plan that `next` builds from their results. If any request fails, the
     /// first error is the reply.
     pub fn many_then(parts: Vec<(Key, Op)>, next: impl FnOnce(Vec<Reply>) -> Plan + Send + 'static) -> Self {
-        let join = |parts: Vec<Part>| match parts.into_iter().collect::<Result<Vec<Reply>, RequestError>>() {
+        Plan::with_results(parts, Vec::new(), |parts| match parts.into_iter().collect() {
             Ok(replies) => next(replies),
             Err(error) => Plan::Now(error::frame(&error)),
-        };
-        Plan::Many(Box::new(Many { parts, later: Vec::new(), join: Box::new(join) }))
+        })
+    }
+
+    /// Plans concurrent requests, and passes all their results, including errors, to `next`. `later` lists the keys
+    /// that the command's later steps write.
+    pub(super) fn with_results(
+        parts: Vec<(Key, Op)>,
+        later: Vec<Bytes>,
+        next: impl FnOnce(Vec<Part>) -> Plan + Send + 'static,
+    ) -> Plan {
+        Plan::Many(Box::new(Many { parts, later, join: Box::new(next) }))
     }
 
     pub fn status(shape: impl FnOnce(NodeStatus) -> Frame + Send + 'static) -> Self {

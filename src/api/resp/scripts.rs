@@ -4,7 +4,7 @@
 //! copies new scripts to the *script directory*: a cache at the first reachable owner of one fixed key, which the other
 //! nodes ask on a miss. Nothing is stored on disk. As with Redis, a client must load a script again after `NOSCRIPT`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::lock::lock;
 use crate::api::resp::lua::{self, Failure};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::plan::RequestOptions;
@@ -27,7 +28,7 @@ const DIRECTORY_KEY: &str = "tidewater:scripts";
 
 /// The scripts of one RESP server.
 pub(super) struct Scripts {
-    pub(super) settings: UnitSettings,
+    settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
 }
@@ -51,7 +52,7 @@ impl Scripts {
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
     }
 
     /// Returns the permission to run another script, if that needs no wait.

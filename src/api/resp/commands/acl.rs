@@ -34,52 +34,37 @@ const PASSWORD_BITS_MAX: i64 = 2_048;
 fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let caller = call.session.client.caller().ok_or(NO_AUTH)?;
     let (access, rest) = (caller.access().clone(), call.arguments[2..].to_vec());
-    let frame = match word(&call.arguments[1]).as_str() {
-        "SETUSER" => {
-            subcommand_arity(call, 3..)?;
+    let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
+        ("SETUSER", [_, ..]) => {
             let work = async move { reply(access.set_user(&caller, &rest[0], &rest[1..]).await.map(|()| Frame::OK)) };
             return access::defer(call, work);
         }
-        "DELUSER" => {
-            subcommand_arity(call, 3..)?;
-            let work =
-                async move { reply(access.delete_users(&caller, &rest).await.map(|count| number(count as u64))) };
+        ("DELUSER", [_, ..]) => {
+            let work = async move {
+                reply(access.delete_users(&caller, &rest).await.map(|count| Frame::unsigned(count as u64)))
+            };
             return access::defer(call, work);
         }
-        "GETUSER" => {
-            subcommand_arity(call, 3..=3)?;
+        ("GETUSER", [name]) => {
             let users = access.users();
-            let found = user_name(&rest[0]).and_then(|name| users.get_key_value(name));
+            let found = user_name(name).and_then(|name| users.get_key_value(name));
             found.map_or(Frame::Null, |(name, user)| described(&access, name, user))
         }
-        "LIST" => {
-            subcommand_arity(call, 2..=2)?;
+        ("LIST", []) => {
             Frame::Array(access.users().iter().map(|(name, user)| Frame::text(line(&access, name, user))).collect())
         }
-        "USERS" => {
-            subcommand_arity(call, 2..=2)?;
-            Frame::Array(access.users().into_keys().map(Frame::text).collect())
-        }
-        "WHOAMI" => {
-            subcommand_arity(call, 2..=2)?;
-            Frame::text(caller.name().to_owned())
-        }
-        "LOG" => {
-            subcommand_arity(call, 2..=3)?;
-            log(&caller, rest.first(), call.facts.wall_ms())?
-        }
-        "CAT" => {
-            subcommand_arity(call, 2..=3)?;
-            Frame::Array(categories(call, rest.first())?.into_iter().map(Frame::text).collect())
-        }
-        "GENPASS" => {
-            subcommand_arity(call, 2..=3)?;
-            Frame::text(generate_password(rest.first())?)
-        }
-        "SAVE" | "LOAD" => {
+        ("USERS", []) => Frame::Array(access.users().into_keys().map(Frame::text).collect()),
+        ("WHOAMI", []) => Frame::text(caller.name().to_owned()),
+        ("LOG", [] | [_]) => log(&caller, rest.first(), call.facts.wall_ms())?,
+        ("CAT", [] | [_]) => Frame::Array(categories(call, rest.first())?.into_iter().map(Frame::text).collect()),
+        ("GENPASS", [] | [_]) => Frame::text(generate_password(rest.first())?),
+        ("SAVE" | "LOAD", _) => {
             return Err("ERR there is no ACL file: every node stores each change to users at once".into());
         }
-        "HELP" => Frame::Array(HELP.into_iter().map(Frame::Simple).collect()),
+        ("HELP", _) => Frame::lines(&HELP),
+        ("SETUSER" | "DELUSER" | "GETUSER" | "LIST" | "USERS" | "WHOAMI" | "LOG" | "CAT" | "GENPASS", _) => {
+            return Err(wrong_subcommand_arity(call));
+        }
         _ => return Err(unknown_subcommand(call)),
     };
     Ok(Plan::Now(frame))
@@ -87,10 +72,6 @@ fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 fn reply(result: Result<Frame, ChangeError>) -> Finish {
     Box::new(move |_: &mut Session| result.map_err(|error| format!("{} {error}", error.word()).into()))
-}
-
-fn number(value: u64) -> Frame {
-    Frame::Integer(i64::try_from(value).unwrap_or(i64::MAX))
 }
 
 fn flags(access: &Access, name: &str, user: &User) -> Vec<&'static str> {
@@ -140,16 +121,16 @@ fn log(caller: &Caller, option: Option<&Bytes>, now_ms: u64) -> Result<Frame, Re
 fn log_entry(entry: DenialEntry, now_ms: u64) -> Frame {
     let age_ms = now_ms.saturating_sub(entry.last_ms);
     Frame::map(vec![
-        ("count", number(entry.count)),
+        ("count", Frame::unsigned(entry.count)),
         ("reason", Frame::text(entry.reason.name())),
         ("context", Frame::text("toplevel")),
         ("object", Frame::text(entry.object)),
         ("username", Frame::text(entry.user)),
         ("age-seconds", Frame::text(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
         ("client-info", Frame::text(entry.origin.to_string())),
-        ("entry-id", number(entry.id)),
-        ("timestamp-created", number(entry.first_ms)),
-        ("timestamp-last-updated", number(entry.last_ms)),
+        ("entry-id", Frame::unsigned(entry.id)),
+        ("timestamp-created", Frame::unsigned(entry.first_ms)),
+        ("timestamp-last-updated", Frame::unsigned(entry.last_ms)),
     ])
 }
 

@@ -14,36 +14,24 @@ pub const COMMANDS: &[Command] =
 fn client(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let own = call.session.client.clone();
     let rest = &call.arguments[2..];
-    let frame = match word(&call.arguments[1]).as_str() {
-        "ID" => {
-            subcommand_arity(call, 2..=2)?;
-            Frame::Integer(own.id as i64)
-        }
-        "GETNAME" => {
-            subcommand_arity(call, 2..=2)?;
-            match own.texts().name {
-                name if name.is_empty() => Frame::Null,
-                name => Frame::text(name),
-            }
-        }
-        "SETNAME" => {
-            subcommand_arity(call, 3..=3)?;
-            set_name(&own, &rest[0])?;
+    let frame = match (word(&call.arguments[1]).as_str(), rest) {
+        ("ID", []) => Frame::Integer(own.id as i64),
+        ("GETNAME", []) => match own.texts().name {
+            name if name.is_empty() => Frame::Null,
+            name => Frame::text(name),
+        },
+        ("SETNAME", [name]) => {
+            set_name(&own, name)?;
             Frame::OK
         }
-        "SETINFO" => {
-            subcommand_arity(call, 4..=4)?;
-            set_info(&own, &rest[0], &rest[1])?;
+        ("SETINFO", [option, value]) => {
+            set_info(&own, option, value)?;
             Frame::OK
         }
-        "INFO" => {
-            subcommand_arity(call, 2..=2)?;
-            Frame::Verbatim(line(&own, call) + "\n")
-        }
-        "LIST" => list(call, rest)?,
-        "REPLY" => {
-            subcommand_arity(call, 3..=3)?;
-            call.session.reply_mode = match word(&rest[0]).as_str() {
+        ("INFO", []) => Frame::Verbatim(line(&own, call) + "\n"),
+        ("LIST", _) => list(call, rest)?,
+        ("REPLY", [mode]) => {
+            call.session.reply_mode = match word(mode).as_str() {
                 "ON" => ReplyMode::On,
                 "OFF" => ReplyMode::Off,
                 "SKIP" if call.session.reply_mode == ReplyMode::Off => ReplyMode::Off,
@@ -52,36 +40,31 @@ fn client(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             };
             Frame::OK
         }
-        "NO-EVICT" | "NO-TOUCH" => {
-            subcommand_arity(call, 3..=3)?;
-            match word(&rest[0]).as_str() {
-                "ON" | "OFF" => Frame::OK,
-                _ => return Err(SYNTAX.into()),
-            }
-        }
-        "TRACKING" | "CACHING" | "TRACKINGINFO" | "GETREDIR" => {
+        ("NO-EVICT" | "NO-TOUCH", [mode]) => match word(mode).as_str() {
+            "ON" | "OFF" => Frame::OK,
+            _ => return Err(SYNTAX.into()),
+        },
+        ("TRACKING" | "CACHING" | "TRACKINGINFO" | "GETREDIR", _) => {
             return Err("ERR CLIENT TRACKING is not supported: nodes do not watch keys for clients".into());
         }
-        "KILL" | "PAUSE" | "UNPAUSE" | "UNBLOCK" => {
+        ("KILL" | "PAUSE" | "UNPAUSE" | "UNBLOCK", _) => {
             return Err(
                 "ERR CLIENT KILL, PAUSE and UNBLOCK are not supported: connections are closed only by their client or at shutdown"
                     .into(),
             );
         }
-        "HELP" => Frame::Array(
-            [
-                "CLIENT ID",
-                "CLIENT GETNAME",
-                "CLIENT SETNAME <name>",
-                "CLIENT SETINFO <option> <value>",
-                "CLIENT INFO",
-                "CLIENT LIST",
-                "CLIENT REPLY (ON|OFF|SKIP)",
-            ]
-            .into_iter()
-            .map(Frame::Simple)
-            .collect(),
-        ),
+        ("HELP", _) => Frame::lines(&[
+            "CLIENT ID",
+            "CLIENT GETNAME",
+            "CLIENT SETNAME <name>",
+            "CLIENT SETINFO <option> <value>",
+            "CLIENT INFO",
+            "CLIENT LIST",
+            "CLIENT REPLY (ON|OFF|SKIP)",
+        ]),
+        ("ID" | "GETNAME" | "SETNAME" | "SETINFO" | "INFO" | "REPLY" | "NO-EVICT" | "NO-TOUCH", _) => {
+            return Err(wrong_subcommand_arity(call));
+        }
         _ => return Err(unknown_subcommand(call)),
     };
     Ok(Plan::Now(frame))

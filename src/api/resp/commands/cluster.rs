@@ -68,22 +68,15 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let describe = |build: &dyn Fn(&dyn NodeInfo, &[bool]) -> Frame| {
         let placement = Placement::of(call.facts);
         let up = failover::advertised_liveness(&placement, &call.session.consistency);
-        match call.server.cluster_port_offset {
+        match call.server.settings.cluster_port_offset {
             0 => build(&placement, &up),
             offset => build(&placement.with_masters_only(&up).with_port_offset(offset), &up),
         }
     };
-    let frame = match word(&call.arguments[1]).as_str() {
-        "SLOTS" => {
-            subcommand_arity(call, 2..=2)?;
-            describe(&slots)
-        }
-        "SHARDS" => {
-            subcommand_arity(call, 2..=2)?;
-            describe(&shards)
-        }
-        "NODES" => {
-            subcommand_arity(call, 2..=2)?;
+    let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
+        ("SLOTS", []) => describe(&slots),
+        ("SHARDS", []) => describe(&shards),
+        ("NODES", []) => {
             // Tools such as `redis-cli --cluster` ask each node this and then count its keys on the same connection. A
             // library may do so on only one connection of its pool, and would then miss keys.
             if call.session.client.texts().library.is_empty() {
@@ -91,42 +84,36 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             }
             describe(&|facts, advertised| Frame::Verbatim(nodes(facts, advertised)))
         }
-        "INFO" => {
-            subcommand_arity(call, 2..=2)?;
+        ("INFO", []) => {
             let placement = Placement::of(call.facts);
             Frame::Verbatim(info(&placement, failover::is_cut_off(&placement, &call.session.consistency)))
         }
-        "MYID" | "MYSHARDID" => {
-            subcommand_arity(call, 2..=2)?;
-            Frame::text(node_id(call.facts.me()))
-        }
-        "KEYSLOT" => {
-            subcommand_arity(call, 3..=3)?;
-            Frame::Integer(i64::from(call.facts.whereabouts(&Key::new(call.arguments[2].clone())).slot))
-        }
-        "HELP" => Frame::Array(
-            [
-                "CLUSTER INFO",
-                "CLUSTER KEYSLOT <key>",
-                "CLUSTER MYID",
-                "CLUSTER NODES",
-                "CLUSTER SHARDS",
-                "CLUSTER SLOTS",
-            ]
-            .into_iter()
-            .map(Frame::Simple)
-            .collect(),
-        ),
-        "COUNTKEYSINSLOT" | "GETKEYSINSLOT" => {
+        ("MYID" | "MYSHARDID", []) => Frame::text(node_id(call.facts.me())),
+        ("KEYSLOT", [key]) => Frame::Integer(i64::from(call.facts.whereabouts(&Key::new(key.clone())).slot)),
+        ("HELP", _) => Frame::lines(&[
+            "CLUSTER INFO",
+            "CLUSTER KEYSLOT <key>",
+            "CLUSTER MYID",
+            "CLUSTER NODES",
+            "CLUSTER SHARDS",
+            "CLUSTER SLOTS",
+        ]),
+        ("COUNTKEYSINSLOT" | "GETKEYSINSLOT", _) => {
             return Err("ERR keys are not indexed by slot: use SCAN and CLUSTER KEYSLOT".into());
         }
-        name @ ("ADDSLOTS" | "ADDSLOTSRANGE" | "BUMPEPOCH" | "DELSLOTS" | "DELSLOTSRANGE" | "FAILOVER"
-        | "FLUSHSLOTS" | "FORGET" | "MEET" | "REPLICATE" | "RESET" | "SAVECONFIG" | "SETSLOT"
-        | "SET-CONFIG-EPOCH") => {
+        (
+            name @ ("ADDSLOTS" | "ADDSLOTSRANGE" | "BUMPEPOCH" | "DELSLOTS" | "DELSLOTSRANGE" | "FAILOVER"
+            | "FLUSHSLOTS" | "FORGET" | "MEET" | "REPLICATE" | "RESET" | "SAVECONFIG" | "SETSLOT"
+            | "SET-CONFIG-EPOCH"),
+            _,
+        ) => {
             return Err(format!(
                 "ERR CLUSTER {name} is not supported: slot ownership is fixed by the layout; change it with `tidewater layout`"
             )
             .into());
+        }
+        ("SLOTS" | "SHARDS" | "NODES" | "INFO" | "MYID" | "MYSHARDID" | "KEYSLOT", _) => {
+            return Err(wrong_subcommand_arity(call));
         }
         _ => return Err(unknown_subcommand(call)),
     };

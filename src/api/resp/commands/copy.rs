@@ -14,7 +14,6 @@ use bytes::Bytes;
 use super::databases;
 use super::prelude::*;
 use crate::api::resp::budget;
-use crate::api::resp::plan::{Many, Part};
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
@@ -121,7 +120,7 @@ impl Transfer {
         let parts = vec![(self.from.clone(), Op::Kinds), (self.to.clone(), Op::Exists)];
         let mut later = vec![self.to.bytes.clone()];
         later.extend(self.removes_source.then(|| self.from.bytes.clone()));
-        read_first(parts, later, move |results| match &results[..] {
+        Plan::with_results(parts, later, move |results| match &results[..] {
             [Err(error), _] | [_, Err(error)] => Plan::Now(error::frame(error)),
             [Ok(types), Ok(Reply::Bool(exists))] => match Type::of_reply(types).as_deref() {
                 None => Plan::Now(unexpected(types)),
@@ -358,7 +357,7 @@ fn smove(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let members = vec![call.arguments[3].clone()];
     let contains = Op::SetContains { members: members.clone() };
     let parts = vec![(from.clone(), Op::Exists), (from.clone(), contains.clone()), (to.clone(), contains)];
-    Ok(read_first(parts, vec![from.bytes.clone(), to.bytes.clone()], move |results| match &results[..] {
+    Ok(Plan::with_results(parts, vec![from.bytes.clone(), to.bytes.clone()], move |results| match &results[..] {
         // Redis checks the types only if the source exists.
         [Ok(Reply::Bool(false)), ..] => Plan::Now(Frame::Integer(0)),
         [Err(error), ..] | [_, Err(error), _] | [_, _, Err(error)] => Plan::Now(error::frame(error)),
@@ -370,15 +369,6 @@ fn smove(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         _ => Plan::Now(Frame::Integer(0)),
     }))
-}
-
-/// Plans the reads with which a command starts. `later` lists the keys that its later steps write.
-pub(super) fn read_first(
-    parts: Vec<(Key, Op)>,
-    later: Vec<Bytes>,
-    next: impl FnOnce(Vec<Part>) -> Plan + Send + 'static,
-) -> Plan {
-    Plan::Many(Box::new(Many { parts, later, join: Box::new(next) }))
 }
 
 /// Plans one request, followed by the plan that `next` builds from its result.
@@ -393,7 +383,7 @@ fn try_step(
     failed: fn(&RequestError) -> Frame,
     next: impl FnOnce(Reply) -> Plan + Send + 'static,
 ) -> Plan {
-    read_first(vec![(key, op)], Vec::new(), move |mut results| match results.remove(0) {
+    Plan::with_results(vec![(key, op)], Vec::new(), move |mut results| match results.remove(0) {
         Ok(reply) => next(reply),
         Err(error) => Plan::Now(failed(&error)),
     })

@@ -12,9 +12,6 @@ use crate::api::resp::frame::Version;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
 
-/// The maximum number of fields that `HRANDFIELD` returns for a negative count, which allows repetition.
-const REPEATED_MAX: i64 = 1_000_000;
-
 pub const COMMANDS: &[Command] = &[
     keyed("hset", -4, WRITE | DENYOOM | FAST, "hash", "Set fields", hset),
     keyed("hmset", -4, WRITE | DENYOOM | FAST, "hash", "Set fields", hset),
@@ -166,9 +163,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [_, _, count, option] if is(option, "WITHVALUES") => (Some(integer(count)?), true),
         _ => return Err(SYNTAX.into()),
     };
-    if count.is_some_and(|count| count < -REPEATED_MAX) {
-        return Err("ERR value is out of range".into());
-    }
+    count.map_or(Ok(()), check_pick_count)?;
     let nested = call.session.version == Version::Three;
     Ok(Plan::one_with(&call.arguments[1], Op::HashAll, move |reply| {
         let Reply::Pairs(pairs) = reply else { return unexpected(&reply) };

@@ -1,7 +1,6 @@
 //! Commands for keys of any type: deletion, existence, type and expiry.
 
 use super::prelude::*;
-use crate::api::resp::plan::Many;
 use crate::api::resp::scan_types::in_redis;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 use crate::data::types::Type;
@@ -107,16 +106,12 @@ fn expire(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if !wanted.less_and_present {
         return Ok(Plan::one(key, op, shape::integer));
     }
-    let key = key.clone();
-    Ok(Plan::Many(Box::new(Many {
-        parts: vec![(Key::new(key.clone()), Op::Deadline)],
-        later: vec![key.clone()],
-        join: Box::new(move |parts| match parts.into_iter().next() {
-            Some(Ok(Reply::Deadline(Some(Some(_))))) => Plan::one(&key, op, shape::integer),
-            Some(Err(error)) => Plan::Now(error::frame(&error)),
-            _ => Plan::Now(Frame::Integer(0)),
-        }),
-    })))
+    let (read, key) = (vec![(Key::new(key.clone()), Op::Deadline)], key.clone());
+    Ok(Plan::with_results(read, vec![key.clone()], move |parts| match parts.into_iter().next() {
+        Some(Ok(Reply::Deadline(Some(Some(_))))) => Plan::one(&key, op, shape::integer),
+        Some(Err(error)) => Plan::Now(error::frame(&error)),
+        _ => Plan::Now(Frame::Integer(0)),
+    }))
 }
 
 fn persist(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -164,12 +159,13 @@ fn object(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         "FREQ" | "IDLETIME" => {
             Err("ERR OBJECT FREQ and IDLETIME are not supported: nothing is evicted, so access is not tracked".into())
         }
-        "HELP" => Ok(Plan::Now(Frame::Array(
-            ["OBJECT <subcommand> <key>:", "ENCODING <key>", "    The key's encoding.", "REFCOUNT <key>", "    1."]
-                .into_iter()
-                .map(Frame::Simple)
-                .collect(),
-        ))),
+        "HELP" => Ok(Plan::Now(Frame::lines(&[
+            "OBJECT <subcommand> <key>:",
+            "ENCODING <key>",
+            "    The key's encoding.",
+            "REFCOUNT <key>",
+            "    1.",
+        ]))),
         _ => Err(unknown_subcommand(call)),
     }
 }

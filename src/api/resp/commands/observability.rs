@@ -50,14 +50,14 @@ fn slowlog(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "LEN" => {
             subcommand_arity(call, 2..=2)?;
-            number(log.entry_count() as u64)
+            Frame::unsigned(log.entry_count() as u64)
         }
         "RESET" => {
             subcommand_arity(call, 2..=2)?;
             log.clear();
             Frame::OK
         }
-        "HELP" => Frame::Array(HELP.iter().map(|line| Frame::Simple(line)).collect()),
+        "HELP" => Frame::lines(HELP),
         _ => return Err(unknown_subcommand(call)),
     }))
 }
@@ -70,16 +70,12 @@ fn entry_count(argument: &[u8]) -> Result<usize, Refusal> {
     }
 }
 
-fn number(value: u64) -> Frame {
-    Frame::Integer(i64::try_from(value).unwrap_or(i64::MAX))
-}
-
 /// Formats an entry with exactly the six fields of Redis, because some clients cannot skip further ones.
 fn redis_entry(entry: SlowEntry) -> Frame {
     Frame::Array(vec![
-        number(entry.id),
-        number(entry.wall_ms / 1_000),
-        number(entry.took_us),
+        Frame::unsigned(entry.id),
+        Frame::unsigned(entry.wall_ms / 1_000),
+        Frame::unsigned(entry.took_us),
         Frame::Array(Frame::bulks(entry.arguments)),
         Frame::text(entry.client),
         Frame::text(entry.client_name),
@@ -90,8 +86,8 @@ fn detailed_entry(entry: SlowEntry) -> Frame {
     let text = |text: Option<String>| text.map_or(Frame::Null, Frame::text);
     let frontend_us = entry.frontend_us();
     Frame::map(vec![
-        ("id", number(entry.id)),
-        ("time", number(entry.wall_ms / 1_000)),
+        ("id", Frame::unsigned(entry.id)),
+        ("time", Frame::unsigned(entry.wall_ms / 1_000)),
         ("frontend", Frame::text(entry.command.frontend().name())),
         ("command", Frame::Array(Frame::bulks(entry.arguments))),
         ("client", Frame::text(entry.client)),
@@ -99,12 +95,12 @@ fn detailed_entry(entry: SlowEntry) -> Frame {
         ("consistency", text(entry.level.map(|level| level.to_string()))),
         ("result", Frame::text(entry.result)),
         ("receipt", text(entry.receipt)),
-        ("took-us", number(entry.took_us)),
-        ("frontend-us", number(frontend_us)),
-        ("queue-us", number(entry.phases.queue_us.into())),
-        ("execute-us", number(entry.phases.execute_us.into())),
-        ("commit-us", number(entry.phases.commit_us.into())),
-        ("replicas-us", number(entry.phases.replicas_us.into())),
+        ("took-us", Frame::unsigned(entry.took_us)),
+        ("frontend-us", Frame::unsigned(frontend_us)),
+        ("queue-us", Frame::unsigned(entry.phases.queue_us.into())),
+        ("execute-us", Frame::unsigned(entry.phases.execute_us.into())),
+        ("commit-us", Frame::unsigned(entry.phases.commit_us.into())),
+        ("replicas-us", Frame::unsigned(entry.phases.replicas_us.into())),
         ("trace-id", text(entry.trace_id)),
     ])
 }
@@ -113,7 +109,7 @@ fn hot_keys(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let describe = |HotKey { key, per_second }| {
         Frame::map(vec![
             ("key", Frame::Bulk(key.bytes)),
-            ("db", number(key.namespace.0.into())),
+            ("db", Frame::unsigned(key.namespace.0.into())),
             ("per-second", Frame::Double(per_second.to_string())),
         ])
     };

@@ -29,7 +29,7 @@ pub(super) const fn keyed(
     summary: &'static str,
     handler: Handler,
 ) -> Command {
-    Command { name, arity, flags, keys: (1, 1, 1), group, summary, handler, barrier: false }
+    Command { keys: (1, 1, 1), ..plain(name, arity, flags, group, summary, handler) }
 }
 
 /// Defines a command with a key at every `step`-th argument, starting at the first.
@@ -42,7 +42,7 @@ pub(super) const fn multi(
     summary: &'static str,
     handler: Handler,
 ) -> Command {
-    Command { name, arity, flags, keys: (1, -1, step), group, summary, handler, barrier: false }
+    Command { keys: (1, -1, step), ..plain(name, arity, flags, group, summary, handler) }
 }
 
 pub(super) const fn barrier(command: Command) -> Command {
@@ -53,6 +53,13 @@ pub(super) const fn barrier(command: Command) -> Command {
 pub(super) fn outside_transactions(call: &Call<'_>) -> Plan {
     let name = call.name.to_ascii_uppercase();
     Plan::Now(Frame::error(format!("ERR {name} is not allowed in a transaction or script: send it on its own")))
+}
+
+/// Checks the count of `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER`. A negative count allows repetition, so the size of
+/// the collection does not limit the reply.
+pub(super) fn check_pick_count(count: i64) -> Result<(), Refusal> {
+    const REPEATED_MAX: i64 = 1_000_000;
+    if count < -REPEATED_MAX { Err("ERR value is out of range".into()) } else { Ok(()) }
 }
 
 /// Picks `count` distinct random items, or `-count` items with repetition if `count` is negative.

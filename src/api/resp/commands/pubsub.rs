@@ -91,18 +91,13 @@ fn pubsub(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             subcommand_arity(call, 2..=2)?;
             Frame::Integer(broker.name_count(Topic::Pattern) as i64)
         }
-        "HELP" => Frame::Array(
-            [
-                "PUBSUB CHANNELS [pattern]",
-                "PUBSUB NUMSUB [channel ...]",
-                "PUBSUB NUMPAT",
-                "PUBSUB SHARDCHANNELS [pattern]",
-                "PUBSUB SHARDNUMSUB [channel ...]",
-            ]
-            .into_iter()
-            .map(Frame::Simple)
-            .collect(),
-        ),
+        "HELP" => Frame::lines(&[
+            "PUBSUB CHANNELS [pattern]",
+            "PUBSUB NUMSUB [channel ...]",
+            "PUBSUB NUMPAT",
+            "PUBSUB SHARDCHANNELS [pattern]",
+            "PUBSUB SHARDNUMSUB [channel ...]",
+        ]),
         _ => return Err(unknown_subcommand(call)),
     };
     Ok(Plan::Now(frame))

@@ -66,7 +66,7 @@ fn script(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         "HELP" => {
             let lines = ["SCRIPT LOAD <script>", "SCRIPT EXISTS <sha1> [sha1 ...]", "SCRIPT FLUSH [ASYNC|SYNC]"];
-            return Ok(Plan::Now(Frame::Array(lines.map(Frame::Simple).into())));
+            return Ok(Plan::Now(Frame::lines(&lines)));
         }
         _ => return Err(unknown_subcommand(call)),
     }

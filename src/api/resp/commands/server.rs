@@ -296,19 +296,14 @@ fn command(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             subcommand_arity(call, 3..)?;
             keys_of(table, rest)
         }
-        "HELP" => now(Frame::Array(
-            [
-                "COMMAND",
-                "COMMAND COUNT",
-                "COMMAND INFO [name ...]",
-                "COMMAND DOCS [name ...]",
-                "COMMAND LIST",
-                "COMMAND GETKEYS <command>",
-            ]
-            .into_iter()
-            .map(Frame::Simple)
-            .collect(),
-        )),
+        "HELP" => now(Frame::lines(&[
+            "COMMAND",
+            "COMMAND COUNT",
+            "COMMAND INFO [name ...]",
+            "COMMAND DOCS [name ...]",
+            "COMMAND LIST",
+            "COMMAND GETKEYS <command>",
+        ])),
         _ => Err(unknown_subcommand(call)),
     }
 }
@@ -323,8 +318,7 @@ fn keys_of(table: Table, line: &[Bytes]) -> Result<Plan, Refusal> {
             _ => Err("ERR The command has no key arguments".into()),
         };
     }
-    let count = line.len() as i64;
-    if (found.arity > 0 && count != found.arity) || count < -found.arity {
+    if !found.accepts(line.len()) {
         return Err("ERR Invalid number of arguments specified for command".into());
     }
     let keys: Vec<Bytes> = if found.name.starts_with("eval") {

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use super::copy::read_first;
 use super::prelude::*;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
@@ -29,7 +28,7 @@ fn setrange(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 impl Patch {
     fn plan(self, restarts: u32) -> Plan {
         let read = vec![(Key::new(self.key.clone()), Op::Get)];
-        read_first(read, vec![self.key.clone()], move |mut results| match results.remove(0) {
+        Plan::with_results(read, vec![self.key.clone()], move |mut results| match results.remove(0) {
             Ok(Reply::Value(old)) => self.write(old, restarts),
             Ok(other) => Plan::Now(unexpected(&other)),
             Err(error) => Plan::Now(error::frame(&error)),

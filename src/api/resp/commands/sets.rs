@@ -7,15 +7,11 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::scan::page;
 use crate::api::resp::budget::{self, BYTES_MAX, ENTRIES_MAX};
-use crate::api::resp::plan::{Many, Part};
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};
 use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 
-/// The maximum number of members that `SRANDMEMBER` returns for a negative count, which allows repetition, so that the
-/// set's size does not limit the reply.
-const REPEATED_MAX: i64 = 1_000_000;
 /// Maximum number of random members that a replica can pick without reading the whole set.
 const PICKED_MAX: u32 = PAGE_PLACES / 2;
 /// The number of members that a large `SPOP` removes with its first request, before the members' size is known.
@@ -124,21 +120,17 @@ impl Pop {
         }
         let seed = mix64(self.seed ^ self.taken.len() as u64);
         let op = Op::SetPick { count: count as u32, repeat: false, remove: true, seed };
-        Plan::Many(Box::new(Many {
-            parts: vec![(self.key.clone(), op)],
-            later: Vec::new(),
-            join: Box::new(move |mut parts| match parts.remove(0) {
-                Ok(Reply::Members(members)) => {
-                    let is_last = members.len() < count;
-                    self.bytes += members.iter().map(Bytes::len).sum::<usize>();
-                    self.taken.extend(members);
-                    if is_last { self.answer() } else { self.next_step() }
-                }
-                Ok(other) => Plan::Now(unexpected(&other)),
-                Err(error) if self.taken.is_empty() => Plan::Now(error::frame(&error)),
-                Err(_) => self.answer(),
-            }),
-        }))
+        Plan::with_results(vec![(self.key.clone(), op)], Vec::new(), move |mut parts| match parts.remove(0) {
+            Ok(Reply::Members(members)) => {
+                let is_last = members.len() < count;
+                self.bytes += members.iter().map(Bytes::len).sum::<usize>();
+                self.taken.extend(members);
+                if is_last { self.answer() } else { self.next_step() }
+            }
+            Ok(other) => Plan::Now(unexpected(&other)),
+            Err(error) if self.taken.is_empty() => Plan::Now(error::frame(&error)),
+            Err(_) => self.answer(),
+        })
     }
 
     /// Returns how many members the next request of this `SPOP` removes: enough to fill half of [`PAGE_BYTES`] at the
@@ -163,9 +155,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [_, key] => Ok(Plan::one(key, picked(1, false), shape::first)),
         [_, key, count] => {
             let count = integer(count)?;
-            if count < -REPEATED_MAX {
-                return Err("ERR value is out of range".into());
-            }
+            check_pick_count(count)?;
             if count == 0 {
                 return Ok(Plan::one(key, Op::SetPage { from: 0, limit: 1 }, |_| Frame::Array(Vec::new())));
             }
@@ -278,27 +268,24 @@ fn store(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if held_at == sources {
         keys.push(destination.clone());
     }
-    Ok(Plan::Many(Box::new(Many {
-        parts: keys.into_iter().map(|key| (Key::new(key), Op::SetMembers)).collect(),
-        later: vec![destination.clone()],
-        join: Box::new(move |mut parts: Vec<Part>| {
-            let held = parts[held_at].clone();
-            parts.truncate(sources);
-            let members = match parts.into_iter().collect::<Result<Vec<Reply>, RequestError>>() {
-                Ok(sets) => match combined(name, sets) {
-                    Ok(members) => members,
-                    Err(frame) => return Plan::Now(frame),
-                },
-                Err(error) => return Plan::Now(error::frame(&error)),
-            };
-            match held {
-                Ok(Reply::Members(held)) => replace(destination, Some(held), members, bytes_max, is_named),
-                Ok(other) => Plan::Now(unexpected(&other)),
-                Err(RequestError::WrongType) => replace(destination, None, members, bytes_max, is_named),
-                Err(error) => Plan::Now(error::frame(&error)),
-            }
-        }),
-    })))
+    let parts = keys.into_iter().map(|key| (Key::new(key), Op::SetMembers)).collect();
+    Ok(Plan::with_results(parts, vec![destination.clone()], move |mut parts| {
+        let held = parts[held_at].clone();
+        parts.truncate(sources);
+        let members = match parts.into_iter().collect::<Result<Vec<Reply>, RequestError>>() {
+            Ok(sets) => match combined(name, sets) {
+                Ok(members) => members,
+                Err(frame) => return Plan::Now(frame),
+            },
+            Err(error) => return Plan::Now(error::frame(&error)),
+        };
+        match held {
+            Ok(Reply::Members(held)) => replace(destination, Some(held), members, bytes_max, is_named),
+            Ok(other) => Plan::Now(unexpected(&other)),
+            Err(RequestError::WrongType) => replace(destination, None, members, bytes_max, is_named),
+            Err(error) => Plan::Now(error::frame(&error)),
+        }
+    }))
 }
 
 /// Plans the writes that replace the contents of `key` with the sorted `members`. `held` is the key's current members,

@@ -41,8 +41,6 @@ pub(super) const COMMANDS: &[Command] = &[
     keyed("zscan", -3, READ, GROUP, "Iterate over the members", zscan),
 ];
 
-/// The maximum number of members that `ZRANDMEMBER` returns for a negative count, which allows repetition.
-const REPEATED_MAX: i64 = 1_000_000;
 /// The maximum number of distinct members from which `ZRANDMEMBER` chooses with repetition.
 const REPEATED_FROM_MAX: u64 = 10_000;
 
@@ -348,9 +346,7 @@ fn zrandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if count >= 0 {
         return Ok(listing.plan(key, SortedOp::Pick { count: u32::try_from(count).unwrap_or(u32::MAX), seed }));
     }
-    if count < -REPEATED_MAX {
-        return Err("ERR value is out of range".into());
-    }
+    check_pick_count(count)?;
     let op = SortedOp::Pick { count: (count.unsigned_abs() * 16).min(REPEATED_FROM_MAX) as u32, seed };
     Ok(Plan::one_with(key, op.into_op(), move |reply| match sorted::members_of(&reply) {
         Some(members) => budget::check_size(listing.frame(pick(members, count, seed))),

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::prelude::*;
-use crate::api::resp::plan::Many;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
 pub const COMMANDS: &[Command] = &[
@@ -151,21 +150,17 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
 /// Implements `MGET`. As in Redis, a key of another type reads as null.
 fn mget(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let parts = call.arguments[1..].iter().map(|key| (Key::new(key.clone()), Op::Get)).collect();
-    Ok(Plan::Many(Box::new(Many {
-        parts,
-        later: Vec::new(),
-        join: Box::new(|parts| {
-            let mut values = Vec::with_capacity(parts.len());
-            for part in parts {
-                values.push(match part {
-                    Ok(reply) => shape::value(reply),
-                    Err(RequestError::WrongType) => Frame::Null,
-                    Err(error) => return Plan::Now(error::frame(&error)),
-                });
-            }
-            Plan::Now(Frame::Array(values))
-        }),
-    })))
+    Ok(Plan::with_results(parts, Vec::new(), |parts| {
+        let mut values = Vec::with_capacity(parts.len());
+        for part in parts {
+            values.push(match part {
+                Ok(reply) => shape::value(reply),
+                Err(RequestError::WrongType) => Frame::Null,
+                Err(error) => return Plan::Now(error::frame(&error)),
+            });
+        }
+        Plan::Now(Frame::Array(values))
+    }))
 }
 
 /// Implements `MSET`, which is not atomic: after an error some keys may have been set.

@@ -16,26 +16,14 @@ use crate::wire::trace::TraceParent;
 
 /// Maximum timeout that a client can set, in milliseconds.
 const TIMEOUT_MAX_MS: i64 = 600_000;
+/// The flags of a command that makes no request.
+const LOCAL: Flags = LOADING | STALE | FAST;
 
 pub const COMMANDS: &[Command] = &[
-    plain(
-        "tw.consistency",
-        -1,
-        LOADING | STALE | FAST,
-        "tidewater",
-        "Show or choose the connection's consistency",
-        consistency,
-    ),
+    plain("tw.consistency", -1, LOCAL, "tidewater", "Show or choose the connection's consistency", consistency),
     plain("tw.with", -3, MOVABLE, "tidewater", "Choose the consistency of one command", wrapper),
     plain("tw.id", -4, MOVABLE, "tidewater", "Run a command with an operation ID, for safe retries", wrapper),
-    barrier(plain(
-        "tw.receipt",
-        1,
-        LOADING | STALE | FAST,
-        "tidewater",
-        "Get the receipt of the last command",
-        receipt,
-    )),
+    barrier(plain("tw.receipt", 1, LOCAL, "tidewater", "Get the receipt of the last command", receipt)),
     keyed("tw.where", 2, READ | FAST, "tidewater", "List a key's owners and fallback nodes", whereabouts),
     keyed("tw.get", 2, READ | FAST, "tidewater", "Get all siblings and their context", get),
     keyed(
@@ -47,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         put,
     ),
     keyed("tw.flag", -2, WRITE | FAST, "tidewater", "Read or set an enable-wins flag", flag),
-    plain("tw.help", -1, LOADING | STALE | FAST, "tidewater", "Describe the TW commands", help),
+    plain("tw.help", -1, LOCAL, "tidewater", "Describe the TW commands", help),
 ];
 
 const HELP: &[&str] = &[
@@ -197,7 +185,7 @@ fn consistency(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("durable", Frame::text(durable.map_or("none".to_string(), |level| level.to_string()))),
         ("zones", Frame::Integer(i64::from(zones))),
         ("owners", Frame::text(if owners_only { "yes" } else { "no" })),
-        ("timeout", Frame::Integer(i64::try_from(session.timeout_ms).unwrap_or(i64::MAX))),
+        ("timeout", Frame::unsigned(session.timeout_ms)),
     ])))
 }
 
@@ -262,7 +250,7 @@ fn receipt(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("duplicate", Frame::Boolean(*duplicate)),
         ("unchanged", Frame::Boolean(*unchanged)),
         ("doubted", Frame::Integer(i64::from(*doubted))),
-        ("took-us", Frame::Integer(i64::try_from(*took_us).unwrap_or(i64::MAX))),
+        ("took-us", Frame::unsigned(*took_us)),
         // For a multi-request command, the receipt shown is the weakest of this many.
         ("requests", Frame::Integer(*requests as i64)),
         ("degraded", Frame::Boolean(degraded)),
@@ -291,8 +279,7 @@ fn whereabouts(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn siblings(reply: Reply) -> Frame {
     match reply {
         Reply::Siblings { values, context } => {
-            let context: String = context.iter().map(|byte| format!("{byte:02x}")).collect();
-            Frame::Array(vec![Frame::Array(Frame::bulks(values)), Frame::text(context)])
+            Frame::Array(vec![Frame::Array(Frame::bulks(values)), Frame::text(hex::encode(context))])
         }
         other => unexpected(&other),
     }
@@ -307,22 +294,13 @@ fn put(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [] => None,
         [option, text] if is(option, "CONTEXT") => {
             let unread = || error::of(&crate::data::op::RequestError::BadContext);
-            Some(context(text).filter(|context| !is_reserved_context(context)).ok_or_else(unread)?)
-                .filter(|context| !context.is_empty())
+            let context = hex::decode(text).ok().map(Bytes::from).filter(|context| !is_reserved_context(context));
+            Some(context.ok_or_else(unread)?).filter(|context| !context.is_empty())
         }
         _ => return Err(SYNTAX.into()),
     };
     let value = call.arguments[2].clone();
     Ok(Plan::one(&call.arguments[1], Op::SiblingsPut { value, context }, siblings))
-}
-
-/// Decodes a causal context from hexadecimal.
-fn context(text: &[u8]) -> Option<Bytes> {
-    if !text.len().is_multiple_of(2) {
-        return None;
-    }
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    text.chunks_exact(2).map(|pair| Some((digit(pair[0])? * 16 + digit(pair[1])?) as u8)).collect()
 }
 
 fn flag(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -339,5 +317,5 @@ fn flag(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn help(_: &mut Call<'_>) -> Result<Plan, Refusal> {
-    Ok(Plan::Now(Frame::Array(HELP.iter().map(|line| Frame::Simple(line)).collect())))
+    Ok(Plan::Now(Frame::lines(HELP)))
 }

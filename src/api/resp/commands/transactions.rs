@@ -3,24 +3,19 @@
 
 use super::prelude::*;
 
+const CONTROLS: Flags = NOSCRIPT | LOADING | STALE;
+
 pub const COMMANDS: &[Command] = &[
-    plain("multi", 1, NOSCRIPT | LOADING | STALE | FAST, "transactions", "Start a transaction", multi),
+    plain("multi", 1, CONTROLS | FAST, "transactions", "Start a transaction", multi),
     plain(
         "exec",
         1,
-        NOSCRIPT | LOADING | STALE | ENDS_MULTI,
+        CONTROLS | ENDS_MULTI,
         "transactions",
         "Run the queued commands in order; as a unit if they name one key",
         exec,
     ),
-    plain(
-        "discard",
-        1,
-        NOSCRIPT | LOADING | STALE | FAST | ENDS_MULTI,
-        "transactions",
-        "Discard the transaction",
-        discard,
-    ),
+    plain("discard", 1, CONTROLS | FAST | ENDS_MULTI, "transactions", "Discard the transaction", discard),
 ];
 
 /// Returns the error for a command that runs inside a `MULTI` block. A connection queues every such command but `MULTI`.

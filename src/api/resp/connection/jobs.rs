@@ -45,7 +45,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let is_special = change.is_some() || matches!(name, "wait" | "flushdb" | "flushall" | "info");
         let arguments = (is_special && !self.session.in_transaction).then(|| resolved.arguments().to_vec());
         if let Some(reply) = self.reply_while_subscribed(&resolved) {
-            let terms = resolved.terms();
+            let terms = resolved.terms;
             self.observer.begin(resolved);
             return (Ok(Prepared { plan: Plan::Now(reply), terms }), Extra::None);
         }

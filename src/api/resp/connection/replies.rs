@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Appends a reply to the output buffer, with a retry prefix if that is enabled and applies.
     fn encode<B: Backend>(&mut self, mut frame: Frame, version: Version, backend: &B) {
         if let Frame::Error(text) = &mut frame
-            && self.server.retry_prefixes
+            && self.server.settings.retry_prefixes
             && let Some(prefix) = failover::retry_prefix(text, || self.server.is_cut_off(backend))
         {
             *text = format!("{prefix} {text}").into();
@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// because a client that reconnects automatically would silently lose its own.
     fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
         let defaults = &self.server.options;
-        !self.server.retry_prefixes
+        !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)

@@ -22,7 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         bytes: usize,
         backend: &B,
     ) -> (Result<Prepared, Refusal>, Extra) {
-        let (terms, is_queued) = (resolved.terms(), self.session.in_transaction && resolved.name() != "exec");
+        let (terms, is_queued) = (resolved.terms, self.session.in_transaction && resolved.name() != "exec");
         if is_queued && !self.backpressure.account.allows(self.transaction.bytes() + bytes, Threshold::Reject) {
             self.transaction.note_refusal(&self.session);
             return (Err(memory::exhausted().into()), Extra::None);

@@ -4,13 +4,14 @@
 //! the memory limit again.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::errors::{message, out_of_memory};
 use crate::api::resp::frame::Frame;
+use crate::api::resp::lock::lock;
 
 /// The maximum nesting of the tables in a reply.
 const DEPTH_MAX: usize = 64;
@@ -106,7 +107,7 @@ fn take(capacity: &mut usize, bytes: usize) -> mlua::Result<()> {
 fn status(text: String) -> Frame {
     static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let text = text.replace(['\r', '\n'], " ");
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = lock(&KNOWN);
     match known.get(text.as_str()).copied() {
         Some(line) => Frame::Simple(line),
         None if text == "OK" => Frame::OK,

@@ -1,13 +1,14 @@
 //! The bounded queue of messages that wait for one subscriber.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::task::AtomicWaker;
 
 use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::lock::lock;
 use crate::api::resp::mailbox::IDLE_CAPACITY;
 
 /// An inbox overflows when a message arrives while this many bytes wait in it.
@@ -53,14 +54,10 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends a message and wakes the connection. Returns false if the inbox has overflowed. It is then emptied and
     /// accepts no later message, so that the subscriber never sees a gap.
     pub fn push(&self, push: Arc<Push>) -> bool {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         let has_room = !queue.has_overflowed && queue.bytes < BYTES_MAX;
         if has_room {
             queue.bytes += push.bytes;
@@ -74,7 +71,7 @@ impl Inbox {
     }
 
     pub fn pop(&self) -> Option<Arc<Push>> {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         let Some(push) = queue.pushes.pop_front() else {
             queue.pushes.shrink_to(IDLE_CAPACITY);
             return None;
@@ -85,7 +82,7 @@ impl Inbox {
 
     /// Returns the size of the waiting messages, or `None` if the inbox has overflowed.
     pub fn bytes(&self) -> Option<usize> {
-        let queue = self.lock();
+        let queue = lock(&self.queue);
         (!queue.has_overflowed).then_some(queue.bytes)
     }
 

@@ -92,9 +92,7 @@ impl Unit {
         ticket: u64,
         budget: Budget,
     ) -> impl Future<Output = Done> + Send + use<B> {
-        let client = budget.hung_up.clone();
-        let mut runner =
-            Runner { backend, server, client, budget, receipt: None, has_write_receipt: false, mutation: false };
+        let mut runner = Runner { backend, server, budget, receipt: None, has_write_receipt: false, mutation: false };
         let task = tokio::spawn(async move {
             let frame = match self.body {
                 Body::Single(step) => runner.step(step, None).await,

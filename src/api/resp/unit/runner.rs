@@ -12,14 +12,11 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError};
-use crate::host::reply::HungUp;
 
 /// The state of a running unit.
 pub(super) struct Runner<B> {
     pub backend: B,
     pub server: Arc<Server>,
-    /// Records whether the unit's client has disconnected.
-    pub client: Arc<HungUp>,
     /// Counts the replies of a transaction, and is the model for the budget of each command.
     pub budget: Budget,
     /// The weakest receipt so far, and the number of requests.
@@ -72,7 +69,7 @@ impl<B: Backend> Runner<B> {
 
     /// Fails if the client has stopped waiting, because it may have sent the unit to another node since.
     pub(super) fn check_client(&self) -> Result<(), Frame> {
-        if self.client.has_given_up() { Err(error::frame(&RequestError::given_up())) } else { Ok(()) }
+        if self.budget.hung_up.has_given_up() { Err(error::frame(&RequestError::given_up())) } else { Ok(()) }
     }
 }
 

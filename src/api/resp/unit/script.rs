@@ -89,7 +89,7 @@ impl Invocation {
         backend: &B,
     ) -> Result<Prepared, Refusal> {
         let resolved = dispatch::resolve(parser::Command { arguments, oversize: None }, &self.session, backend)?;
-        let command = resolved.command();
+        let command = resolved.command;
         let has_key = command.keys.0 > 0 || command.has(MOVABLE);
         if command.has(NOSCRIPT | ADMIN) || !has_key && !KEYLESS.contains(&command.name) {
             return Err(format!("ERR This Redis command is not allowed from script: {}", command.name).into());
@@ -200,7 +200,7 @@ impl<B: Backend> Runner<B> {
             source,
             keys: std::mem::take(&mut invocation.keys),
             arguments: std::mem::take(&mut invocation.arguments),
-            memory_bytes: server.scripts.settings.script_memory_bytes as usize,
+            memory_bytes: server.settings.units.script_memory_bytes as usize,
             stop: stop.0.clone(),
         };
         let (caller, mut calls) = mpsc::channel::<(Vec<Bytes>, oneshot::Sender<Frame>)>(1);
@@ -210,7 +210,7 @@ impl<B: Backend> Runner<B> {
             reply.blocking_recv().ok()
         };
         let mut thread = tokio::task::spawn_blocking(move || (lua::run(&job, call), permit).0);
-        let mut time_limit = pin!(tokio::time::sleep(Duration::from_millis(server.scripts.settings.script_timeout_ms)));
+        let mut time_limit = pin!(tokio::time::sleep(Duration::from_millis(server.settings.units.script_timeout_ms)));
         let mut progress = Progress::default();
         let result = loop {
             let (arguments, answer) = tokio::select! {

@@ -50,7 +50,7 @@ impl Transaction {
 
     /// Returns true if [`Self::dispatch`] must handle the command.
     pub fn handles(&mut self, resolved: &Resolved, session: &Session) -> bool {
-        let command = resolved.command();
+        let command = resolved.command;
         let is_ours =
             matches!(command.name, "multi" | "exec") || moves_a_key(command.name) || command.group == "scripting";
         if command.has(ENDS_MULTI) && !is_ours {
@@ -69,7 +69,7 @@ impl Transaction {
         server: &Server,
         facts: &dyn NodeInfo,
     ) -> Result<Dispatched, Refusal> {
-        match resolved.command().name {
+        match resolved.command.name {
             "exec" => {
                 let transaction = std::mem::take(self);
                 let terms = dispatch::prepare(resolved, session, server, facts)
@@ -149,7 +149,7 @@ impl Transaction {
         }
         keys.sort_unstable();
         keys.dedup();
-        if keys.len() > 1 && !server.scripts.settings.multi_key_transactions {
+        if keys.len() > 1 && !server.settings.units.multi_key_transactions {
             session.client.select(selected);
             return Err(SEVERAL_KEYS.into());
         }
@@ -165,7 +165,7 @@ fn moves_a_key(name: &str) -> bool {
 
 /// Runs a command's handler and returns its work. The handler of a scripting command only checks the arguments.
 fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &dyn NodeInfo) -> Result<Step, Refusal> {
-    let command = resolved.command();
+    let command = resolved.command;
     let scripting = (command.group == "scripting").then(|| resolved.arguments().to_vec());
     let source = resolved.arguments().get(1).filter(|_| moves_a_key(command.name)).cloned();
     let Prepared { plan, terms } = dispatch::prepare(resolved, session, server, facts)?;
