@@ -1,6 +1,6 @@
 //! Sends a request to one chosen node, for diagnosis.
 
-use super::{Client, ClientError, calls};
+use super::{Client, ClientError, unexpected};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Request, Response};
 use crate::wire::client::{ClientMessage, ServerMessage};
@@ -17,9 +17,9 @@ impl Client {
             ..Request::new(key, op)
         };
         let message = |ticket| ClientMessage::Request { ticket, request: request.clone() };
-        match self.calls.ask_node_times(node, message, 1, timeout).await? {
+        match self.calls.ask_node(node, message, 1, timeout).await? {
             ServerMessage::Response { response, .. } => Ok(response),
-            other => Err(calls::unexpected("a response", &other)),
+            other => Err(unexpected("a response", &other)),
         }
     }
 }

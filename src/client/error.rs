@@ -4,7 +4,8 @@ use thiserror::Error;
 
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
-use crate::data::op::{Outcome, RequestError};
+use crate::data::op::{Outcome, RequestError, Response};
+use crate::wire::client::ServerMessage;
 
 /// The reason why a call failed. [`ClientError::outcome`] says whether a write may still have been applied.
 #[derive(Debug, Error)]
@@ -136,4 +137,30 @@ impl ClientError {
             _ => false,
         }
     }
+}
+
+/// Wraps a node's rejection of an administrative request.
+pub(super) fn refused(error: RequestError) -> ClientError {
+    let outcome = error.outcome();
+    ClientError::Refused { error, outcome, op_id: None, receipt: Box::default(), attempts: 1 }
+}
+
+/// Returns the error for the message `got`, which arrived in place of the `wanted` one.
+pub(super) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientError {
+    let kind = match got {
+        // A node refuses in this form the messages whose own replies cannot carry an error.
+        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
+            if error.outcome() == Outcome::NotApplied =>
+        {
+            return refused(error.clone());
+        }
+        ServerMessage::Response { .. } => "a response",
+        ServerMessage::ScanPage { .. } => "a page of a scan",
+        ServerMessage::Where { .. } => "a key location",
+        ServerMessage::Status { .. } => "a status",
+        ServerMessage::Explained { .. } => "an explanation",
+        ServerMessage::Layout { .. } => "a layout",
+        ServerMessage::Fault { .. } => "a fault status",
+    };
+    ClientError::UnexpectedReply { wanted, got: kind.into() }
 }

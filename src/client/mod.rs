@@ -61,14 +61,14 @@ use bytes::Bytes;
 pub use answer::{Answer, Page, Siblings};
 use calls::Calls;
 pub use error::ClientError;
+use error::{refused, unexpected};
 pub use options::ClientOptions;
 
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{
-    Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, RequestError, ScanPage, ScanRequest,
-    SetExpiry,
+    Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, ScanPage, ScanRequest, SetExpiry,
 };
 use crate::data::types::Type;
 use crate::net::entropy;
@@ -574,28 +574,27 @@ impl Client {
     pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<KeyLocation, ClientError> {
         let key = self.key(copy(key));
         let build_message = |ticket| ClientMessage::Where { ticket, key: key.clone() };
-        let read = |message| match message {
+        match self.calls.ask_any(Some(&key), build_message, self.settings.timeout).await? {
             ServerMessage::Where { whereabouts, .. } => Ok(whereabouts),
-            other => Err(Box::new(other)),
-        };
-        self.calls.ask_any(Some(&key), build_message, "a key location", read, self.settings.timeout).await
+            other => Err(unexpected("a key location", &other)),
+        }
     }
 
     /// Returns the status that `node` reports.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        let asked = self.calls.ask_node(node, |ticket| ClientMessage::Status { ticket }, self.settings.timeout);
-        match asked.await? {
-            ServerMessage::Status { status, .. } => Ok(*status),
-            other => Err(calls::unexpected("a status", &other)),
-        }
+        self.ask_status(node, |ticket| ClientMessage::Status { ticket }).await
     }
 
     /// Starts a scrub, in which `node` compares all its rows with the other owners. [`NodeStatus::scrub`] shows its
     /// progress.
     pub async fn scrub(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        match self.calls.ask_node(node, |ticket| ClientMessage::Scrub { ticket }, self.settings.timeout).await? {
+        self.ask_status(node, |ticket| ClientMessage::Scrub { ticket }).await
+    }
+
+    async fn ask_status(&self, node: NodeId, build: fn(u64) -> ClientMessage) -> Result<NodeStatus, ClientError> {
+        match self.calls.ask_node(node, build, 2, self.settings.timeout).await? {
             ServerMessage::Status { status, .. } => Ok(*status),
-            other => Err(calls::unexpected("a status", &other)),
+            other => Err(unexpected("a status", &other)),
         }
     }
 
@@ -608,10 +607,10 @@ impl Client {
     pub async fn fault(&self, node: NodeId, order: FaultOrder) -> Result<FaultStatus, ClientError> {
         let tries = if order.is_repeatable() { 2 } else { 1 };
         let build_message = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
-        match self.calls.ask_node_times(node, build_message, tries, self.settings.timeout).await? {
+        match self.calls.ask_node(node, build_message, tries, self.settings.timeout).await? {
             ServerMessage::Fault { status: Ok(status), .. } => Ok(*status),
             ServerMessage::Fault { status: Err(error), .. } => Err(refused(error)),
-            other => Err(calls::unexpected("a fault status", &other)),
+            other => Err(unexpected("a fault status", &other)),
         }
     }
 
@@ -619,10 +618,10 @@ impl Client {
     pub async fn explain(&self, node: NodeId, key: impl Into<Bytes>) -> Result<KeyStatus, ClientError> {
         let key = self.key(key.into());
         let build_message = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
-        match self.calls.ask_node(node, build_message, self.settings.timeout).await? {
+        match self.calls.ask_node(node, build_message, 2, self.settings.timeout).await? {
             ServerMessage::Explained { known: Ok(known), .. } => Ok(*known),
             ServerMessage::Explained { known: Err(error), .. } => Err(refused(error)),
-            other => Err(calls::unexpected("an explanation", &other)),
+            other => Err(unexpected("an explanation", &other)),
         }
     }
 
@@ -643,7 +642,7 @@ impl Client {
     pub fn member(&self, name: &str) -> Result<Member, ClientError> {
         let map = self.calls.map();
         let found = map.layout.members.iter().find(|member| member.name == name);
-        found.cloned().ok_or_else(|| calls::unknown(&map, name))
+        found.cloned().ok_or_else(|| map.unknown(name))
     }
 }
 
@@ -677,12 +676,6 @@ impl Scan {
     pub fn progress(&self) -> (u16, u16) {
         (self.partition, self.partitions)
     }
-}
-
-/// Wraps a node's rejection of an administrative request.
-fn refused(error: RequestError) -> ClientError {
-    let outcome = error.outcome();
-    ClientError::Refused { error, outcome, op_id: None, receipt: Box::default(), attempts: 1 }
 }
 
 fn copy(bytes: impl AsRef<[u8]>) -> Bytes {

@@ -8,7 +8,6 @@ use super::{CallSettings, Client, ClientError, Scan, refused};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, RequestError};
 use crate::ring::record::FIRST_VERSION;
-use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::status::CLUSTER_VERSION;
 
 impl Client {
@@ -38,12 +37,7 @@ impl Client {
         if self.settings.namespace == Namespace::default() || self.has_namespaces.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let read = |message| match message {
-            ServerMessage::Status { status, .. } => Ok(status.counters.get(CLUSTER_VERSION).copied()),
-            other => Err(Box::new(other)),
-        };
-        let ask = |ticket| ClientMessage::Status { ticket };
-        let version = self.calls.ask_any(None, ask, "a status", read, self.settings.timeout).await?;
+        let version = self.calls.ask_counter(CLUSTER_VERSION, self.settings.timeout).await?;
         if version.is_none_or(|version| version <= u64::from(FIRST_VERSION)) {
             return Err(refused(RequestError::namespaces_not_finalized()));
         }

@@ -1,0 +1,220 @@
+//! Fetches the layout from the seeds and the members, and keeps the client's copy of it fresh.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Calls;
+use crate::client::error::{ClientError, unexpected};
+use crate::client::link::{CallFailure, WaitLimits};
+use crate::client::options::ClientOptions;
+use crate::client::owners::Owners;
+use crate::client::pool::Pool;
+use crate::client::routing::{self, Hop};
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::Key;
+use crate::net::{entropy, task};
+use crate::ring::layout::{Layout, Member};
+use crate::wire::client::{ClientMessage, ServerMessage};
+
+/// The shortest interval at which an idle client checks the age of its layout.
+const IDLE_CHECK_MIN: Duration = Duration::from_secs(1);
+/// If a seed has not returned the layout after this long, the next seed is contacted in parallel.
+const SEED_STAGGER: Duration = Duration::from_millis(200);
+
+/// The client's cached view of the cluster.
+pub(crate) struct ClusterMap {
+    pub layout: Layout,
+    /// `up[i]` is the liveness of `layout.members[i]`.
+    pub up: Vec<bool>,
+    owners: Owners,
+}
+
+impl ClusterMap {
+    fn new(layout: Layout, mut up: Vec<bool>) -> Result<Self, String> {
+        up.resize(layout.members.len(), false);
+        let owners = Owners::of(&layout)?;
+        Ok(Self { layout, up, owners })
+    }
+
+    pub fn member(&self, node: NodeId) -> Option<&Member> {
+        self.layout.members.iter().find(|member| member.id == node)
+    }
+
+    /// Returns the error for a node ID or name that is not in the layout.
+    pub fn unknown(&self, node: &str) -> ClientError {
+        let names: Vec<&str> = self.layout.members.iter().map(|member| member.name.as_str()).collect();
+        ClientError::UnknownNode { node: node.to_owned(), members: names.join(", ") }
+    }
+}
+
+/// The subject of a request, which determines the nodes to prefer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Subject<'a> {
+    Key(&'a Key),
+    Partition(Partition),
+    Nothing,
+}
+
+impl Calls {
+    fn refreshed(&self) -> MutexGuard<'_, Instant> {
+        self.refreshed.lock().expect("no code panics while holding this lock")
+    }
+
+    /// Starts a background refresh of the layout if the cached one is older than `age`.
+    pub(super) fn refresh_when_older(self: &Arc<Self>, age: Duration) {
+        if entropy::instant() - *self.refreshed() < age || self.refreshing.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        *self.refreshed() = entropy::instant();
+        let calls = self.clone();
+        task::spawn(async move {
+            if let Err(cause) = calls.refresh().await {
+                tracing::debug!("the layout could not be refreshed: {cause}");
+            }
+            calls.refreshing.store(false, Ordering::Release);
+        });
+    }
+
+    /// Fetches the layout from up to three members, healthiest first, and then from the seeds.
+    pub async fn refresh(self: &Arc<Self>) -> Result<Arc<ClusterMap>, String> {
+        let map = self.map();
+        let mut failures = BTreeMap::new();
+        let spread = entropy::random_u64();
+        for _ in 0..3 {
+            let hops = self.hops(&map, Subject::Nothing, false, &failures);
+            let Some(member) = routing::next_hop(&hops, spread).and_then(|at| map.layout.members.get(at)) else {
+                break;
+            };
+            let limits = WaitLimits::alone(self.options.first_try_timeout);
+            match self.ask_member(member, layout_request, limits).await {
+                Ok(ServerMessage::Layout { layout, up, .. }) => return self.learn(layout, up),
+                Ok(_) | Err(_) => *failures.entry(member.id).or_insert(0) += 1,
+            }
+        }
+        match ask_seeds(&self.pool, &self.options).await {
+            Ok(map) => self.learn(map.layout, map.up),
+            Err(tried) => Err(ClientError::NoSeed { tried }.to_string()),
+        }
+    }
+
+    /// Caches a layout and its liveness flags, unless a newer layout is already cached.
+    pub(super) fn learn(&self, layout: Layout, up: Vec<bool>) -> Result<Arc<ClusterMap>, String> {
+        let known = self.map();
+        let updated = if layout == known.layout {
+            ClusterMap { layout, up, owners: known.owners.clone() }
+        } else if layout.version < known.layout.version {
+            return Ok(known);
+        } else {
+            ClusterMap::new(layout, up)?
+        };
+        let updated = Arc::new(updated);
+        let mut cached = self.map.write().expect("no code panics while holding this lock");
+        // A concurrent refresh may have cached a newer layout since the check above.
+        if updated.layout.version < cached.layout.version {
+            return Ok(cached.clone());
+        }
+        let is_newer = std::mem::replace(&mut *cached, updated.clone()).layout.version < updated.layout.version;
+        drop(cached);
+        if is_newer {
+            self.pool.retain(|node| updated.member(node).is_some());
+        }
+        *self.refreshed() = entropy::instant();
+        Ok(updated)
+    }
+
+    pub(super) fn hops(
+        &self,
+        map: &ClusterMap,
+        about: Subject,
+        mutation: bool,
+        failures: &BTreeMap<NodeId, u32>,
+    ) -> Vec<Hop> {
+        let now = entropy::instant();
+        let partition = match about {
+            Subject::Key(key) => Some(map.owners.partition(key)),
+            Subject::Partition(partition) => Some(partition),
+            Subject::Nothing => None,
+        };
+        let owners = partition.map(|partition| map.owners.list(partition)).unwrap_or_default();
+        let hop = |(at, member): (usize, &Member)| {
+            let health = self.pool.health(member.id, now);
+            Hop {
+                owner: owners.iter().position(|owner| *owner == member.id),
+                far: self.options.zone.as_ref().is_some_and(|zone| *zone != member.zone),
+                up: map.up.get(at).copied().unwrap_or(false),
+                answers: health.answers,
+                resting: health.avoided,
+                isolated: health.isolated || mutation && health.clock_is_wrong,
+                failures: failures.get(&member.id).copied().unwrap_or(0),
+            }
+        };
+        map.layout.members.iter().enumerate().map(hop).collect()
+    }
+}
+
+/// Keeps the layout fresh while no call does, until the client is closed. An idle client would otherwise be stranded
+/// once all members that it knows have been replaced.
+pub(super) async fn refresh_while_idle(calls: Weak<Calls>, age_max: Duration) {
+    let interval = age_max.max(IDLE_CHECK_MIN);
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(calls) = calls.upgrade().filter(|calls| !calls.pool.is_closed()) else { return };
+        calls.refresh_when_older(age_max.saturating_sub(interval / 2));
+    }
+}
+
+/// Builds a request for the layout. A closure in each caller would compile [`Calls::ask_member`] once more.
+pub(super) fn layout_request(ticket: u64, _: Duration) -> ClientMessage {
+    ClientMessage::Layout { ticket }
+}
+
+/// Returns the first usable layout from any seed, or else each seed's error. Seeds are contacted at staggered times and
+/// then race, so a slow seed does not delay the others.
+pub(super) async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Result<ClusterMap, Vec<(String, String)>> {
+    let mut seeds = options.seeds.iter().cloned().enumerate();
+    let mut asked = JoinSet::new();
+    let mut tried = BTreeMap::new();
+    loop {
+        let pause = match seeds.next() {
+            Some((at, seed)) => {
+                let (pool, timeout) = (pool.clone(), options.dial_timeout);
+                asked.spawn(async move {
+                    let result = ask_seed(&pool, &seed, timeout).await;
+                    (at, seed, result)
+                });
+                SEED_STAGGER
+            }
+            None => Duration::MAX,
+        };
+        match tokio::time::timeout(pause, asked.join_next()).await {
+            Ok(Some(Ok((_, _, Ok(map))))) => {
+                // Cancel the remaining dials before the caller starts using the pool.
+                asked.shutdown().await;
+                return Ok(map);
+            }
+            Ok(Some(Ok((at, seed, Err(why))))) => {
+                tried.insert(at, (seed, why));
+            }
+            Ok(None) => return Err(tried.into_values().collect()),
+            // The seed is slow, or its task was cancelled by a runtime shutdown.
+            Err(_) | Ok(Some(Err(_))) => {}
+        }
+    }
+}
+
+async fn ask_seed(pool: &Arc<Pool>, seed: &str, timeout: Duration) -> Result<ClusterMap, String> {
+    let link = pool.seed(seed).await?;
+    match link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(timeout)).await {
+        Ok(ServerMessage::Layout { layout, up, .. }) => ClusterMap::new(layout, up),
+        Ok(other) => Err(unexpected("a layout", &other).to_string()),
+        Err(CallFailure::Broken { why, .. }) => Err(why),
+        Err(CallFailure::Full | CallFailure::Silent(_) | CallFailure::Stuck(_) | CallFailure::TooLarge { .. }) => {
+            Err("no answer".into())
+        }
+    }
+}
