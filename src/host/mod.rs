@@ -28,6 +28,7 @@ pub mod gossip;
 pub mod handle;
 pub mod inbox;
 pub mod lane;
+pub(crate) mod locks;
 pub mod options;
 pub mod paged_delete;
 pub mod peers;

@@ -14,38 +14,38 @@
 //! Frames in flight on a broken link are lost without notice, so senders must use timeouts. Sending to a peer without a
 //! link fails at once; the frame is not queued, because it would be stale by the time a link exists.
 
+mod dial;
 mod guests;
 pub mod layouts;
+mod links;
+mod peer;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
-use super::breaker::{Backoff, Breaker, Circuit};
+use super::breaker::{Backoff, Breaker};
 use super::clock;
+use super::locks::lock;
 use crate::data::id::NodeId;
-use crate::net::endpoint::{Arrival, Endpoint, NetError};
-use crate::net::link::{self, CloseCode, Link, LinkEnd, Route, Sink};
+use crate::net::endpoint::Endpoint;
+use crate::net::link::{self, CloseCode, Link, Route};
 use crate::net::stats::NetCounts;
 use crate::net::task;
-use crate::net::tls::{PeerIdentity, Protocol, TlsError};
-use crate::wire::frame::{Class, FrameError};
+use crate::net::tls::Protocol;
+use crate::wire::frame::Class;
 
 use guests::Guests;
 use layouts::Layouts;
+use peer::Peer;
+pub use peer::{Dropped, PeerMember, PeerReport, SendError};
 
 /// The reason given for closing a link to a node of an older release once the upgrade is finalized.
 const OUTDATED: &str = "the cluster has finalized a version that this link does not speak";
-
-/// A link that lasted this long resets the redial backoff.
-const STABLE_LINK_US: u64 = 1_000_000;
 
 /// Receives incoming traffic and link events. Methods run on network tasks: they must not block or call
 /// [`Peers::set_members`].
@@ -63,16 +63,6 @@ pub trait Inbound: Send + Sync + 'static {
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>);
     /// Reports that a client's link has closed. Later replies to it are discarded.
     fn on_client_gone(&self, link: &Link);
-}
-
-/// A member to which a link is maintained.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PeerMember {
-    pub id: NodeId,
-    /// The name in the member's certificate.
-    pub name: String,
-    /// `host:port`.
-    pub addr: String,
 }
 
 #[derive(Clone, Debug)]
@@ -106,52 +96,6 @@ impl Default for PeersOptions {
     }
 }
 
-/// Why a frame was not queued. No part of the frame is sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum SendError {
-    #[error("no such member")]
-    NotMember,
-    #[error("not connected to this member")]
-    NotConnected,
-    #[error("this member has stopped reading; its circuit breaker is open")]
-    CircuitOpen,
-    #[error("the send queue to this member is full")]
-    Full,
-    #[error("cannot be sent: {0}")]
-    Unframeable(#[from] FrameError),
-    #[error("a datagram of {len} bytes, but the link carries at most {max}")]
-    DatagramTooLarge { len: usize, max: usize },
-}
-
-/// The link state and traffic counters of one member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerReport {
-    pub id: NodeId,
-    pub name: String,
-    pub addr: String,
-    pub connected: bool,
-    pub circuit: Circuit,
-    /// Frames queued for sending; `sent_bytes` is their total size.
-    pub sent_frames: u64,
-    pub sent_bytes: u64,
-    pub dropped: Dropped,
-    /// The number of links established after the first.
-    pub reconnects: u64,
-    pub dials_failed: u64,
-    pub round_trip_us: u64,
-    /// Why the last dial failed or the last link closed. Empty while the link is healthy.
-    pub trouble: String,
-}
-
-/// Counts of frames and datagrams that were not queued, by reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dropped {
-    pub not_connected: u64,
-    pub circuit_open: u64,
-    pub full: u64,
-    pub unframeable: u64,
-}
-
 /// A shared handle to the links to all peers.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
@@ -169,45 +113,6 @@ struct Inner {
     clients_refused: AtomicU64,
     strangers_refused: AtomicU64,
     acceptor: Mutex<Option<JoinHandle<()>>>,
-}
-
-struct Peer {
-    member: PeerMember,
-    /// True if this node's ID is smaller than the peer's.
-    dials_first: bool,
-    links: Mutex<Links>,
-    /// The link used for sending. It is a copy from `links` under its own lock, because every send reads it.
-    current: RwLock<Option<Link>>,
-    /// The state last reported to `Inbound`: `None` for down, or the value of `Links::ended` when reported up.
-    reported: Mutex<Option<u64>>,
-    /// True if the breaker must be consulted before sending.
-    troubled: AtomicBool,
-    breaker: Mutex<Breaker>,
-    /// The time since which the send queue has been full, or 0 if it is not full.
-    full_since_us: AtomicU64,
-    /// Wakes the peer's dialling task.
-    wake: Notify,
-    /// True if the next dial should skip its backoff.
-    kicked: AtomicBool,
-    removed: AtomicBool,
-    sent_frames: AtomicU64,
-    sent_bytes: AtomicU64,
-    not_connected: AtomicU64,
-    circuit_open: AtomicU64,
-    full: AtomicU64,
-    unframeable: AtomicU64,
-    ups: AtomicU64,
-    dials_failed: AtomicU64,
-    trouble: Mutex<String>,
-}
-
-#[derive(Default)]
-struct Links {
-    dialled: Option<Link>,
-    dialled_us: u64,
-    accepted: Option<Link>,
-    /// The number of links that closed while they were in use for sending.
-    ended: u64,
 }
 
 impl Peers {
@@ -246,8 +151,9 @@ impl Peers {
             stays
         });
         for (id, member) in wanted {
-            let peer = Arc::new(Peer::new(member, self.0.me, &self.0.options));
-            task::spawn(maintain_link(Arc::downgrade(&self.0), peer.clone()));
+            let breaker = Breaker::new(self.0.options.failures_max, self.0.options.backoff);
+            let peer = Arc::new(Peer::new(member, self.0.me, breaker));
+            task::spawn(dial::maintain_link(Arc::downgrade(&self.0), peer.clone()));
             peers.insert(id, peer);
         }
         drop(peers);
@@ -258,7 +164,7 @@ impl Peers {
         for (peer, link) in promoted {
             self.0.join(&peer, link);
         }
-        let accept = || task::spawn(accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
+        let accept = || task::spawn(links::accept(self.0.endpoint.clone(), Arc::downgrade(&self.0)));
         lock(&self.0.acceptor).get_or_insert_with(accept);
     }
 
@@ -309,12 +215,7 @@ impl Peers {
 
     /// Sends an unreliable datagram to a member.
     pub fn send_datagram(&self, to: NodeId, datagram: Bytes) -> Result<(), SendError> {
-        let peer = self.0.peer(to).ok_or(SendError::NotMember)?;
-        let Some(link) = peer.current() else {
-            count(&peer.not_connected, 1);
-            return Err(SendError::NotConnected);
-        };
-        link.send_datagram(datagram).map_err(|error| peer.refused(error, 1))
+        self.0.peer(to).ok_or(SendError::NotMember)?.send_datagram(datagram)
     }
 
     /// Returns true if a link to `node` exists.
@@ -399,422 +300,6 @@ impl Peers {
         }
         self.0.endpoint.close(CloseCode::Shutdown, "this node is shutting down", wait_ms).await;
     }
-}
-
-impl Inner {
-    fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().expect("no code panics under the lock").get(&node).cloned()
-    }
-
-    /// The member at the other end of `link`.
-    fn peer_of(&self, link: &Link) -> Option<Arc<Peer>> {
-        self.member(link.peer())
-    }
-
-    fn member(&self, identity: &PeerIdentity) -> Option<Arc<Peer>> {
-        let PeerIdentity::Node(name) = identity else { return None };
-        self.peer(NodeId::from_name(name)).filter(|peer| peer.member.name == *name)
-    }
-
-    /// Registers a new link to or from a member.
-    fn join(&self, peer: &Peer, link: Link) {
-        let mut links = lock(&peer.links);
-        if peer.removed.load(Ordering::Relaxed) {
-            return link.close(CloseCode::NotMember, "no longer a member");
-        }
-        // The handshake may have begun before the upgrade was finalized.
-        if self.endpoint.identity().refuses(link.protocol()) {
-            return link.close(CloseCode::NotMember, OUTDATED);
-        }
-        let now_us = clock::mono_us();
-        let mut lost = None;
-        let replaced = if link.dialled() {
-            links.dialled_us = now_us;
-            links.dialled.replace(link.clone())
-        } else {
-            if now_us.saturating_sub(links.dialled_us) >= self.options.settle_ms * 1000 {
-                lost = links.dialled.take();
-            }
-            links.accepted.replace(link.clone())
-        };
-        // The link may have closed before it was registered, in which case no further close event follows.
-        if link.end().is_some() {
-            links.remove(&link);
-        }
-        peer.choose(&mut links);
-        drop(links);
-        for replaced in [replaced, lost].into_iter().flatten() {
-            replaced.close(CloseCode::Replaced, "replaced by a newer link");
-        }
-        self.report_change(peer, "the link closed immediately after opening");
-    }
-
-    /// Unregisters a member's closed link.
-    fn leave(&self, peer: &Peer, link: &Link, why: &str) {
-        let mut links = lock(&peer.links);
-        links.remove(link);
-        peer.choose(&mut links);
-        drop(links);
-        self.report_change(peer, why);
-    }
-
-    /// Reports to `Inbound` any change since the last report. Comparing states keeps up and down alternating,
-    /// regardless of which task runs first.
-    fn report_change(&self, peer: &Peer, why: &str) {
-        let mut reported = lock(&peer.reported);
-        let links = lock(&peer.links);
-        let now = peer.current().map(|_| links.ended);
-        drop(links);
-        // Always wake the dialling task: it may be waiting on a link that opened and closed between two reports.
-        peer.wake.notify_one();
-        if *reported == now {
-            return;
-        }
-        if reported.is_some() {
-            *lock(&peer.trouble) = why.to_owned();
-            self.inbound.on_down(peer.member.id, why);
-        }
-        if now.is_some() {
-            count(&peer.ups, 1);
-            peer.close_circuit();
-            lock(&peer.trouble).clear();
-            self.layouts.meet(peer.member.id, true);
-            self.inbound.on_up(peer.member.id);
-        }
-        *reported = now;
-    }
-
-    /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
-    /// stale, or the link closes soon and the next dial repeats it.
-    fn note_other_layout(&self, peer: &Peer) {
-        if peer.current().is_none() && !self.endpoint.identity().refuses(Protocol::PeerV5) {
-            self.layouts.meet(peer.member.id, false);
-        }
-    }
-
-    /// Closes the links of a member that was removed or readdressed.
-    fn remove_member(&self, peer: &Peer) {
-        peer.removed.store(true, Ordering::Relaxed);
-        peer.wake.notify_one();
-        let mut held = lock(&peer.links);
-        let links = std::mem::take(&mut *held);
-        peer.choose(&mut held);
-        drop(held);
-        self.report_change(peer, "no longer a member");
-        for link in [links.dialled, links.accepted].into_iter().flatten() {
-            link.close(CloseCode::NotMember, "the layout has changed");
-        }
-    }
-
-    fn arrive(self: &Arc<Self>, arrival: Arrival) {
-        if !arrival.protocol().is_peer() {
-            return self.arrive_client(arrival);
-        }
-        // The lock keeps `set_members` from missing a guest that it has just made a member.
-        let mut guests = lock(&self.guests);
-        if let Some(peer) = self.member(arrival.peer()) {
-            drop(guests);
-            return self.join(&peer, arrival.welcome(self.clone()));
-        }
-        let name = arrival.peer().name();
-        let id = NodeId::from_name(name);
-        let has_free_id = id != self.me && self.peer(id).is_none();
-        if arrival.protocol().is_v6() && has_free_id && guests.has_room_for(id) {
-            return guests.insert(id, arrival.welcome(self.clone()));
-        }
-        let text = format!("{name} is not a member of the layout");
-        let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
-        // The node keeps redialling, so log only at powers of two.
-        if refused.is_power_of_two() {
-            tracing::warn!(remote = %arrival.remote(), refused, "refused: {text}");
-        }
-        arrival.refuse(CloseCode::NotMember, &text);
-    }
-
-    fn arrive_client(self: &Arc<Self>, arrival: Arrival) {
-        if self.clients.fetch_add(1, Ordering::Relaxed) >= self.options.clients_max {
-            self.clients.fetch_sub(1, Ordering::Relaxed);
-            count(&self.clients_refused, 1);
-            return arrival.refuse(CloseCode::Overloaded, "too many clients on this node; try another");
-        }
-        arrival.welcome(self.clone());
-    }
-}
-
-impl Sink for Inner {
-    fn on_frames(&self, link: &Link, class: Class, frames: Vec<Bytes>) {
-        if link.protocol().is_peer() {
-            self.inbound.on_frames(NodeId::from_name(link.peer().name()), class, frames);
-        } else {
-            self.inbound.on_client_frames(link, frames);
-        }
-    }
-
-    fn on_datagram(&self, link: &Link, datagram: Bytes) {
-        // Only members gossip.
-        if let Some(peer) = self.peer_of(link).filter(|_| link.protocol().is_peer()) {
-            self.inbound.on_datagram(peer.member.id, datagram);
-        }
-    }
-
-    fn on_closed(&self, link: &Link, end: &LinkEnd) {
-        if !link.protocol().is_peer() {
-            self.clients.fetch_sub(1, Ordering::Relaxed);
-            return self.inbound.on_client_gone(link);
-        }
-        lock(&self.guests).remove(link);
-        if let Some(peer) = self.peer_of(link) {
-            self.leave(&peer, link, &end.text);
-        }
-    }
-}
-
-impl Peer {
-    fn new(member: PeerMember, me: NodeId, options: &PeersOptions) -> Self {
-        Self {
-            dials_first: me < member.id,
-            member,
-            links: Mutex::default(),
-            current: RwLock::default(),
-            reported: Mutex::default(),
-            troubled: AtomicBool::new(false),
-            breaker: Mutex::new(Breaker::new(options.failures_max, options.backoff)),
-            full_since_us: AtomicU64::new(0),
-            wake: Notify::new(),
-            kicked: AtomicBool::new(false),
-            removed: AtomicBool::new(false),
-            sent_frames: AtomicU64::new(0),
-            sent_bytes: AtomicU64::new(0),
-            not_connected: AtomicU64::new(0),
-            circuit_open: AtomicU64::new(0),
-            full: AtomicU64::new(0),
-            unframeable: AtomicU64::new(0),
-            ups: AtomicU64::new(0),
-            dials_failed: AtomicU64::new(0),
-            trouble: Mutex::default(),
-        }
-    }
-
-    fn send_all(&self, route: Route, frames: &[Bytes], stalled_ms: u64) -> (usize, Result<(), SendError>) {
-        let current = self.current.read().expect("no code panics under the lock");
-        let Some(link) = current.as_ref() else {
-            count(&self.not_connected, frames.len() as u64);
-            return (0, Err(SendError::NotConnected));
-        };
-        let troubled = self.troubled.load(Ordering::Relaxed);
-        if troubled && !lock(&self.breaker).admit(clock::mono_us()) {
-            count(&self.circuit_open, frames.len() as u64);
-            return (0, Err(SendError::CircuitOpen));
-        }
-        let (taken, outcome) = link.send_all_on(route, frames);
-        drop(current);
-        if taken > 0 {
-            count(&self.sent_frames, taken as u64);
-            count(&self.sent_bytes, frames[..taken].iter().map(|frame| frame.len() as u64).sum());
-        }
-        match outcome {
-            Ok(()) => {
-                if troubled {
-                    self.close_circuit();
-                }
-                (taken, Ok(()))
-            }
-            Err(error) => {
-                if error == link::SendError::Full {
-                    self.stalled(taken > 0, stalled_ms);
-                }
-                (taken, Err(self.refused(error, (frames.len() - taken) as u64)))
-            }
-        }
-    }
-
-    /// Records that the send queue is full. A brief burst is harmless; a queue that stays full counts as a breaker
-    /// failure.
-    fn stalled(&self, took_some: bool, stalled_ms: u64) {
-        let now_us = clock::mono_us().max(1);
-        let since_us = self.full_since_us.load(Ordering::Relaxed);
-        self.troubled.store(true, Ordering::Relaxed);
-        if took_some || since_us == 0 {
-            self.full_since_us.store(now_us, Ordering::Relaxed);
-            return;
-        }
-        let mut breaker = lock(&self.breaker);
-        // The trial of a half-open circuit fails immediately.
-        if breaker.circuit() == Circuit::HalfOpen || now_us.saturating_sub(since_us) >= stalled_ms * 1000 {
-            self.full_since_us.store(now_us, Ordering::Relaxed);
-            breaker.fail(now_us, clock::random_u64());
-        }
-    }
-
-    /// Closes the peer's circuit and clears its failure state.
-    fn close_circuit(&self) {
-        self.full_since_us.store(0, Ordering::Relaxed);
-        let mut breaker = lock(&self.breaker);
-        breaker.succeed();
-        self.troubled.store(false, Ordering::Relaxed);
-    }
-
-    fn refused(&self, error: link::SendError, frames: u64) -> SendError {
-        let (counter, error) = match error {
-            link::SendError::Full => (&self.full, SendError::Full),
-            link::SendError::Closed => (&self.not_connected, SendError::NotConnected),
-            link::SendError::Unframeable(error) => (&self.unframeable, SendError::Unframeable(error)),
-            link::SendError::DatagramTooLarge { len, max } => {
-                (&self.unframeable, SendError::DatagramTooLarge { len, max })
-            }
-        };
-        count(counter, frames);
-        error
-    }
-
-    fn current(&self) -> Option<Link> {
-        self.current.read().expect("no code panics under the lock").clone()
-    }
-
-    /// Selects the link for sending. Both ends prefer the one dialled by the node with the smaller ID.
-    fn choose(&self, links: &mut Links) {
-        let (first, second) = match self.dials_first {
-            true => (&links.dialled, &links.accepted),
-            false => (&links.accepted, &links.dialled),
-        };
-        let chosen = first.as_ref().or(second.as_ref()).cloned();
-        let mut current = self.current.write().expect("no code panics under the lock");
-        // A link that was only superseded stays open and delivers its frames, so it does not count as ended.
-        if current.is_some() && *current != links.dialled && *current != links.accepted {
-            links.ended += 1;
-        }
-        *current = chosen;
-    }
-
-    fn report(&self) -> PeerReport {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let current = self.current();
-        PeerReport {
-            id: self.member.id,
-            name: self.member.name.clone(),
-            addr: self.member.addr.clone(),
-            connected: current.is_some(),
-            circuit: lock(&self.breaker).circuit(),
-            sent_frames: read(&self.sent_frames),
-            sent_bytes: read(&self.sent_bytes),
-            dropped: Dropped {
-                not_connected: read(&self.not_connected),
-                circuit_open: read(&self.circuit_open),
-                full: read(&self.full),
-                unframeable: read(&self.unframeable),
-            },
-            reconnects: read(&self.ups).saturating_sub(1),
-            dials_failed: read(&self.dials_failed),
-            round_trip_us: current.map_or(0, |link| link.path().round_trip_us),
-            trouble: lock(&self.trouble).clone(),
-        }
-    }
-}
-
-impl Links {
-    /// Removes `link` if it is one of the registered links.
-    fn remove(&mut self, link: &Link) {
-        let place = if link.dialled() { &mut self.dialled } else { &mut self.accepted };
-        if place.as_ref() == Some(link) {
-            *place = None;
-        }
-    }
-}
-
-/// Accepts incoming connections. A layout mismatch counts only if it comes from a member, so that an unknown node
-/// cannot take this one out of service.
-async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
-    loop {
-        tokio::select! {
-            Some(arrival) = endpoint.accept() => {
-                let Some(inner) = inner.upgrade() else { return };
-                inner.arrive(arrival);
-            }
-            Some(misfit) = endpoint.misfit() => {
-                let Some(inner) = inner.upgrade() else { return };
-                if let Some(peer) = inner.member(&misfit) {
-                    inner.note_other_layout(&peer);
-                }
-            }
-            else => return,
-        }
-    }
-}
-
-/// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
-async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
-    let mut wait_ms = 0;
-    let mut short_lived = 0;
-    while !peer.removed.load(Ordering::Relaxed) {
-        if peer.current().is_some() {
-            let since_us = clock::mono_us();
-            while peer.current().is_some() && !peer.removed.load(Ordering::Relaxed) {
-                peer.wake.notified().await;
-            }
-            let Some(peers) = inner.upgrade() else { return };
-            // A link that breaks immediately is likely to break again, so back off as after a failed dial.
-            let lived = clock::mono_us().saturating_sub(since_us) >= STABLE_LINK_US;
-            short_lived = if lived { 0 } else { short_lived + 1 };
-            wait_ms = if lived { 0 } else { peers.options.backoff.wait_ms(short_lived, clock::random_u64()) };
-            continue;
-        }
-        let Some(peers) = inner.upgrade() else { return };
-        let courtesy_ms = if peer.dials_first { 0 } else { peers.options.courtesy_ms };
-        drop(peers);
-        // A kick ends the wait early. An incoming link is noticed after the wait.
-        let kicked = async {
-            while !peer.kicked.load(Ordering::Relaxed) && !peer.removed.load(Ordering::Relaxed) {
-                peer.wake.notified().await;
-            }
-        };
-        let _ = timeout(Duration::from_millis(wait_ms + courtesy_ms), kicked).await;
-        let Some(peers) = inner.upgrade() else { return };
-        if peer.current().is_none() && !peer.removed.load(Ordering::Relaxed) {
-            peer.kicked.store(false, Ordering::Relaxed);
-            wait_ms = dial(&peers, &peer).await;
-        }
-    }
-}
-
-/// Dials once and returns the wait in milliseconds before the next attempt.
-async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
-    // The backoff has already elapsed; this call only marks the dial as the breaker's trial.
-    let _ = lock(&peer.breaker).admit(clock::mono_us());
-    match peers.endpoint.dial(&peer.member.addr, &peer.member.name, peers.clone()).await {
-        Ok(link) => {
-            peers.join(peer, link);
-            0
-        }
-        Err(error) => {
-            if matches!(error, NetError::Tls(TlsError::OtherLayout { .. })) {
-                peers.note_other_layout(peer);
-            }
-            let text = error.to_string();
-            count(&peer.dials_failed, 1);
-            let mut trouble = lock(&peer.trouble);
-            if *trouble != text {
-                match error {
-                    // The peer is reachable, but the error persists until an operator changes a setting.
-                    NetError::Tls(_) => tracing::error!(peer = peer.member.name, "no link: {text}"),
-                    _ => tracing::info!(peer = peer.member.name, "{text}"),
-                }
-                *trouble = text;
-            }
-            drop(trouble);
-            let random = clock::random_u64();
-            let mut breaker = lock(&peer.breaker);
-            breaker.fail(clock::mono_us(), random);
-            peers.options.backoff.wait_ms(breaker.failures(), random)
-        }
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics under the lock")
-}
-
-fn count(counter: &AtomicU64, more: u64) {
-    counter.fetch_add(more, Ordering::Relaxed);
 }
 
 #[cfg(test)]

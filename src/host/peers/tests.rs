@@ -1,11 +1,15 @@
 //! Tests of link management between nodes on loopback. Every wait is bounded.
 
 use std::net::UdpSocket;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::*;
+use crate::host::breaker::Circuit;
 use crate::net::fault::{FaultControl, FaultSocket, Rule};
+use crate::net::link::{LinkEnd, Sink};
 use crate::net::options::NetOptions;
 use crate::net::tests::{authority, bind_again, identity};
 use crate::net::tls::{ClusterAuthority, Identity, Role};

@@ -1,0 +1,85 @@
+//! Dials a member whenever there is no link to it, and backs off after failures.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Inner;
+use super::peer::{Peer, count};
+use crate::host::clock;
+use crate::host::locks::lock;
+use crate::net::endpoint::NetError;
+use crate::net::tls::TlsError;
+
+/// A link that lasted this long resets the redial backoff.
+const STABLE_LINK_US: u64 = 1_000_000;
+
+/// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
+pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
+    let mut wait_ms = 0;
+    let mut short_lived = 0;
+    while !peer.removed.load(Ordering::Relaxed) {
+        if peer.current().is_some() {
+            let since_us = clock::mono_us();
+            while peer.current().is_some() && !peer.removed.load(Ordering::Relaxed) {
+                peer.wake.notified().await;
+            }
+            let Some(peers) = inner.upgrade() else { return };
+            // A link that breaks immediately is likely to break again, so back off as after a failed dial.
+            let lived = clock::mono_us().saturating_sub(since_us) >= STABLE_LINK_US;
+            short_lived = if lived { 0 } else { short_lived + 1 };
+            wait_ms = if lived { 0 } else { peers.options.backoff.wait_ms(short_lived, clock::random_u64()) };
+            continue;
+        }
+        let Some(peers) = inner.upgrade() else { return };
+        let courtesy_ms = if peer.dials_first { 0 } else { peers.options.courtesy_ms };
+        drop(peers);
+        // A kick ends the wait early. An incoming link is noticed after the wait.
+        let kicked = async {
+            while !peer.kicked.load(Ordering::Relaxed) && !peer.removed.load(Ordering::Relaxed) {
+                peer.wake.notified().await;
+            }
+        };
+        let _ = timeout(Duration::from_millis(wait_ms + courtesy_ms), kicked).await;
+        let Some(peers) = inner.upgrade() else { return };
+        if peer.current().is_none() && !peer.removed.load(Ordering::Relaxed) {
+            peer.kicked.store(false, Ordering::Relaxed);
+            wait_ms = dial(&peers, &peer).await;
+        }
+    }
+}
+
+/// Dials once and returns the wait in milliseconds before the next attempt.
+async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
+    // The backoff has already elapsed; this call only marks the dial as the breaker's trial.
+    let _ = lock(&peer.breaker).admit(clock::mono_us());
+    match peers.endpoint.dial(&peer.member.addr, &peer.member.name, peers.clone()).await {
+        Ok(link) => {
+            peers.join(peer, link);
+            0
+        }
+        Err(error) => {
+            if matches!(error, NetError::Tls(TlsError::OtherLayout { .. })) {
+                peers.note_other_layout(peer);
+            }
+            let text = error.to_string();
+            count(&peer.dials_failed, 1);
+            let mut trouble = lock(&peer.trouble);
+            if *trouble != text {
+                match error {
+                    // The peer is reachable, but the error persists until an operator changes a setting.
+                    NetError::Tls(_) => tracing::error!(peer = peer.member.name, "no link: {text}"),
+                    _ => tracing::info!(peer = peer.member.name, "{text}"),
+                }
+                *trouble = text;
+            }
+            drop(trouble);
+            let random = clock::random_u64();
+            let mut breaker = lock(&peer.breaker);
+            breaker.fail(clock::mono_us(), random);
+            peers.options.backoff.wait_ms(breaker.failures(), random)
+        }
+    }
+}
