@@ -11,7 +11,7 @@ use super::blob::Blob;
 use super::call::Call;
 use super::output::{self, Field, Output, Shape};
 use super::problem::Problem;
-use super::query::{self, CURSOR, LIMIT, TTL};
+use super::query;
 use super::sorted::{self, Score, Scored};
 use crate::data::decimal::Decimal;
 use crate::data::extended::is_reserved_context;
@@ -183,11 +183,11 @@ impl Action {
                 (key, Op::HashIncrement { field: field.0, by: by.decimal()?, integer: false }, output::counter)
             }
             Self::SortedSetGet { key, min, max, reverse, offset, limit } => {
-                (key, sorted::range([min, max], reverse == Some(true), offset.unwrap_or(0), limit)?, sorted::ranking)
+                (key, sorted::range([min, max], reverse == Some(true), offset.unwrap_or(0), limit)?, output::ranking)
             }
             Self::SortedSetAdd { key, members } => (key, sorted::add(non_empty(members)?)?, output::changed),
             Self::SortedSetRemove { key, members } => (key, sorted::remove(non_empty(members)?), output::changed),
-            Self::SortedSetIncrement { key, member, by } => (key, sorted::increment(member, by)?, sorted::new_score),
+            Self::SortedSetIncrement { key, member, by } => (key, sorted::increment(member, by)?, output::new_score),
             Self::SiblingsGet { key } => (key, Op::SiblingsGet, output::siblings),
             Self::SiblingsPut { key, value, context } => {
                 let context = hex::decode(context.unwrap_or_default()).ok();
@@ -243,116 +243,4 @@ fn position(cursor: Option<String>) -> Result<u64, Problem> {
 
 fn non_empty<T>(items: Vec<T>) -> Result<Vec<T>, Problem> {
     if items.is_empty() { Err(Problem::unprocessable("name at least one member or field")) } else { Ok(items) }
-}
-
-/// Adds to a counter.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct CounterChange {
-    by: Amount,
-}
-
-/// Adds members to a set, or removes members.
-#[derive(Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum SetChange {
-    Add(Vec<Blob>),
-    Remove(Vec<Blob>),
-}
-
-/// Writes fields of a hash, removes fields, or adds to the counter in a field.
-#[derive(Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum HashChange {
-    Set(Vec<Field>),
-    Remove(Vec<Blob>),
-    Increment { field: Blob, by: Amount },
-}
-
-/// Writes a value that replaces the siblings in `context`. Without a context, the value becomes one more sibling.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SiblingsChange {
-    value: Blob,
-    context: Option<String>,
-}
-
-/// Sets a flag. `true` wins over a concurrent `false`.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FlagChange {
-    on: bool,
-}
-
-/// The functions that turn the request to a route into an [`Action`].
-pub(super) mod parse {
-    use super::*;
-
-    type Parsed = Result<Action, Problem>;
-
-    fn key(call: &Call) -> Blob {
-        Blob(call.key.clone())
-    }
-
-    pub fn get(call: &Call) -> Parsed {
-        Ok(Action::Get { key: key(call) })
-    }
-
-    pub fn put(call: &Call) -> Parsed {
-        Ok(Action::Put { key: key(call), value: Blob(call.body.clone()), ttl: call.query.text(&TTL) })
-    }
-
-    pub fn delete(call: &Call) -> Parsed {
-        Ok(Action::Delete { key: key(call) })
-    }
-
-    pub fn get_counter(call: &Call) -> Parsed {
-        Ok(Action::CounterGet { key: key(call) })
-    }
-
-    pub fn change_counter(call: &Call) -> Parsed {
-        let CounterChange { by } = call.json()?;
-        Ok(Action::Increment { key: key(call), by })
-    }
-
-    pub fn get_set(call: &Call) -> Parsed {
-        Ok(Action::SetGet { key: key(call), cursor: call.query.text(&CURSOR), limit: call.query.number(&LIMIT) })
-    }
-
-    pub fn change_set(call: &Call) -> Parsed {
-        Ok(match call.json()? {
-            SetChange::Add(members) => Action::SetAdd { key: key(call), members },
-            SetChange::Remove(members) => Action::SetRemove { key: key(call), members },
-        })
-    }
-
-    pub fn get_hash(call: &Call) -> Parsed {
-        Ok(Action::HashGet { key: key(call), cursor: call.query.text(&CURSOR), limit: call.query.number(&LIMIT) })
-    }
-
-    pub fn change_hash(call: &Call) -> Parsed {
-        Ok(match call.json()? {
-            HashChange::Set(fields) => Action::HashSet { key: key(call), fields },
-            HashChange::Remove(fields) => Action::HashRemove { key: key(call), fields },
-            HashChange::Increment { field, by } => Action::HashIncrement { key: key(call), field, by },
-        })
-    }
-
-    pub fn get_siblings(call: &Call) -> Parsed {
-        Ok(Action::SiblingsGet { key: key(call) })
-    }
-
-    pub fn put_sibling(call: &Call) -> Parsed {
-        let SiblingsChange { value, context } = call.json()?;
-        Ok(Action::SiblingsPut { key: key(call), value, context })
-    }
-
-    pub fn get_flag(call: &Call) -> Parsed {
-        Ok(Action::FlagGet { key: key(call) })
-    }
-
-    pub fn put_flag(call: &Call) -> Parsed {
-        let FlagChange { on } = call.json()?;
-        Ok(Action::FlagSet { key: key(call), on })
-    }
 }

@@ -24,8 +24,6 @@ use crate::data::op::RequestError;
 const OPERATIONS_MAX: usize = 1_000;
 /// The most keys of one batch that have an operation in flight.
 const KEYS_IN_FLIGHT_MAX: usize = 16;
-/// The most reads that all batches of a node have in flight.
-pub(super) const READS_IN_FLIGHT_MAX: usize = 64;
 /// Once the results of a batch take this much memory, its further reads fail. That is about 16 MiB of stored data.
 const RESULT_MEMORY_MAX: usize = 48 << 20;
 /// The memory for the receipt or the error of one operation, including its JSON form.

@@ -14,8 +14,9 @@ use super::memory::Charge;
 use super::problem::Problem;
 use super::query::{self, Query};
 use super::receipt::Receipt;
-use super::routes::{Handler, Input, Route};
-use super::{Api, body, guard, login, relay};
+use super::route::{Handler, Input, Route};
+use super::state::Api;
+use super::{body, guard, login};
 use crate::api::backend::Through;
 use crate::api::http::connection::Connection;
 use crate::api::http::response;
@@ -28,6 +29,7 @@ use crate::host::reply::HungUp;
 use crate::host::{clock, paged_delete};
 
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+pub(super) const TRACEPARENT: &str = "traceparent";
 /// A JSON body may be this large even if `limits.value_size_max` is small.
 const JSON_BYTES_MIN: u64 = 1 << 20;
 
@@ -59,7 +61,7 @@ impl Call {
         let (head, unread) = request.into_parts();
         let connection = Connection::of(&head);
         let caller = authenticate(&api, route, &head, &connection).await?;
-        relay::check_addressee(&api, &head.headers)?;
+        guard::check_addressee(&head.headers, api.node.name())?;
         guard::check_unsupported_headers(&head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), &route.parameters())?;
         let key = match route.path.strip_suffix("{key}").and_then(|prefix| head.uri.path().strip_prefix(prefix)) {

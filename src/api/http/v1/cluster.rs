@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use super::call::Call;
 use super::problem::Problem;
 use super::query::RING;
 use super::relay;
+use super::state::{MemberReport, Survey};
 use crate::api::http::admin::status_json;
 use crate::data::id::Partition;
 use crate::host::clock;
@@ -52,38 +52,11 @@ pub(super) struct Cluster {
     ring: Option<Vec<Vec<usize>>>,
 }
 
-/// A member with its own report.
-#[derive(Clone, Serialize, ToSchema)]
-struct MemberReport {
-    name: String,
-    zone: String,
-    weight: u32,
-    quic: String,
-    resp: String,
-    http: String,
-    /// The member's `/status`, or null if it did not answer.
-    #[schema(value_type = Option<Object>)]
-    status: Option<Value>,
-    /// The reason why `status` is null.
-    error: Option<String>,
-}
-
-/// The latest survey of the members.
-#[derive(Default)]
-pub(super) struct SurveyCache(Mutex<Option<Survey>>);
-
-struct Survey {
-    finished_us: u64,
-    /// The revision of the cluster record that listed the members.
-    epoch: u64,
-    members: Vec<MemberReport>,
-}
-
 pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let api = &*call.api;
     let view = api.node.view();
     let layout = &view.layout;
-    let mut latest = api.survey.0.lock().await;
+    let mut latest = api.survey.lock().await;
     let is_fresh = |survey: &Survey| survey.epoch == view.epoch() && clock::mono_us() < survey.finished_us + REUSE_US;
     let members = match latest.as_ref().filter(|survey| is_fresh(survey)) {
         Some(survey) => survey.members.clone(),

@@ -1,4 +1,5 @@
-//! Refuses requests that a web page may have forged, and headers whose meaning the API cannot honour.
+//! Refuses requests that a web page may have forged or that are meant for another node, and headers whose meaning the
+//! API cannot honour.
 
 use std::net::IpAddr;
 
@@ -7,6 +8,8 @@ use axum::http::{HeaderMap, StatusCode};
 
 use super::problem::Problem;
 
+/// The header in which a relayed request names the member that it is for.
+pub(super) const ADDRESSEE: &str = "tidewater-for";
 /// Headers that make a write conditional or partial. Ignoring one would overwrite data that the client meant to keep.
 const PRECONDITIONS: [&str; 6] =
     ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range", "content-range"];
@@ -36,6 +39,15 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Problem> {
         (None, None) => true,
     };
     if is_own { Ok(()) } else { Err(Problem::forbidden("CROSSSITE", "requests from other web sites are refused")) }
+}
+
+/// Refuses a relayed request that has reached the wrong node, because the layout has a wrong address.
+pub(super) fn check_addressee(headers: &HeaderMap, node: &str) -> Result<(), Problem> {
+    if headers.get(ADDRESSEE).is_none_or(|name| name == node) {
+        return Ok(());
+    }
+    let detail = format!("the request for another member reached {node}: check its HTTP address");
+    Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "ERR", detail))
 }
 
 pub(super) fn check_unsupported_headers(headers: &HeaderMap) -> Result<(), Problem> {

@@ -9,8 +9,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use super::Api;
 use super::problem::Problem;
+use super::state::Api;
 use crate::api::http::connection::Connection;
 use crate::data::acl::{Action, DEFAULT_USER, Denial};
 use crate::host::access::{Caller, Origin, Protocol};

@@ -6,7 +6,8 @@
 //!                                                                    '-> relay (`?via=`) -> another member
 //! ```
 //!
-//! `routes` is the one table from which both the router and the OpenAPI document are built.
+//! `routes` is the one table from which both the router and the OpenAPI document are built. Imports run one way: the
+//! table imports the handlers, the handlers import `call`, and `call` imports `route`, `state` and the checks.
 //!
 //! 1. No route reads or changes data unless `http.data_api` is set.
 //! 2. Every request is authenticated by `login::log_in`, and every operation on a key runs through `Call::execute`.
@@ -26,13 +27,16 @@ mod login;
 mod memory;
 mod openapi;
 mod output;
+mod parse;
 mod problem;
 mod query;
 mod receipt;
 mod relay;
 mod replica;
+mod route;
 mod routes;
 mod sorted;
+mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,74 +48,24 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, on};
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 
 use super::connection::Connection;
 use super::response;
 use crate::data::op::RequestError;
-use crate::host::handle::Handle;
-use crate::host::options::NodeConfig;
 use crate::host::telemetry::HttpObservation;
-use crate::net::tls::Identity;
-use call::Call;
+use call::{Call, TRACEPARENT};
 pub(super) use login::protect_status;
 use problem::Problem;
-use routes::{Handler, ROUTES, Route};
-
-/// The most connections that may use the API. The rest of the listener's 256 remain for probes and metrics, so that load
-/// or an outage does not fail a liveness probe.
-const CONNECTIONS_MAX: usize = 192;
-const TRACEPARENT: &str = "traceparent";
+use route::{Handler, Route};
+use routes::ROUTES;
+use state::CONNECTIONS_MAX;
+pub(crate) use state::{Api, ApiSettings};
 
 /// An upper bound on the time from the head of a request to its response: the body, the timeout, and a delayed login.
 pub(super) const REQUEST_TIME_MAX: Duration =
     Duration::from_secs(body::RECEIVE_TIME_MAX.as_secs() + query::TIMEOUT_MAX_MS / 1_000 + 10);
 
-/// The settings of the `[http]` section that concern the API.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ApiSettings {
-    /// Enables the routes that read or change data or inject faults.
-    pub data_api: bool,
-    /// The port also accepts TLS, and the API is served only over TLS.
-    pub tls: bool,
-    /// `/status`, `/metrics` and `/where` need a login.
-    pub protect_status: bool,
-    /// Host names under which clients reach this node, besides `localhost` and its advertised name.
-    pub hosts: Vec<String>,
-}
-
-/// The state that all requests to the API share.
-pub(crate) struct Api {
-    node: Handle,
-    config: NodeConfig,
-    settings: ApiSettings,
-    identity: Identity,
-    memory: Arc<memory::Memory>,
-    /// Limits the reads that all batches have in flight, because a reply is charged only once it has arrived.
-    batch_reads: Semaphore,
-    connections: Arc<Semaphore>,
-    survey: cluster::SurveyCache,
-}
-
 impl Api {
-    pub(crate) fn new(node: Handle, config: &NodeConfig, settings: ApiSettings, identity: Identity) -> Self {
-        Self {
-            node,
-            memory: Arc::new(memory::Memory::for_node(config.memory_bytes)),
-            config: config.clone(),
-            settings,
-            identity,
-            batch_reads: Semaphore::new(batch::READS_IN_FLIGHT_MAX),
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            survey: cluster::SurveyCache::default(),
-        }
-    }
-
-    /// Returns the identity with which the listener accepts TLS, if `http.tls` is set.
-    pub(super) fn tls_identity(&self) -> Option<&Identity> {
-        self.settings.tls.then_some(&self.identity)
-    }
-
     /// Returns the routes under `/v1`, and `/openapi.json`.
     pub(super) fn router(self: Arc<Self>) -> Router {
         let mut router = Router::new();
@@ -121,7 +75,7 @@ impl Api {
             // A key may contain slashes.
             router = router.route(&route.path.replace("{key}", "{*key}"), on(route.verb.filter(), handler));
         }
-        let document = Bytes::from(openapi::document().to_json().expect("the document has only string keys"));
+        let document = Bytes::from(openapi::document(ROUTES).to_json().expect("the document has only string keys"));
         let document = move || std::future::ready(response::page(StatusCode::OK, response::JSON, document.clone()));
         router.route("/openapi.json", get(document)).method_not_allowed_fallback(wrong_method)
     }
@@ -184,7 +138,7 @@ async fn run(api: Arc<Api>, route: &'static Route, request: Request) -> Result<R
         return relay::forward(&call, &member).await;
     }
     match route.handler {
-        Handler::Action(parse) => action::respond(&call, parse(&call)?).await,
+        Handler::Action(resource) => action::respond(&call, parse::action(&call, resource)?).await,
         Handler::Batch => batch::respond(&call).await,
         Handler::Keys => keys::respond(&call).await,
         Handler::Replica => replica::respond(&call).await,

@@ -1,6 +1,5 @@
 //! Builds the OpenAPI document from the table of routes and from the types that the handlers parse and return.
 
-use utoipa::ToSchema;
 use utoipa::openapi::path::{Operation, OperationBuilder, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::AdditionalProperties;
@@ -14,13 +13,8 @@ use super::action::OCTET_STREAM;
 use super::problem::{self, Problem};
 use super::query::Values;
 use super::receipt;
-use super::routes::{Handler, Input, ROUTES, Route, Verb};
+use super::route::{Handler, Input, Route, Schemas, Verb, schema};
 use crate::api::http::response::JSON;
-
-/// The named schemas of the document.
-type Schemas = Vec<(String, RefOr<Schema>)>;
-/// Adds a type's schema, and those that it refers to, to the document. Returns a reference to it.
-pub(super) type SchemaOf = fn(&mut Schemas) -> Ref;
 
 const UUID_V7_PATTERN: &str = "^[0-9a-fA-F]{8}-?[0-9a-fA-F]{4}-?7[0-9a-fA-F]{3}-?[0-9a-fA-F]{4}-?[0-9a-fA-F]{12}$";
 
@@ -41,15 +35,9 @@ const ERRORS: [(&str, &str); 14] = [
     ("504", "Too few replicas answered in time. The outcome of a write is unknown."),
 ];
 
-pub(super) fn schema<T: ToSchema>(schemas: &mut Schemas) -> Ref {
-    schemas.push((T::name().into_owned(), T::schema()));
-    T::schemas(schemas);
-    Ref::from_schema_name(T::name())
-}
-
-pub(super) fn document() -> OpenApi {
+pub(super) fn document(routes: &[Route]) -> OpenApi {
     let (mut paths, mut schemas) = (Paths::new(), Schemas::new());
-    for route in ROUTES {
+    for route in routes {
         let method = match route.verb {
             Verb::Get => HttpMethod::Get,
             Verb::Put => HttpMethod::Put,

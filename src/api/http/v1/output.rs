@@ -6,9 +6,10 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::blob::Blob;
 use super::receipt::Receipt;
-use super::sorted::{NewScore, Ranking};
+use super::sorted::{NewScore, Ranking, Score, Scored};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Reply, RequestError};
+use crate::data::sorted;
 
 /// The memory that one entry of a result needs besides its bytes, including its JSON punctuation.
 const ENTRY_BYTES: usize = 96;
@@ -197,7 +198,7 @@ pub(super) type Shaped = Result<Output, RequestError>;
 /// Builds the result of an operation from the node's reply.
 pub(super) type Shape = fn(Reply, Receipt) -> Shaped;
 
-pub(super) fn unexpected() -> Shaped {
+fn unexpected() -> Shaped {
     Err(RequestError::Protocol("the reply does not belong to the operation".into()))
 }
 
@@ -244,6 +245,17 @@ pub(super) fn fields(reply: Reply, receipt: Receipt) -> Shaped {
     pairs.sort_unstable();
     let fields = pairs.into_iter().map(|(field, value)| Field { field: Blob(field), value: Blob(value) }).collect();
     Ok(Output::Fields(Fields { fields, next: next.map(|next| next.to_string()), receipt }))
+}
+
+pub(super) fn ranking(reply: Reply, receipt: Receipt) -> Shaped {
+    let Some(members) = sorted::members_of(&reply) else { return unexpected() };
+    let ranking = members.into_iter().map(|(member, score)| Scored { member: Blob(member), score: Score::new(score) });
+    Ok(Output::Ranking(Ranking { ranking: ranking.collect(), receipt }))
+}
+
+pub(super) fn new_score(reply: Reply, receipt: Receipt) -> Shaped {
+    let Some(scores) = sorted::scores_of(&reply) else { return unexpected() };
+    Ok(Output::NewScore(NewScore { score: scores.into_iter().flatten().next().map(Score::new), receipt }))
 }
 
 pub(super) fn siblings(reply: Reply, receipt: Receipt) -> Shaped {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
-use axum::http::{HeaderMap, HeaderValue, Request, StatusCode};
+use axum::http::{HeaderValue, Request};
 use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -17,18 +17,17 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::call::{Call, IDEMPOTENCY_KEY};
+use super::body;
+use super::call::{Call, IDEMPOTENCY_KEY, TRACEPARENT};
+use super::guard::ADDRESSEE;
 use super::problem::Problem;
 use super::query::VIA;
-use super::{Api, TRACEPARENT, body};
 use crate::api::stream::AnyStream;
 use crate::data::op::RequestError;
 use crate::net::task;
 use crate::net::tls::Identity;
 use crate::ring::layout::Member;
 
-/// The header in which a relayed request names the member that it is for.
-const ADDRESSEE: &str = "tidewater-for";
 /// The extra time for the member's response, so that the client gets the member's own timeout error and receipt.
 const GRACE: Duration = Duration::from_millis(500);
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -44,15 +43,6 @@ pub(super) fn target(call: &Call) -> Result<Option<Member>, Problem> {
         Some(member) => Ok(Some(member.clone())),
         None => Err(Problem::unprocessable(format!("via: '{name}' is not a member of the cluster"))),
     }
-}
-
-/// Refuses a relayed request that has reached the wrong node, because the layout has a wrong address.
-pub(super) fn check_addressee(api: &Api, headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.get(ADDRESSEE).is_none_or(|name| name == api.node.name()) {
-        return Ok(());
-    }
-    let detail = format!("the request for another member reached {}: check its HTTP address", api.node.name());
-    Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "ERR", detail))
 }
 
 pub(super) async fn forward(call: &Call, member: &Member) -> Result<Response, Problem> {

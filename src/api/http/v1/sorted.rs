@@ -6,14 +6,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::{OneOfBuilder, Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-use super::action::Action;
 use super::blob::Blob;
-use super::call::Call;
-use super::output::{Output, Shaped, unexpected};
 use super::problem::Problem;
-use super::query::{self, LIMIT, MAX, MIN, OFFSET, REVERSE};
+use super::query;
 use super::receipt::Receipt;
-use crate::data::op::{Op, Reply};
+use crate::data::op::Op;
 use crate::data::sorted::{self, Range, ScoreRule, Selection, SortedOp};
 
 /// A score. JSON has no infinite numbers, so those are the strings `inf` and `-inf`. A request may give any number as a
@@ -26,7 +23,7 @@ pub(super) enum Score {
 }
 
 impl Score {
-    fn new(score: f64) -> Self {
+    pub fn new(score: f64) -> Self {
         if score.is_finite() { Self::Number(score) } else { Self::Text(sorted::format_score(score)) }
     }
 
@@ -44,16 +41,7 @@ impl Score {
 #[serde(deny_unknown_fields)]
 pub(super) struct Scored {
     pub member: Blob,
-    score: Score,
-}
-
-/// Writes the scores of members, removes members, or adds to one member's score.
-#[derive(Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum SortedSetChange {
-    Add(Vec<Scored>),
-    Remove(Vec<Blob>),
-    Increment { member: Blob, by: Score },
+    pub score: Score,
 }
 
 /// Members of a sorted set, in the order of their scores.
@@ -70,7 +58,7 @@ pub(super) struct Ranking {
 pub(super) struct NewScore {
     /// Null after a retry if the member has since been removed.
     #[schema(required = true)]
-    score: Option<Score>,
+    pub score: Option<Score>,
     pub receipt: Receipt,
 }
 
@@ -84,27 +72,6 @@ impl PartialSchema for SortedSetWritten {
 }
 
 impl ToSchema for SortedSetWritten {}
-
-pub(super) fn parse_get(call: &Call) -> Result<Action, Problem> {
-    let query = &call.query;
-    Ok(Action::SortedSetGet {
-        key: Blob(call.key.clone()),
-        min: query.text(&MIN).map(Score::Text),
-        max: query.text(&MAX).map(Score::Text),
-        reverse: query.text(&REVERSE).map(|text| text == "yes"),
-        offset: query.number(&OFFSET),
-        limit: query.number(&LIMIT),
-    })
-}
-
-pub(super) fn parse_change(call: &Call) -> Result<Action, Problem> {
-    let key = Blob(call.key.clone());
-    Ok(match call.json()? {
-        SortedSetChange::Add(members) => Action::SortedSetAdd { key, members },
-        SortedSetChange::Remove(members) => Action::SortedSetRemove { key, members },
-        SortedSetChange::Increment { member, by } => Action::SortedSetIncrement { key, member, by },
-    })
-}
 
 /// Returns the read of the members whose scores are within the inclusive `bounds`.
 pub(super) fn range(bounds: [Option<Score>; 2], reverse: bool, offset: u32, limit: Option<u32>) -> Result<Op, Problem> {
@@ -129,15 +96,4 @@ pub(super) fn remove(members: Vec<Blob>) -> Op {
 
 pub(super) fn increment(member: Blob, by: Score) -> Result<Op, Problem> {
     Ok(SortedOp::Increment { member: member.0, by: by.value()?, rule: ScoreRule::ALWAYS }.into_op())
-}
-
-pub(super) fn ranking(reply: Reply, receipt: Receipt) -> Shaped {
-    let Some(members) = sorted::members_of(&reply) else { return unexpected() };
-    let ranking = members.into_iter().map(|(member, score)| Scored { member: Blob(member), score: Score::new(score) });
-    Ok(Output::Ranking(Ranking { ranking: ranking.collect(), receipt }))
-}
-
-pub(super) fn new_score(reply: Reply, receipt: Receipt) -> Shaped {
-    let Some(scores) = sorted::scores_of(&reply) else { return unexpected() };
-    Ok(Output::NewScore(NewScore { score: scores.into_iter().flatten().next().map(Score::new), receipt }))
 }

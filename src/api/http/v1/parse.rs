@@ -1,0 +1,106 @@
+//! The JSON bodies of the routes for one key, and the translation of such a request to an [`Action`].
+
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::action::{Action, Amount};
+use super::blob::Blob;
+use super::call::Call;
+use super::output::Field;
+use super::problem::Problem;
+use super::query::{CURSOR, LIMIT, MAX, MIN, OFFSET, REVERSE, TTL};
+use super::route::{Resource, Verb};
+use super::sorted::{Score, Scored};
+
+/// Adds to a counter.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CounterChange {
+    by: Amount,
+}
+
+/// Adds members to a set, or removes members.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum SetChange {
+    Add(Vec<Blob>),
+    Remove(Vec<Blob>),
+}
+
+/// Writes fields of a hash, removes fields, or adds to the counter in a field.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum HashChange {
+    Set(Vec<Field>),
+    Remove(Vec<Blob>),
+    Increment { field: Blob, by: Amount },
+}
+
+/// Writes the scores of members, removes members, or adds to one member's score.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum SortedSetChange {
+    Add(Vec<Scored>),
+    Remove(Vec<Blob>),
+    Increment { member: Blob, by: Score },
+}
+
+/// Writes a value that replaces the siblings in `context`. Without a context, the value becomes one more sibling.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SiblingsChange {
+    value: Blob,
+    context: Option<String>,
+}
+
+/// Sets a flag. `true` wins over a concurrent `false`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FlagChange {
+    on: bool,
+}
+
+/// Returns the action that a request to a route of `resource` asks for.
+pub(super) fn action(call: &Call, resource: Resource) -> Result<Action, Problem> {
+    let (key, query) = (Blob(call.key.clone()), &call.query);
+    Ok(match (resource, call.route.verb) {
+        (_, Verb::Delete) => Action::Delete { key },
+        (Resource::Value, Verb::Get) => Action::Get { key },
+        (Resource::Value, _) => Action::Put { key, value: Blob(call.body.clone()), ttl: query.text(&TTL) },
+        (Resource::Counter, Verb::Get) => Action::CounterGet { key },
+        (Resource::Counter, _) => Action::Increment { key, by: call.json::<CounterChange>()?.by },
+        (Resource::Set, Verb::Get) => Action::SetGet { key, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) },
+        (Resource::Set, _) => match call.json()? {
+            SetChange::Add(members) => Action::SetAdd { key, members },
+            SetChange::Remove(members) => Action::SetRemove { key, members },
+        },
+        (Resource::Hash, Verb::Get) => {
+            Action::HashGet { key, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) }
+        }
+        (Resource::Hash, _) => match call.json()? {
+            HashChange::Set(fields) => Action::HashSet { key, fields },
+            HashChange::Remove(fields) => Action::HashRemove { key, fields },
+            HashChange::Increment { field, by } => Action::HashIncrement { key, field, by },
+        },
+        (Resource::SortedSet, Verb::Get) => Action::SortedSetGet {
+            key,
+            min: query.text(&MIN).map(Score::Text),
+            max: query.text(&MAX).map(Score::Text),
+            reverse: query.text(&REVERSE).map(|text| text == "yes"),
+            offset: query.number(&OFFSET),
+            limit: query.number(&LIMIT),
+        },
+        (Resource::SortedSet, _) => match call.json()? {
+            SortedSetChange::Add(members) => Action::SortedSetAdd { key, members },
+            SortedSetChange::Remove(members) => Action::SortedSetRemove { key, members },
+            SortedSetChange::Increment { member, by } => Action::SortedSetIncrement { key, member, by },
+        },
+        (Resource::Siblings, Verb::Get) => Action::SiblingsGet { key },
+        (Resource::Siblings, _) => {
+            let SiblingsChange { value, context } = call.json()?;
+            Action::SiblingsPut { key, value, context }
+        }
+        (Resource::Flag, Verb::Get) => Action::FlagGet { key },
+        (Resource::Flag, _) => Action::FlagSet { key, on: call.json::<FlagChange>()?.on },
+    })
+}
