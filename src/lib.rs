@@ -77,4 +77,4 @@ pub mod storage;
 mod transfer;
 pub mod wire;
 
-pub use client::{Client, ClientError, ClientOptions};
+pub use client::{Client, ClientError, ClientOptions, ErrorKind};

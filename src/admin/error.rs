@@ -5,6 +5,7 @@ use std::io;
 use thiserror::Error;
 
 use crate::client::ClientError;
+use crate::data::failure::Failure;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 use crate::host::backup::BackupError;
@@ -92,11 +93,12 @@ impl CliError {
             CliError::Usage { .. } => EXIT_USAGE,
             CliError::Client { error } if error.outcome() == Outcome::Unknown => EXIT_UNKNOWN,
             CliError::NotSent { .. } => EXIT_UNKNOWN,
-            CliError::Client { error } if error.refusal().is_some_and(RequestError::is_denied) => EXIT_FAILED,
-            CliError::Client { error } if matches!(error.refusal(), Some(RequestError::BadConsistency(_))) => {
-                EXIT_USAGE
-            }
-            CliError::Failed { .. } | CliError::Client { .. } | CliError::Io { .. } => EXIT_FAILED,
+            CliError::Client { error } => match error.failure() {
+                Some(Failure::NotFinalized(_) | Failure::Invalid(_)) => EXIT_USAGE,
+                Some(Failure::Request(RequestError::BadConsistency(_))) => EXIT_USAGE,
+                Some(Failure::Denied(_) | Failure::Request(_)) | None => EXIT_FAILED,
+            },
+            CliError::Failed { .. } | CliError::Io { .. } => EXIT_FAILED,
         }
     }
 }

@@ -66,6 +66,7 @@ pub use options::ClientOptions;
 
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
+pub use crate::data::failure::ErrorKind;
 use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{
     Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, ScanPage, ScanRequest, SetExpiry,

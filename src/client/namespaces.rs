@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::{CallSettings, Client, ClientError, Scan, refused};
+use crate::data::failure::{Failure, Feature};
 use crate::data::id::Namespace;
-use crate::data::op::{Key, RequestError};
+use crate::data::op::Key;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::status::CLUSTER_VERSION;
 
@@ -39,7 +40,7 @@ impl Client {
         }
         let version = self.calls.ask_counter(CLUSTER_VERSION, self.settings.timeout).await?;
         if version.is_none_or(|version| version <= u64::from(FIRST_VERSION)) {
-            return Err(refused(RequestError::namespaces_not_finalized()));
+            return Err(refused(Failure::NotFinalized(Feature::Namespaces).into()));
         }
         self.has_namespaces.store(true, Ordering::Relaxed);
         Ok(())

@@ -24,6 +24,7 @@ pub mod consistency;
 pub mod context;
 pub mod decimal;
 pub(crate) mod extended;
+pub(crate) mod failure;
 pub(crate) mod glob;
 pub mod hyperloglog;
 pub mod id;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  frontends -- Handle --> lane (task): drain the inbox, run node::Shard, commit once, send --> Peers --QUIC--> peers
+//!  submit: authorizes the frontends' requests, filters their scans and pages large deletes
 //!  QuicDispatcher <--QUIC-- peers and native clients: frames go to lanes, datagrams to gossip
 //!  gossip (task): Membership -> View -> lanes; peers' clocks -> clock
 //!  control (tasks): the cluster record -> gossip; admin requests
@@ -38,6 +39,7 @@ pub mod request_metrics;
 mod scheduler;
 pub mod shared;
 pub mod stall_detector;
+pub(crate) mod submit;
 pub(crate) mod telemetry;
 
 #[doc(hidden)]

@@ -52,11 +52,6 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     progress.answer(last)
 }
 
-/// Runs [`delete`] on a task of its own and passes the response to `done`.
-pub(super) fn spawn(handle: Handle, request: Request, until_us: u64, done: impl FnOnce(Response) + Send + 'static) {
-    tokio::spawn(async move { done(delete(&handle, request, until_us).await) });
-}
-
 struct Progress {
     /// True once at least one set member or hash field of the key being deleted has been removed.
     any: bool,

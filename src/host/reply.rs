@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::handle::Handle;
 use super::request_metrics::InFlight;
 use super::telemetry::Phases;
-use super::{clock, paged_delete};
+use super::{clock, submit};
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
@@ -180,15 +180,9 @@ impl ReplyTo {
                     );
                 }
             }
-            ReplyTo::Delete { request, handle, reply } => match response.result {
-                Err(RequestError::CollectionTooLarge { .. }) => {
-                    let until_us = reply.until_us(request.timeout_us);
-                    paged_delete::spawn(handle, *request, until_us, |response| {
-                        reply.answer(response, clock::mono_us())
-                    });
-                }
-                _ => reply.answer(response, now_us),
-            },
+            ReplyTo::Delete { request, handle, reply } => {
+                submit::answer_delete(handle, *request, *reply, response, now_us)
+            }
         }
     }
 
@@ -267,7 +261,7 @@ impl ReplyTo {
     }
 
     /// The monotonic time at which the client stops waiting.
-    fn until_us(&self, timeout_us: u64) -> u64 {
+    pub(super) fn until_us(&self, timeout_us: u64) -> u64 {
         let now_us = clock::mono_us();
         now_us.saturating_add(timeout_us.saturating_sub(self.waited_us(now_us)))
     }

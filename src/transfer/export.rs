@@ -22,6 +22,7 @@ use crate::admin::lock::FolderLock;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::{Client, ClientError};
+use crate::data::failure::Failure;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Kind, RequestError};
 use crate::data::sorted::Selection;
@@ -238,11 +239,12 @@ async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -
         };
         match is_held {
             Ok(is_held) => kinds.extend(is_held.then_some(kind)),
-            Err(error) if is_wrong_type(&error) => {}
-            // The cluster is not at version 6, so it has neither of the two newer types.
-            Err(error)
-                if matches!(error.refusal(), Some(RequestError::BadConsistency(_) | RequestError::BadContext)) => {}
-            Err(error) => return Err(error),
+            Err(error) => match error.failure() {
+                Some(Failure::Request(RequestError::WrongType) | Failure::Denied(_)) => {}
+                // The cluster is not at version 6, so it has neither of the two newer types.
+                Some(Failure::NotFinalized(_) | Failure::Request(RequestError::BadContext)) => {}
+                _ => return Err(error),
+            },
         }
     }
     kinds.sort_unstable();

@@ -131,6 +131,29 @@ async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_member_fails_only_its_key() {
+    within(LONGEST, async {
+        let cluster = finalized().await;
+        let redis = Redis::start(cluster.path(), &[]).await;
+        let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
+        // The member is within the limit on values, but above the limit on members of a sorted set.
+        source.ask(&[b"ZADD", b"wide", b"1", b"small", b"2", &vec![b'x'; (1 << 20) + 1]]).await;
+        source.line("SELECT 1").await;
+        source.line("SET later x").await;
+
+        let line = format!("import --from redis://{} --output json", redis.address);
+        let report = cluster.operate(&line).await.expect(1).json();
+        assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(1), Some(1)), "{report}");
+        let list = std::fs::read_to_string(cluster.path().join(report["list"].as_str().unwrap())).unwrap();
+        assert!(list.contains(r#""key":"wide""#) && list.contains("a sorted set allows at most"), "{list}");
+        assert_eq!(number(&target.line("EXISTS wide").await), 0, "a part of the sorted set was kept");
+        target.line("SELECT 1").await;
+        assert_eq!(number(&target.line("EXISTS later").await), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_copy_resumes() {
     within(LONGEST, async {
         // Without finalization the cluster refuses database 1, which stops the copy after database 0.

@@ -24,6 +24,7 @@ mod commands;
 mod damage;
 mod databases;
 mod doctor;
+mod error_kinds;
 mod faults;
 mod harness;
 mod http_api;

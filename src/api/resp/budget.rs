@@ -91,7 +91,7 @@ impl Budget {
     pub(super) fn authorize(&self, action: Action<'_>) -> Result<(), RequestError> {
         let what = if matches!(action, Action::Read(_)) { "read" } else { "write" };
         let checked = self.caller.as_ref().map_or(Ok(()), |caller| caller.authorize(action, what));
-        checked.map_err(|denial| denial.into_request_error())
+        checked.map_err(|denial| crate::data::failure::Failure::Denied(denial).into())
     }
 
     /// Makes the collected data also count against the node's client buffer budget.

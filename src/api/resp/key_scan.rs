@@ -14,7 +14,7 @@ use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
 use crate::api::resp::scan_types::TypeFilter;
-use crate::data::acl::{Action, Denial};
+use crate::data::acl::Action;
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
@@ -77,7 +77,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
         };
         let mut page = self.backend.scan(scan).await?;
         if let Some(caller) = self.caller.filter(|caller| !caller.is_unrestricted()) {
-            caller.authorize(Action::Scan, "scan").map_err(Denial::into_request_error)?;
+            caller.authorize(Action::Scan, "scan").map_err(crate::data::failure::Failure::Denied)?;
             page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
         }
         Ok(page)

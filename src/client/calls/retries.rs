@@ -14,6 +14,7 @@ use crate::client::error::ClientError;
 use crate::client::link::{LateReply, WaitLimits, late_reply};
 use crate::client::routing;
 use crate::data::consistency::Receipt;
+use crate::data::failure::Failure;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::net::entropy;
@@ -299,5 +300,9 @@ impl<'a> Attempts<'a> {
 
 /// Returns true if a node evaluated the operation itself to produce this error, rather than being unable to run it.
 fn is_operation_error(error: &RequestError) -> bool {
-    !error.retryable() && !matches!(error, RequestError::OpIdExpired { .. } | RequestError::BadConsistency(_))
+    match Failure::of(error) {
+        Failure::Denied(_) | Failure::NotFinalized(_) | Failure::Invalid(_) => false,
+        Failure::Request(RequestError::OpIdExpired { .. } | RequestError::BadConsistency(_)) => false,
+        Failure::Request(error) => !error.retryable(),
+    }
 }

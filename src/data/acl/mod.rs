@@ -17,7 +17,7 @@ pub(crate) mod user;
 
 use thiserror::Error;
 
-use super::op::{Key, Op, RequestError};
+use super::op::{Key, Op};
 
 /// The user of clients that give no user name. It always exists.
 pub(crate) const DEFAULT_USER: &str = "default";
@@ -137,9 +137,6 @@ pub(crate) enum Denial {
     Forbidden(String),
 }
 
-/// The start of the text of a [`RequestError`] that carries a denial.
-const DENIED: &str = "NOPERM ";
-
 impl Denial {
     /// Returns the error code.
     pub(crate) fn word(&self) -> &'static str {
@@ -150,21 +147,5 @@ impl Denial {
             Self::NotReady => "NOREPLICAS",
             Self::Forbidden(_) => "NOPERM",
         }
-    }
-
-    /// Converts the denial to the error of a request. The released enum has no variant for it, so a lasting denial uses
-    /// the variant that clients neither retry nor reword, and that reports the request as not applied.
-    pub(crate) fn into_request_error(self) -> RequestError {
-        match self {
-            Self::Throttled | Self::NotReady => RequestError::Overloaded(self.to_string()),
-            denial => RequestError::BadConsistency(format!("{DENIED}{denial}")),
-        }
-    }
-}
-
-impl RequestError {
-    /// Returns true if the access rules refused the request. The error's text then starts with `NOPERM`.
-    pub fn is_denied(&self) -> bool {
-        matches!(self, Self::BadConsistency(text) if text.starts_with(DENIED))
     }
 }

@@ -3,9 +3,11 @@
 use super::Access;
 use crate::data::acl::{Action, Denial};
 use crate::data::consistency::Receipt;
+use crate::data::failure::Failure;
 use crate::data::op::{Response, ScanRequest};
 use crate::host::handle::Handle;
 use crate::host::reply::send_to_client;
+use crate::host::submit;
 use crate::net::link::Link;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
 use crate::wire::client::{ClientMessage, ServerMessage};
@@ -15,36 +17,29 @@ use crate::wire::status::PROBE_PREFIX;
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
 pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessage) -> bool {
-    let (action, what) = match message {
+    let check = |action, what| access.link(link).authorize(action, what);
+    let audited = |what, detail: &str| check(Action::Maintain, what).map(|()| access.link(link).audit(what, detail));
+    let checked = match message {
         // A certificate that names no user may read and write every key.
         ClientMessage::Request { .. } if link.user().is_none() => return true,
-        ClientMessage::Request { request, .. } if request.op.is_read() => (Action::Read(&request.key.bytes), "read"),
-        ClientMessage::Request { request, .. } => (Action::of(&request.key, &request.op), "write"),
-        ClientMessage::Scan { .. } => (Action::Scan, "scan"),
-        ClientMessage::Where { key, .. } => (Action::Read(&key.bytes), "where"),
-        ClientMessage::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => (Action::Monitor, "status"),
-        ClientMessage::Explain { key, .. } => (Action::Read(&key.bytes), "explain"),
-        ClientMessage::Status { .. } => (Action::Monitor, "status"),
-        ClientMessage::Layout { .. } => (Action::Connect, "layout"),
-        ClientMessage::Scrub { .. } => (Action::Maintain, "scrub"),
-        ClientMessage::Fault { .. } => (Action::Maintain, "fault"),
+        ClientMessage::Request { request, .. } => {
+            submit::authorize(&access.link(link), &request.key, &request.op, None)
+        }
+        ClientMessage::Scan { .. } => check(Action::Scan, "scan"),
+        ClientMessage::Where { key, .. } => check(Action::Read(&key.bytes), "where"),
+        ClientMessage::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => check(Action::Monitor, "status"),
+        ClientMessage::Explain { key, .. } => check(Action::Read(&key.bytes), "explain"),
+        ClientMessage::Status { .. } => check(Action::Monitor, "status"),
+        ClientMessage::Layout { .. } => check(Action::Connect, "layout"),
+        ClientMessage::Scrub { .. } => audited("scrub", ""),
+        ClientMessage::Fault { order, .. } => audited("fault", &format!("{order:?}")),
     };
-    let caller = access.link(link);
-    if let Err(denial) = caller.authorize(action, what) {
-        send_to_client(link, &refusal(message, denial));
-        return false;
-    }
-    match message {
-        ClientMessage::Scrub { .. } => caller.audit(what, ""),
-        ClientMessage::Fault { order, .. } => caller.audit(what, &format!("{order:?}")),
-        _ => {}
-    }
-    true
+    checked.map_err(|denial| send_to_client(link, &refusal(message, denial))).is_ok()
 }
 
 /// Returns the reply that refuses `message`. Replies that have no error form are replaced by a failed response.
 fn refusal(message: &ClientMessage, denial: Denial) -> ServerMessage {
-    let error = denial.into_request_error();
+    let error = Failure::Denied(denial).into();
     match *message {
         ClientMessage::Scan { ticket, .. } => ServerMessage::ScanPage { ticket, page: Err(error) },
         ClientMessage::Explain { ticket, .. } => ServerMessage::Explained { ticket, known: Err(error) },
@@ -78,13 +73,7 @@ pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, re
 
 /// Runs a scan, and sends only the keys that the certificate's user may read.
 pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, ticket: u64, scan: ScanRequest) {
-    let (mut page, caller) = (handle.scan(scan).await, handle.access().link(&link));
-    // A page that is empty because the user was revoked meanwhile must not pass for a complete one.
-    if let Err(denial) = caller.authorize(Action::Scan, "scan") {
-        page = Err(denial.into_request_error());
-    }
-    if let Ok(page) = &mut page {
-        page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
-    }
+    let page = handle.scan(scan).await;
+    let page = submit::check_page(&handle.access().link(&link), page);
     send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
 }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, RwLock, Weak};
 use tokio::sync::oneshot;
 
 use crate::data::consistency::Receipt;
+use crate::data::failure::{Failure, Feature};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::access::Access;
@@ -272,12 +273,10 @@ impl Handle {
     /// Returns an error for a request of a transaction or script that this node must not run. Only this node's frontends
     /// may send one, because they check the access rules for the operation inside.
     fn envelope_error(&self, op: &Op, reply: &ReplyTo) -> Option<RequestError> {
-        const NOT_FINALIZED: &str = "transactions and scripts on a key need cluster version 6: once every node runs \
-            this release, run `tidewater upgrade finalize`";
         match reply {
             _ if !Envelope::is_in(op) => None,
             ReplyTo::Door { sole: true, .. } => {
-                (self.view().version() < RECORD_VERSION).then(|| RequestError::BadConsistency(NOT_FINALIZED.into()))
+                (self.view().version() < RECORD_VERSION).then(|| Failure::NotFinalized(Feature::Transactions).into())
             }
             _ => Some(RequestError::BadContext),
         }

@@ -1,6 +1,7 @@
 //! Decides which namespaces the cluster may use.
 
 use super::Handle;
+use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::Namespace;
 use crate::data::op::RequestError;
 use crate::ring::record::FIRST_VERSION;
@@ -11,9 +12,9 @@ impl Handle {
     pub(crate) fn check_namespace(&self, namespace: Namespace) -> Result<(), RequestError> {
         match namespace.0 {
             0 => Ok(()),
-            Namespace::COUNT.. => Err(RequestError::no_such_namespace()),
+            Namespace::COUNT.. => Err(Failure::Invalid(Invalid::Namespace).into()),
             _ if self.control().snapshot().record.version > FIRST_VERSION => Ok(()),
-            _ => Err(RequestError::namespaces_not_finalized()),
+            _ => Err(Failure::NotFinalized(Feature::Namespaces).into()),
         }
     }
 }

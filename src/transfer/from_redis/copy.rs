@@ -9,7 +9,7 @@ use super::hyperloglog;
 use super::source::{Lifetime, ReadError, Reader};
 use crate::admin::{CliError, format};
 use crate::client::routing::backoff;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, ErrorKind};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
 use crate::data::sorted::{ScoreRule, SortedOp, parse_score};
@@ -44,11 +44,8 @@ impl From<ReadError> for NotCopied {
 
 impl From<ClientError> for NotCopied {
     fn from(error: ClientError) -> Self {
-        use RequestError::{CollectionTooLarge, KeyTooLarge, ValueTooLarge, WrongType};
-        let is_about_the_key = error.refusal().is_some_and(|refusal| {
-            matches!(refusal, KeyTooLarge { .. } | ValueTooLarge { .. } | CollectionTooLarge { .. } | WrongType)
-                || refusal.is_denied()
-        });
+        let is_about_the_key = matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput)
+            || matches!(error.refusal(), Some(RequestError::CollectionTooLarge { .. } | RequestError::WrongType));
         if is_about_the_key { Self::NotTaken(error.to_string()) } else { Self::Failed(error.into()) }
     }
 }

@@ -10,7 +10,9 @@
 //! | `reply` | the exact type of a key | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
+//! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
+mod error;
 pub(crate) mod op;
 mod reply;
 pub(crate) mod scan;

@@ -1,0 +1,76 @@
+//! The causes for which a request fails, including those that the released [`RequestError`] has no variant for.
+//!
+//! Code that builds or classifies an error uses [`Failure`]. `wire::carriers::error` converts it to and from the
+//! released type.
+
+use super::acl::Denial;
+use super::op::RequestError;
+
+/// The cause of a failed request.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Failure {
+    /// The access rules refused the request.
+    Denied(Denial),
+    /// The request needs a feature that is unavailable until the upgrade is finalized.
+    NotFinalized(Feature),
+    /// No cluster can execute the request.
+    Invalid(Invalid),
+    /// A cause that has its own variant. `BadConsistency` here always means an impossible consistency level.
+    Request(RequestError),
+}
+
+/// A feature that needs cluster version 6.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Feature {
+    /// Namespaces other than 0.
+    Namespaces,
+    /// Sorted sets and HyperLogLogs.
+    NewTypes,
+    /// Transactions and scripts on a key.
+    Transactions,
+}
+
+/// The mistake in an invalid request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Invalid {
+    /// The key's namespace does not exist.
+    Namespace,
+    /// The name of a hash field starts with the reserved bytes.
+    ReservedField,
+    /// The operation cannot be decoded.
+    Malformed,
+    /// A member of a sorted set has `size` bytes, which is more than `limit`.
+    MemberTooLarge { size: u64, limit: u64 },
+    /// An increment would make a score NaN.
+    NanScore,
+}
+
+/// The general cause of an error, as [`RequestError::kind`] returns it. A later release may add kinds for errors that
+/// are now `Other`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The user lacks a right, or has been disabled or deleted.
+    Denied,
+    /// The request needs a feature that is unavailable until an operator runs `tidewater upgrade finalize`.
+    NotFinalized,
+    /// An argument is not allowed, such as an oversized key, value or member, or a database that does not exist.
+    InvalidInput,
+    /// The cluster can never satisfy the requested consistency.
+    ImpossibleConsistency,
+    /// Any other cause. The error's variant identifies it.
+    Other,
+}
+
+impl Failure {
+    pub(crate) fn kind(&self) -> ErrorKind {
+        use RequestError::{BadConsistency, KeyTooLarge, ValueTooLarge};
+        match self {
+            Self::Denied(_) => ErrorKind::Denied,
+            Self::NotFinalized(_) => ErrorKind::NotFinalized,
+            Self::Invalid(_) | Self::Request(KeyTooLarge { .. } | ValueTooLarge { .. }) => ErrorKind::InvalidInput,
+            Self::Request(BadConsistency(_)) => ErrorKind::ImpossibleConsistency,
+            Self::Request(_) => ErrorKind::Other,
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The rules that RESP, HTTP and QUIC share between a client and the node's [`Handle`].
+//!
+//! A frontend calls [`authorize`] for each request and then [`run`], and passes each page of a scan through
+//! [`check_page`] or [`hide_unreadable`]. A frontend that receives its responses by callback submits to the handle
+//! directly, so that no request needs a task; QUIC then ends its deletes with [`answer_delete`].
+
+use super::access::Caller;
+use super::clock;
+use super::handle::Handle;
+use super::paged_delete::{self, StepExecutor};
+use super::reply::ReplyTo;
+use crate::data::acl::{Action, Denial};
+use crate::data::failure::Failure;
+use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
+
+/// Checks one request against the current rights of `caller`, and records a refusal under `command`. Without a command,
+/// the refusal is recorded as `read` or `write`.
+pub(crate) fn authorize(caller: &Caller, key: &Key, op: &Op, command: Option<&str>) -> Result<(), Denial> {
+    caller.authorize(Action::of(key, op), command.unwrap_or(if op.is_read() { "read" } else { "write" }))
+}
+
+/// Runs an authorized request. A key that is too large for one delete is deleted page by page, until the monotonic time
+/// `until_us` at the latest.
+pub(crate) async fn run(steps: &impl StepExecutor, request: Request, until_us: u64) -> Response {
+    let delete = matches!(request.op, Op::Delete).then(|| request.clone());
+    let response = steps.step(request).await;
+    match delete.filter(|_| needs_pages(&response)) {
+        Some(delete) => Box::pin(paged_delete::delete(steps, delete, until_us)).await,
+        None => response,
+    }
+}
+
+/// Passes the `response` to a delete on to `reply`. If the key was too large, a new task first deletes it page by page.
+pub(super) fn answer_delete(handle: Handle, delete: Request, reply: ReplyTo, response: Response, now_us: u64) {
+    if !needs_pages(&response) {
+        return reply.answer(response, now_us);
+    }
+    let until_us = reply.until_us(delete.timeout_us);
+    tokio::spawn(async move {
+        let response = paged_delete::delete(&handle, delete, until_us).await;
+        reply.answer(response, clock::mono_us());
+    });
+}
+
+fn needs_pages(response: &Response) -> bool {
+    matches!(response.result, Err(RequestError::CollectionTooLarge { .. }))
+}
+
+/// Returns the part of a scanned page that `caller` may read. Fails if the caller has lost the right to scan, so that a
+/// page that is empty for that reason does not pass for a complete one.
+pub(crate) fn check_page(caller: &Caller, page: Result<ScanPage, RequestError>) -> Result<ScanPage, RequestError> {
+    caller.authorize(Action::Scan, "scan").map_err(Failure::Denied)?;
+    Ok(hide_unreadable(caller, page?))
+}
+
+/// Removes the keys that `caller` may not read from a scanned page.
+pub(crate) fn hide_unreadable(caller: &Caller, mut page: ScanPage) -> ScanPage {
+    if !caller.is_unrestricted() {
+        page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+    }
+    page
+}

@@ -1,0 +1,103 @@
+//! Carries a [`Failure`] in a [`RequestError`].
+//!
+//! Of the released variants, only `BadConsistency` has free text, is not retried and reports that nothing was applied.
+//! The newer causes travel as its text, so the texts in this file are part of the protocol and must not change.
+
+use crate::data::acl::Denial;
+use crate::data::failure::{ErrorKind, Failure, Feature, Invalid};
+use crate::data::op::RequestError;
+use crate::data::types::RESERVED_NAME;
+
+/// The start of a denial's text.
+const DENIED: &str = "NOPERM ";
+/// The parts of the text of [`Invalid::MemberTooLarge`] that precede its two numbers.
+const MEMBER_SIZE: &str = "the member has ";
+const MEMBER_LIMIT: &str = " bytes; a sorted set allows at most ";
+
+impl From<Failure> for RequestError {
+    fn from(failure: Failure) -> Self {
+        Self::BadConsistency(match failure {
+            Failure::Request(error) => return error,
+            // The client may retry after these denials.
+            Failure::Denied(denial @ (Denial::Throttled | Denial::NotReady)) => {
+                return Self::Overloaded(denial.to_string());
+            }
+            Failure::Denied(denial) => format!("{DENIED}{denial}"),
+            Failure::NotFinalized(feature) => feature_text(feature).into(),
+            Failure::Invalid(Invalid::Namespace) => "DB index is out of range: use 0 to 15".into(),
+            Failure::Invalid(Invalid::ReservedField) => RESERVED_NAME.into(),
+            Failure::Invalid(Invalid::Malformed) => "the operation is malformed".into(),
+            Failure::Invalid(Invalid::NanScore) => "resulting score is not a number (NaN)".into(),
+            Failure::Invalid(Invalid::MemberTooLarge { size, limit }) => {
+                format!("{MEMBER_SIZE}{size}{MEMBER_LIMIT}{limit}")
+            }
+        })
+    }
+}
+
+fn feature_text(feature: Feature) -> &'static str {
+    match feature {
+        Feature::Namespaces => {
+            "DB index is out of range: databases 1 to 15 need cluster version 6; run `tidewater upgrade finalize` first"
+        }
+        Feature::NewTypes => "sorted sets and HyperLogLogs need cluster version 6; run `tidewater upgrade finalize`",
+        Feature::Transactions => {
+            "transactions and scripts on a key need cluster version 6: once every node runs this release, run \
+             `tidewater upgrade finalize`"
+        }
+    }
+}
+
+impl Failure {
+    /// Returns the cause that `error` carries. The text of a denial does not identify its variant, so every denial
+    /// becomes [`Denial::Forbidden`].
+    pub(crate) fn of(error: &RequestError) -> Self {
+        let RequestError::BadConsistency(text) = error else { return Self::Request(error.clone()) };
+        if let Some(reason) = text.strip_prefix(DENIED) {
+            return Self::Denied(Denial::Forbidden(reason.into()));
+        }
+        let features = [Feature::Namespaces, Feature::NewTypes, Feature::Transactions].map(Self::NotFinalized);
+        let mistakes = [Invalid::Namespace, Invalid::ReservedField, Invalid::Malformed, Invalid::NanScore];
+        let mut causes = mistakes.into_iter().chain(oversized_member(text)).map(Self::Invalid).chain(features);
+        causes.find(|cause| RequestError::from(cause.clone()) == *error).unwrap_or_else(|| Self::Request(error.clone()))
+    }
+}
+
+fn oversized_member(text: &str) -> Option<Invalid> {
+    let (size, limit) = text.strip_prefix(MEMBER_SIZE)?.split_once(MEMBER_LIMIT)?;
+    Some(Invalid::MemberTooLarge { size: size.parse().ok()?, limit: limit.parse().ok()? })
+}
+
+impl RequestError {
+    /// Returns the general cause of this error. Use it to distinguish the causes that share the variant
+    /// [`BadConsistency`](Self::BadConsistency).
+    pub fn kind(&self) -> ErrorKind {
+        Failure::of(self).kind()
+    }
+
+    /// Returns true if the access rules refused the request. The error's text then starts with `NOPERM`.
+    pub fn is_denied(&self) -> bool {
+        self.kind() == ErrorKind::Denied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_round_trips() {
+        let member = Invalid::MemberTooLarge { size: 3, limit: 2 };
+        let invalid = [Invalid::Namespace, Invalid::ReservedField, Invalid::Malformed, Invalid::NanScore, member];
+        let features = [Feature::Namespaces, Feature::NewTypes, Feature::Transactions].map(Failure::NotFinalized);
+        let others = [
+            Failure::Denied(Denial::Forbidden("the operation is malformed".into())),
+            Failure::Request(RequestError::BadConsistency("ZONES 3 cannot be met".into())),
+            Failure::Request(RequestError::WrongType),
+        ];
+        for failure in invalid.map(Failure::Invalid).into_iter().chain(features).chain(others) {
+            assert_eq!(Failure::of(&failure.clone().into()), failure);
+        }
+        assert!(RequestError::from(Failure::Denied(Denial::NotReady)).retryable());
+    }
+}
