@@ -98,16 +98,16 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn random_u64(&self) -> u64;
 }
 
-/// Submits the steps of a multi-step operation (a paged delete) through a backend, and reports when the client has
-/// disconnected.
+/// Submits a client's requests, and the steps of its paged deletes, through a backend. It also reports when the client
+/// has disconnected.
 pub struct Through<'a, B> {
     pub door: &'a B,
     pub hung_up: &'a Arc<HungUp>,
 }
 
 impl<B: Backend> StepExecutor for Through<'_, B> {
-    async fn step(&self, request: Request) -> Response {
-        self.door.submit(request, self.hung_up).await
+    fn step(&self, request: Request) -> impl Future<Output = Response> + Send {
+        self.door.submit(request, self.hung_up)
     }
 
     fn step_id(&self) -> OpId {

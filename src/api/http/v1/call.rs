@@ -23,10 +23,10 @@ use crate::api::http::response;
 use crate::data::acl::{Action, Category, Denial};
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64, mix64};
-use crate::data::op::{self, Key, Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Op, Reply, Request, RequestError};
 use crate::host::access::Caller;
 use crate::host::reply::HungUp;
-use crate::host::{clock, paged_delete};
+use crate::host::{clock, submit};
 
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 pub(super) const TRACEPARENT: &str = "traceparent";
@@ -154,7 +154,7 @@ impl Call {
     pub async fn execute(&self, key: Bytes, op: Op, number: usize) -> Result<(Reply, Receipt), Problem> {
         let node = &self.api.node;
         let key = self.key_named(key)?;
-        self.caller()?.authorize(Action::of(&key, &op), &self.route.name())?;
+        submit::authorize(self.caller()?, &key, &op, Some(&self.route.name()))?;
         self.check_consistency()?;
         if !op.is_read() {
             self.check_not_abandoned().await?;
@@ -170,25 +170,14 @@ impl Call {
             alike: given_id.is_some(),
             ..Request::new(key, op)
         };
-        let response = self.submit(request).await;
+        let in_flight = CancelOnDrop(self);
+        let response = submit::run(&Through { door: node, hung_up: &self.hung_up }, request, self.deadline_us).await;
+        std::mem::forget(in_flight);
         let receipt = Receipt::new(&response.receipt, &node.view().layout);
         match response.result {
             Ok(reply) => Ok((reply, receipt)),
             Err(error) => Err(Problem::from(error).with_receipt(receipt)),
         }
-    }
-
-    async fn submit(&self, request: Request) -> op::Response {
-        let node = &self.api.node;
-        let in_flight = CancelOnDrop(self);
-        let delete = matches!(request.op, Op::Delete).then(|| request.clone());
-        let mut response = node.submit_for(request, &self.hung_up).await;
-        if let (Some(delete), Err(RequestError::CollectionTooLarge { .. })) = (delete, &response.result) {
-            let steps = Through { door: node, hung_up: &self.hung_up };
-            response = Box::pin(paged_delete::delete(&steps, delete, self.deadline_us)).await;
-        }
-        std::mem::forget(in_flight);
-        response
     }
 
     pub fn check_consistency(&self) -> Result<(), RequestError> {

@@ -16,10 +16,10 @@ use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
 use crate::api::resp::glob::Matcher;
-use crate::data::acl::Action;
 use crate::data::id::Partition;
 use crate::data::op::{Kind, Op, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
+use crate::host::submit;
 
 /// The most partitions that one request scans at once.
 const SCANS_IN_FLIGHT_MAX: usize = 16;
@@ -127,8 +127,7 @@ async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestEr
 async fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
     let (caller, wanted) = (call.caller()?, call.query.text(&TYPE));
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
-    let mut readable = page.keys;
-    readable.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+    let readable = submit::hide_unreadable(caller, page).keys;
     let matching = matcher.filter(call.query.bytes(&MATCH), readable, |(key, _)| &key.bytes);
     let mut matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
     if !STORED_AS_HASHES.iter().any(|stored| is_wanted(stored.name())) {
