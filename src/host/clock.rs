@@ -4,9 +4,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rand::Rng;
-
 use crate::data::clock::Now;
+pub use crate::net::entropy::{random_bytes, random_u64};
 
 /// Monotonic microseconds since the first call in this process.
 pub fn mono_us() -> u64 {
@@ -92,18 +91,6 @@ pub fn wall_ms() -> u64 {
 /// Reads the monotonic clock and the wall clock.
 pub fn now() -> Now {
     Now { mono_us: mono_us(), wall_ms: wall_ms() }
-}
-
-/// Random bytes from a thread-local generator seeded by the operating system, which avoids a system call per operation.
-pub fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    rand::rng().fill_bytes(&mut bytes);
-    bytes
-}
-
-/// A random `u64` from the same generator as [`random_bytes`].
-pub fn random_u64() -> u64 {
-    u64::from_le_bytes(random_bytes())
 }
 
 #[cfg(test)]

@@ -134,16 +134,12 @@ pub async fn run(
             Ok(Some(GossipInput::LinkUp(node))) => {
                 membership.link_up(now_us, node);
                 publish_link(&handle, node, true);
-                for lane in handle.lanes() {
-                    lane.tell(LaneInput::LinkUp(node));
-                }
+                handle.tell_lanes(|| LaneInput::LinkUp(node));
             }
             Ok(Some(GossipInput::LinkDown(node))) => {
                 membership.link_down(now_us, node);
                 publish_link(&handle, node, false);
-                for lane in handle.lanes() {
-                    lane.tell(LaneInput::LinkDown(node));
-                }
+                handle.tell_lanes(|| LaneInput::LinkDown(node));
             }
             Ok(Some(GossipInput::Leave(done))) => {
                 membership.leave(now_us);

@@ -337,9 +337,7 @@ impl Host {
         let ended = async {
             control.stop().await;
             users.stop().await;
-            for lane in handle.lanes() {
-                lane.tell(LaneInput::Stop);
-            }
+            handle.tell_lanes(|| LaneInput::Stop);
             for lane in lanes {
                 drop(lane.await);
             }

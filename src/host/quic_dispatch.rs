@@ -29,6 +29,8 @@ use crate::wire::trace::TracedTicket;
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
 
+type Traced = Option<Arc<[TracedTicket]>>;
+
 /// Routes a node's incoming QUIC traffic. Frames that arrive before the node is ready or after it has stopped are
 /// dropped.
 pub struct QuicDispatcher {
@@ -79,24 +81,11 @@ impl QuicDispatcher {
         }
     }
 
-    /// Delivers and empties the parcels, whose messages were all sent in `epoch`.
-    fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel]) {
+    /// Delivers and empties the parcels, whose messages were all sent in `epoch`. If they are from a traced frame, each
+    /// lane gets the frame's whole list of `traced` tickets.
+    fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel], traced: Traced) {
         for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
-            self.deliver(handle, lane, from, std::mem::take(parcel), Attachment { epoch, ..Attachment::default() });
-        }
-    }
-
-    /// Delivers the messages of one traced frame. Each lane gets the frame's whole list of traced tickets.
-    fn deliver_traced(
-        &self,
-        handle: &Handle,
-        from: NodeId,
-        epoch: u64,
-        by_lane: &mut [Parcel],
-        traced: Arc<[TracedTicket]>,
-    ) {
-        for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
-            let attachment = Attachment { epoch, handover: None, traced: Some(traced.clone()) };
+            let attachment = Attachment { epoch, handover: None, traced: traced.clone() };
             self.deliver(handle, lane, from, std::mem::take(parcel), attachment);
         }
     }
@@ -181,6 +170,7 @@ impl Inbound for QuicDispatcher {
         let lanes = handle.lanes();
         let mut by_lane: Vec<Parcel> = (0..lanes.len()).map(|_| Parcel::default()).collect();
         let mut parcels_epoch = 0;
+        let admitted = |all| if handle.is_starting() { handle.refuse_while_starting(from, all) } else { all };
         for frame in frames {
             let decoded = PeerFrame::decode(&frame, self.frame_bytes_max);
             if decoded.as_ref().is_ok_and(PeerFrame::is_bulk) {
@@ -189,30 +179,22 @@ impl Inbound for QuicDispatcher {
             match decoded {
                 Ok(PeerFrame::Data { epoch, messages }) => {
                     if epoch != parcels_epoch {
-                        self.deliver_all(&handle, from, std::mem::replace(&mut parcels_epoch, epoch), &mut by_lane);
+                        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
+                        parcels_epoch = epoch;
                     }
-                    let messages =
-                        if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
-                    Parcel::sort(messages, frame.len(), &mut by_lane);
+                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
                 }
                 Ok(PeerFrame::Traced { epoch, messages, traced }) => {
                     // The messages of earlier frames must reach the lanes first.
-                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane);
-                    let messages =
-                        if handle.is_starting() { handle.refuse_while_starting(from, messages) } else { messages };
-                    Parcel::sort(messages, frame.len(), &mut by_lane);
-                    self.deliver_traced(&handle, from, epoch, &mut by_lane, traced.into());
+                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
+                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
+                    self.deliver_all(&handle, from, epoch, &mut by_lane, Some(traced.into()));
                 }
                 Ok(PeerFrame::Handover { epoch, message }) => {
                     let lane = &lanes[message.partition.0 as usize % lanes.len()];
                     let parcel = Parcel { messages: Vec::new(), bytes: frame.len() + MESSAGE_BYTES };
-                    self.deliver(
-                        &handle,
-                        lane,
-                        from,
-                        parcel,
-                        Attachment { epoch, handover: Some(message), traced: None },
-                    );
+                    let attachment = Attachment { epoch, handover: Some(message), traced: None };
+                    self.deliver(&handle, lane, from, parcel, attachment);
                 }
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),
@@ -224,7 +206,7 @@ impl Inbound for QuicDispatcher {
                 }
             }
         }
-        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane);
+        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
     }
 
     fn on_datagram(&self, from: NodeId, datagram: Bytes) {

@@ -51,13 +51,9 @@ impl RequestMetrics {
 
     fn count(&self, result: &Result<Reply, RequestError>, took_us: u64) {
         match result {
-            Ok(_) => self.done.fetch_add(1, Ordering::Relaxed),
-            Err(error) => {
-                let word = error.word();
-                let at = WORDS.iter().position(|known| *known == word).unwrap_or(0);
-                self.refused[at].fetch_add(1, Ordering::Relaxed)
-            }
-        };
+            Ok(_) => _ = self.done.fetch_add(1, Ordering::Relaxed),
+            Err(error) => self.count_refusal(error.word()),
+        }
         // Refusals are immediate; including them would make an overloaded node look fast.
         if matches!(result, Ok(_) | Err(RequestError::Timeout { .. })) {
             let bucket = TOOK_US.partition_point(|bound_us| *bound_us < took_us);
@@ -66,7 +62,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts a request that was refused before it was submitted. An unknown error code counts as `ERR`.
+    /// Counts a failed request, which may have been refused before it was submitted. An unknown error code counts as `ERR`.
     pub(super) fn count_refusal(&self, code: &str) {
         let at = WORDS.iter().position(|known| *known == code).unwrap_or(0);
         self.refused[at].fetch_add(1, Ordering::Relaxed);

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
 
@@ -32,6 +32,7 @@ use crate::data::acl::DEFAULT_USER;
 use crate::data::acl::password::Secret;
 use crate::data::acl::user::User;
 use crate::data::id::NodeId;
+use crate::host::locks::lock_anyway as lock;
 use crate::node::users::UsersState;
 use crate::wire::users::UsersMessage;
 
@@ -194,11 +195,6 @@ impl Access {
             drop(inputs.try_send(input));
         }
     }
-}
-
-/// Locks `mutex`, ignoring poisoning: no holder leaves its data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@ use futures_util::future::join_all;
 use super::catalog::file_name;
 use super::lock::TargetLock;
 use super::prune::prune_locked;
-use super::service::{Service, locked};
+use super::service::Service;
 use super::target::Folder;
 use super::verify::load_inventory;
 use super::{BackupError, Catalog, Manifest, Target, check_files};
 use crate::data::id::{Incarnation, NodeId};
 use crate::host::clock;
+use crate::host::locks::lock;
 use crate::net::admin::AdminClient;
 use crate::node::backup::{Coverage, Inventory, check_record};
 use crate::ring::layout::Member;
@@ -41,7 +42,7 @@ impl Service {
     /// Registers a new backup, which the caller must pass to [`Service::run_job`]. Fails if one is running on this node.
     pub(super) fn new_job(&self) -> Result<JobStatus, BackupError> {
         check_record(&self.record()).map_err(BackupError::new)?;
-        let mut jobs = locked(&self.jobs);
+        let mut jobs = lock(&self.jobs);
         if let Some(running) = jobs.iter().find(|job| job.outcome.is_none()) {
             let id = &running.id;
             return Err(BackupError(format!("another backup is running ({id}); try again when it has finished")));
@@ -73,7 +74,7 @@ impl Service {
     }
 
     fn update_job(&self, id: &str, change: impl FnOnce(&mut JobStatus)) {
-        if let Some(job) = locked(&self.jobs).iter_mut().find(|job| job.id == id) {
+        if let Some(job) = lock(&self.jobs).iter_mut().find(|job| job.id == id) {
             change(job);
         }
     }

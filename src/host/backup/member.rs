@@ -10,10 +10,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::objects::Uploader;
-use super::service::{Service, locked};
+use super::service::Service;
 use super::target::Folder;
 use super::{BackupError, Target, blocking, read_inventory};
 use crate::host::clock;
+use crate::host::locks::lock;
 use crate::net::task;
 use crate::node::backup::{HintLease, LEASE_US};
 use crate::storage::Storage as _;
@@ -55,15 +56,15 @@ impl Service {
         match step {
             Step::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch).await,
             Step::End { began_ms } => {
-                let session = locked(&self.session).take_if(|session| session.id == id);
-                let objects = session.map(|session| locked(&session.progress.stored).clone()).unwrap_or_default();
+                let session = lock(&self.session).take_if(|session| session.id == id);
+                let objects = session.map(|session| lock(&session.progress.stored).clone()).unwrap_or_default();
                 if let Some(began_ms) = began_ms {
                     self.record_success(began_ms).await;
                 }
                 Ok(MemberStatus::Ended { objects })
             }
             Step::Checkpoint | Step::Poll => {
-                let mut session = locked(&self.session);
+                let mut session = lock(&self.session);
                 let session = session.as_mut().filter(|session| session.id == id);
                 let session =
                     session.ok_or_else(|| BackupError::new("the node has restarted or begun another backup"))?;
@@ -73,7 +74,7 @@ impl Service {
                     session.task = Some(task::spawn(work));
                 }
                 session.progress.polled.notify_one();
-                locked(&session.progress.status).clone()
+                lock(&session.progress.status).clone()
             }
         }
     }
@@ -102,10 +103,10 @@ impl Service {
             polled: Notify::new(),
         });
         // The coordinator holds the target's lock, so any earlier session is over.
-        *locked(&self.session) = None;
+        *lock(&self.session) = None;
         let lease = self.lease.clone();
         lease.grant(clock::mono_us() + LEASE_US);
-        *locked(&self.session) = Some(Session { id, epoch, target, lease, progress, task: None });
+        *lock(&self.session) = Some(Session { id, epoch, target, lease, progress, task: None });
         Ok(MemberStatus::Waiting)
     }
 
@@ -119,7 +120,7 @@ impl Service {
         if let Err(error) = &result {
             tracing::warn!(backup = id, "this node's part of a backup failed: {error}");
         }
-        *locked(&progress.status) = result.map(MemberStatus::Uploaded);
+        *lock(&progress.status) = result.map(MemberStatus::Uploaded);
     }
 
     async fn back_up(&self, epoch: u64, target: &Target, progress: &Progress) -> Result<MemberFiles, BackupError> {
@@ -127,7 +128,7 @@ impl Service {
         let folder = &checkpoint.0;
         let names = list_files(folder).map_err(BackupError::io("list", folder))?;
         let (mut done_bytes, total_bytes) = (0, names.iter().map(|(_, bytes)| bytes).sum());
-        let report = |done_bytes| *locked(&progress.status) = Ok(MemberStatus::Working { done_bytes, total_bytes });
+        let report = |done_bytes| *lock(&progress.status) = Ok(MemberStatus::Working { done_bytes, total_bytes });
         report(0);
         // Reading every row also makes sure that a damaged store does not become a backup.
         let scheduler = self.handle.scheduler();
@@ -139,7 +140,7 @@ impl Service {
         for (name, bytes) in names {
             self.check_disk()?;
             let file = uploader.store(folder, &name).await?;
-            locked(&progress.stored).push(file.sha256.clone());
+            lock(&progress.stored).push(file.sha256.clone());
             files.push(file);
             done_bytes += bytes;
             report(done_bytes);

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use tokio::task::JoinSet;
 
 use super::{BackupError, Manifest, Target, blocking, objects, open_read_only};
 use crate::net::admin::AdminClient;
@@ -64,14 +64,10 @@ pub(crate) async fn restore_member(
 /// stops serving when most of its peers appear to have another layout.
 pub(crate) async fn refuse_other_clusters(identity: Identity, record: &Record) -> Result<(), BackupError> {
     let client = AdminClient::new(identity, PROBE_TIMEOUT).map_err(|error| BackupError(error.to_string()))?;
-    let mut probes = JoinSet::new();
-    for address in record.layout.members.iter().map(|member| member.quic.clone()) {
-        let client = client.clone();
-        probes.spawn(async move { (client.call(&address, AdminRequest::Status, PROBE_TIMEOUT).await, address) });
-    }
-    let replies = probes.join_all().await;
+    let addresses = || record.layout.members.iter().map(|member| &member.quic);
+    let replies = join_all(addresses().map(|address| client.call(address, AdminRequest::Status, PROBE_TIMEOUT))).await;
     client.close().await;
-    for (reply, address) in replies {
+    for (reply, address) in replies.into_iter().zip(addresses()) {
         if let Ok(AdminReply::Status(status)) = reply
             && status.record.origin != record.origin
         {

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tokio::runtime::{self, Runtime};
 
@@ -14,6 +14,7 @@ use super::schedule::load_last_backup_ms;
 use super::{BackupError, BackupSettings, Catalog, SizeLimits, Target, prune};
 use crate::data::id::NodeId;
 use crate::host::handle::Handle;
+use crate::host::locks::lock;
 use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
@@ -186,7 +187,7 @@ impl Service {
                 BackupReply::Job(job)
             }
             BackupRequest::Job { id } => {
-                let job = locked(&self.jobs).iter().find(|job| job.id == id).cloned();
+                let job = lock(&self.jobs).iter().find(|job| job.id == id).cloned();
                 BackupReply::Job(
                     job.ok_or_else(|| BackupError::new("the coordinator has restarted during the backup"))?,
                 )
@@ -201,8 +202,4 @@ impl Service {
             BackupRequest::Step { id, step } => BackupReply::Member(self.step(id, step).await?),
         })
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics under the lock")
 }

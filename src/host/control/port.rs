@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, watch};
 
 use crate::data::id::NodeId;
 use crate::host::backup::BackupPort;
 use crate::host::clock;
+use crate::host::locks::lock;
 use crate::host::options::NodeConfig;
 use crate::net::link::Link;
 use crate::node::control::ControlState;
@@ -182,10 +183,6 @@ impl ControlPort {
             false
         });
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics under the lock")
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ mod process;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -28,6 +28,7 @@ use super::options::NodeConfig;
 use super::peers::Peers;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
+use crate::host::locks::lock;
 use crate::net::fault::FaultControl;
 use crate::net::link::Link;
 use crate::net::task;
@@ -107,7 +108,7 @@ impl Faults {
         }
         let is_peer = |node| found.contains_key(&node);
         let doom = {
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             let doom = state.plan.take(clock::mono_us(), &order, is_peer).map_err(refuse)?;
             state.addresses.extend(found);
             self.apply(&mut state);
@@ -120,7 +121,7 @@ impl Faults {
 
     /// Returns all active faults.
     pub fn status(&self, view: &View) -> FaultStatus {
-        let (state, now_us) = (self.lock(), clock::mono_us());
+        let (state, now_us) = (lock(&self.state), clock::mono_us());
         let peer = |(peer, fault, left_ms)| PeerFault { peer, name: view.name_of(peer).to_string(), fault, left_ms };
         let mut network: Vec<PeerFault> = state.plan.network(now_us).map(peer).collect();
         network.sort_by(|one, other| (&one.name, one.fault).cmp(&(&other.name, other.fault)));
@@ -147,7 +148,7 @@ impl Faults {
 
     /// Expires faults, refreshes peer addresses and returns the time until the next check.
     fn refresh(&self) -> Duration {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let now_us = clock::mono_us();
         if state.plan.expire(now_us) {
             tracing::warn!("an injected fault has expired");
@@ -172,10 +173,6 @@ impl Faults {
         if std::mem::replace(&mut state.clock_offset_ms, offset_ms) != offset_ms {
             clock::set_wall_offset_ms(offset_ms);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no code panics under the lock")
     }
 }
 

@@ -296,10 +296,7 @@ impl Handle {
     pub async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
         let (reply, answer) = oneshot::channel();
         self.scan_to(scan, ScanReplyTo::Door(reply));
-        match answer.await {
-            Ok(page) => page,
-            Err(_) => Err(RequestError::Stopping { node: self.name().into() }),
-        }
+        answer.await.unwrap_or_else(|_| Err(self.stopping()))
     }
 
     pub fn scan_to(&self, scan: ScanRequest, reply: ScanReplyTo) {
@@ -314,7 +311,7 @@ impl Handle {
 
     fn refusal(&self, lane: &LaneSender) -> Option<RequestError> {
         if self.inner.stopping.load(Ordering::Relaxed) {
-            return Some(RequestError::Stopping { node: self.name().into() });
+            return Some(self.stopping());
         }
         if self.is_starting() {
             return Some(RequestError::Overloaded(format!("{}: {STARTING}", self.name())));
@@ -328,6 +325,10 @@ impl Handle {
         }
         too_many(lane, &self.inner.lanes, self.inner.requests_max)
             .map(|under_way| RequestError::Overloaded(format!("{under_way} requests are in flight")))
+    }
+
+    fn stopping(&self) -> RequestError {
+        RequestError::Stopping { node: self.name().into() }
     }
 
     fn refused(&self, error: RequestError) -> Response {
@@ -345,6 +346,11 @@ impl Handle {
 
     pub(super) fn lanes(&self) -> &[LaneSender] {
         &self.inner.lanes
+    }
+
+    /// Sends an input to every lane, even to one whose inbox is full.
+    pub(super) fn tell_lanes(&self, input: impl Fn() -> LaneInput) {
+        self.inner.lanes.iter().for_each(|lane| lane.tell(input()));
     }
 
     pub(super) fn control(&self) -> &ControlPort {
@@ -371,9 +377,7 @@ impl Handle {
         self.inner.telemetry.set_view(view.clone());
         let takes_requests = view.takes_requests(self.inner.me);
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
-        for lane in &self.inner.lanes {
-            lane.tell(LaneInput::View(view.clone()));
-        }
+        self.tell_lanes(|| LaneInput::View(view.clone()));
         self.inner.takes_requests.store(takes_requests, Ordering::SeqCst);
     }
 
@@ -455,7 +459,6 @@ impl Handle {
         if size > limit {
             return Err(RequestError::KeyTooLarge { size, limit });
         }
-        let stopping = || RequestError::Stopping { node: self.name().into() };
         let lane = self.lane_of(&key);
         if let Some(error) = self.refusal(lane) {
             return Err(error);
@@ -464,10 +467,7 @@ impl Handle {
         if lane.try_send(LaneInput::Explain { key, reply }).is_err() {
             return Err(RequestError::Overloaded("the lane's queue is full".into()));
         }
-        answer.await.map_err(|_| match self.fenced() {
-            Some(cause) => RequestError::StoreFailed { node: self.name().into(), cause, mutation: false },
-            None => stopping(),
-        })
+        answer.await.map_err(|_| self.failure().unwrap_or_else(|| self.stopping()))
     }
 
     /// Injects or heals a fault if the node allows fault injection. `client` names the requester in the log.

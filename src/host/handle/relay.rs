@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::op::Key;
 use crate::host::clock;
+use crate::host::locks::lock_anyway as lock;
 use crate::ring::slot;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
@@ -168,10 +169,6 @@ impl Handle {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use crate::data::acl::printable;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::NodeId;
 use crate::data::op::Op;
@@ -14,8 +15,7 @@ pub(super) const KEY_BYTES_MAX: usize = 128;
 
 /// Returns a key as printable ASCII. Other bytes are escaped, and a long key ends in `...`.
 pub(crate) fn key_text(key: &[u8]) -> String {
-    let ellipsis = if key.len() > KEY_BYTES_MAX { "..." } else { "" };
-    format!("{}{ellipsis}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
+    printable(key, KEY_BYTES_MAX)
 }
 
 /// Returns the names of `nodes`, separated by commas.

@@ -25,13 +25,14 @@ mod slow_log;
 mod span;
 mod timing;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
 use crate::data::consistency::Receipt;
 use crate::data::op::Key;
 use crate::host::clock;
+use crate::host::locks::lock_anyway as lock;
 use crate::ring::view::View;
 use crate::wire::trace::TraceParent;
 
@@ -253,9 +254,4 @@ impl Telemetry {
         }
         counters
     }
-}
-
-/// Locks `mutex`, ignoring poisoning: incomplete telemetry must not stop a node.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
