@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 pub use crate::admin::format::{
     bytes, bytes_of_json, columns, count, counted, duration, hexadecimal, json_bytes, text,
 };
+use crate::api::http::JsonReceipt;
 use crate::client::Answer;
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::id::NodeId;
@@ -18,13 +19,11 @@ pub struct Names<'a>(pub &'a Layout);
 
 impl Names<'_> {
     pub fn name(&self, node: NodeId) -> String {
-        let member = self.0.members.iter().find(|member| member.id == node);
-        member.map_or_else(|| format!("{node} (not in the layout)"), |member| member.name.clone())
+        self.0.member(node).map_or_else(|| format!("{node} (not in the layout)"), |member| member.name.clone())
     }
 
     fn zone(&self, node: NodeId) -> &str {
-        let member = self.0.members.iter().find(|member| member.id == node);
-        member.map_or("?", |member| member.zone.as_str())
+        self.0.member(node).map_or("?", |member| member.zone.as_str())
     }
 
     fn list(&self, nodes: &[NodeId]) -> String {
@@ -136,30 +135,7 @@ fn acknowledgements(acks: &[Ack], names: &Names) -> String {
 
 /// Formats a receipt as JSON, with node names instead of IDs.
 pub fn receipt_json(receipt: &Receipt, names: &Names) -> Value {
-    let list = |nodes: &[NodeId]| nodes.iter().map(|node| names.name(*node)).collect::<Vec<_>>();
-    let ack = |ack: &Ack| {
-        json!({
-            "node": names.name(ack.node),
-            "zone": names.zone(ack.node),
-            "stand_in_for": ack.stand_in_for.map(|owner| names.name(owner)),
-            "fsynced": ack.fsynced,
-        })
-    };
-    json!({
-        "coordinator": receipt.coordinator.map(|node| names.name(node)),
-        "layout": receipt.layout,
-        "needed": receipt.needed,
-        "degraded": receipt.is_degraded(),
-        "acks": receipt.acks.iter().map(ack).collect::<Vec<_>>(),
-        "missing": list(&receipt.missing),
-        "disagreed": list(&receipt.disagreed),
-        "repaired": list(&receipt.repaired),
-        "stamped_again": receipt.stamped_again,
-        "duplicate": receipt.duplicate,
-        "unchanged": receipt.unchanged,
-        "doubted": receipt.doubted,
-        "took_us": receipt.took_us,
-    })
+    json!(JsonReceipt::named(receipt, &|node| names.name(node), &|node| names.zone(node).to_owned()))
 }
 
 #[cfg(test)]

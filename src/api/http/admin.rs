@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{AppState, response};
+use super::{AppState, response, url};
 use crate::api::backend::Backend;
 use crate::data::op::{Key, KeyLocation};
 use crate::wire::status::NodeStatus;
@@ -16,7 +16,7 @@ use crate::wire::status::NodeStatus;
 pub async fn index<B: Backend>(State(state): State<AppState<B>>) -> Response {
     let me = state.node.me();
     let (layout, _) = state.node.layout();
-    let name = layout.members.iter().find(|member| member.id == me).map_or("?", |member| &member.name);
+    let name = layout.member(me).map_or("?", |member| &member.name);
     let name = name.replace('&', "&amp;").replace('<', "&lt;");
     let links: Vec<_> = ["/live", "/health", "/ready", "/status", "/metrics", "/where?key=a"]
         .iter()
@@ -106,12 +106,11 @@ enum QueryError {
 /// Decodes the `key` parameter into bytes, which need not be UTF-8. As in an HTML form, `+` is a space.
 fn key_of(query: &str, size_max: usize) -> Result<Vec<u8>, QueryError> {
     let mut key = None;
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+    for (name, value) in url::parameters(query) {
         if name != "key" {
             return Err(QueryError::Unknown { name: name.chars().take(64).collect() });
         }
-        if key.replace(unescape(value.as_bytes())?).is_some() {
+        if key.replace(url::decode(&value.replace('+', " ")).map_err(|at| QueryError::Escape { at })?).is_some() {
             return Err(QueryError::Twice);
         }
     }
@@ -120,26 +119,6 @@ fn key_of(query: &str, size_max: usize) -> Result<Vec<u8>, QueryError> {
         return Err(QueryError::Long { size: key.len(), max: size_max });
     }
     Ok(key)
-}
-
-fn unescape(text: &[u8]) -> Result<Vec<u8>, QueryError> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        match text[at] {
-            b'%' => {
-                let digit = |offset| text.get(at + offset).and_then(|digit| char::from(*digit).to_digit(16));
-                let (Some(high), Some(low)) = (digit(1), digit(2)) else { return Err(QueryError::Escape { at }) };
-                bytes.push((high * 16 + low) as u8);
-                at += 3;
-                continue;
-            }
-            b'+' => bytes.push(b' '),
-            plain => bytes.push(plain),
-        }
-        at += 1;
-    }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 
-use super::{AppState, response};
+use super::{AppState, response, url};
 use crate::api::backend::Backend;
 use crate::data::consistency::{Consistency, Level};
 use crate::host::control::RETIRED;
@@ -79,8 +79,7 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
 /// Parses the parameters `level` and `owners`. Other parameters are ignored, because some probes add their own.
 fn required_consistency(query: &str, replicas: u8) -> Result<Option<Consistency>, String> {
     let parameter = |wanted: &str| {
-        let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        let mut values = pairs.filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+        let mut values = url::parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
         match (values.next(), values.next()) {
             (_, Some(_)) => Err(format!("'{wanted}' is given twice")),
             (value, None) => Ok(value),

@@ -26,6 +26,7 @@ mod metrics;
 mod response;
 #[cfg(test)]
 mod tests;
+mod url;
 mod v1;
 
 use std::io;
@@ -56,7 +57,7 @@ use crate::api::stream::AnyStream;
 use crate::net::task;
 use crate::net::tls::{TlsAcceptor, resp_server_config};
 use connection::Connection;
-pub(crate) use v1::{Api, ApiSettings};
+pub(crate) use v1::{Api, ApiSettings, JsonReceipt};
 
 /// Settings of the HTTP listener.
 #[derive(Clone, Debug)]

@@ -41,10 +41,6 @@ impl ClusterMap {
         Ok(Self { layout, up, owners })
     }
 
-    pub fn member(&self, node: NodeId) -> Option<&Member> {
-        self.layout.members.iter().find(|member| member.id == node)
-    }
-
     /// Returns the error for a node ID or name that is not in the layout.
     pub fn unknown(&self, node: &str) -> ClientError {
         let names: Vec<&str> = self.layout.members.iter().map(|member| member.name.as_str()).collect();
@@ -121,7 +117,7 @@ impl Calls {
         let is_newer = std::mem::replace(&mut *cached, updated.clone()).layout.version < updated.layout.version;
         drop(cached);
         if is_newer {
-            self.pool.retain(|node| updated.member(node).is_some());
+            self.pool.retain(|node| updated.layout.member(node).is_some());
         }
         *self.refreshed() = entropy::instant();
         Ok(updated)

@@ -203,7 +203,7 @@ impl Calls {
         timeout: Duration,
     ) -> Result<ServerMessage, ClientError> {
         let map = self.map();
-        let member = map.member(node).ok_or_else(|| map.unknown(&node.to_string()))?;
+        let member = map.layout.member(node).ok_or_else(|| map.unknown(&node.to_string()))?;
         let began = entropy::instant();
         let mut attempts = 0;
         loop {

@@ -56,6 +56,7 @@ use crate::host::telemetry::HttpObservation;
 use call::{Call, TRACEPARENT};
 pub(super) use login::protect_status;
 use problem::Problem;
+pub(crate) use receipt::Receipt as JsonReceipt;
 use route::{Handler, Route};
 use routes::ROUTES;
 use state::CONNECTIONS_MAX;

@@ -1,9 +1,9 @@
 //! Query parameters: their descriptions for OpenAPI, and their parsers.
 
 use bytes::Bytes;
-use percent_encoding::percent_decode_str;
 
 use super::problem::Problem;
+use crate::api::http::url;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::Namespace;
 
@@ -93,8 +93,7 @@ impl Query {
     /// not silently become the default.
     pub fn parse(query: &str, allowed: &[&'static Parameter]) -> Result<Self, Problem> {
         let mut found: Vec<(&'static str, Bytes)> = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (name, value) in url::parameters(query) {
             let Some(parameter) = allowed.iter().find(|parameter| parameter.name == name) else {
                 let names: Vec<&str> = allowed.iter().map(|parameter| parameter.name).collect();
                 let names = names.join(", ");
@@ -165,13 +164,10 @@ impl Parameter {
     }
 }
 
-/// Decodes `%xx` escapes. Refuses a stray `%`, which would otherwise give one key two spellings.
+/// Decodes `%xx` escapes.
 pub(super) fn decode(text: &str) -> Result<Bytes, Problem> {
-    let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit));
-    if !text.split('%').skip(1).all(is_escape) {
-        return Err(Problem::malformed("'%' in the URL is not followed by two hexadecimal digits: write it as %25"));
-    }
-    Ok(percent_decode_str(text).collect::<Vec<u8>>().into())
+    let detail = "'%' in the URL is not followed by two hexadecimal digits: write it as %25";
+    url::decode(text).map(Bytes::from).map_err(|_| Problem::malformed(detail))
 }
 
 /// Parses a positive whole number with a unit. `name` names the parameter or field in the error.

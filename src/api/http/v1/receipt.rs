@@ -10,7 +10,7 @@ use crate::ring::layout::Layout;
 
 /// Reports which replicas took part in a request and whether they agreed.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(super) struct Receipt {
+pub(crate) struct Receipt {
     /// The node that coordinated the request, if the request reached one.
     coordinator: Option<String>,
     /// The layout version under which the request ran.
@@ -61,14 +61,21 @@ pub(super) const HEADERS: [(&str, &str); 8] = [
     ("tidewater-took-us", "Microseconds at the coordinator."),
 ];
 
+type Describe<'a> = &'a dyn Fn(NodeId) -> String;
+
 impl Receipt {
     /// Converts `receipt`, naming its nodes as `layout` does.
     pub fn new(receipt: &consistency::Receipt, layout: &Layout) -> Self {
         let name = |id: NodeId| layout.member(id).map_or_else(|| id.to_string(), |member| member.name.clone());
+        Self::named(receipt, &name, &|id| layout.member(id).map(|member| member.zone.clone()).unwrap_or_default())
+    }
+
+    /// Converts `receipt`, with the given `name` and `zone` of each node.
+    pub fn named(receipt: &consistency::Receipt, name: Describe<'_>, zone: Describe<'_>) -> Self {
         let names = |ids: &[NodeId]| ids.iter().copied().map(name).collect();
         let acks = receipt.acks.iter().map(|ack| Ack {
             node: name(ack.node),
-            zone: layout.member(ack.node).map(|member| member.zone.clone()).unwrap_or_default(),
+            zone: zone(ack.node),
             stand_in_for: ack.stand_in_for.map(name),
             fsynced: ack.fsynced,
         });
