@@ -56,10 +56,7 @@ pub fn bytes_of_json(value: &Value) -> Result<Bytes, String> {
 
 /// Formats bytes as lower-case hexadecimal digits.
 pub fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut out, byte| {
-        let _ = write!(out, "{byte:02x}");
-        out
-    })
+    hex::encode(bytes)
 }
 
 /// Formats rows as left-aligned columns separated by two spaces, without trailing whitespace.

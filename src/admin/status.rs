@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use crate::client::{Client, ClientError};
 use crate::data::id::NodeId;
@@ -47,33 +47,11 @@ impl ClusterStatus {
     async fn poll_known_members(client: &Client, timeout: Duration) -> Self {
         let (layout, _) = client.layout();
         let client = client.within(timeout);
-        let mut asked = JoinSet::new();
-        for (at, member) in layout.members.iter().enumerate() {
-            let (client, id) = (client.clone(), member.id);
-            asked.spawn(async move {
-                let since = entropy::instant();
-                let status = client.status(id).await.map_err(reason);
-                let error_ms = since.elapsed().as_millis() as u64 / 2 + 1;
-                let here_ms = entropy::wall_ms().saturating_sub(error_ms);
-                let wall_ms = status.as_ref().ok().and_then(|status| status.counters.get(WALL_CLOCK));
-                let clock = wall_ms
-                    .map(|wall_ms| ClockReading { ahead_ms: wall_ms.wrapping_sub(here_ms).cast_signed(), error_ms });
-                (at, id, status, clock)
-            });
-        }
-        let mut nodes: Vec<_> = layout
-            .members
-            .into_iter()
-            .map(|member| (member, Err("the status request did not complete".to_owned())))
-            .collect();
-        let mut clocks = BTreeMap::new();
-        while let Some(reported) = asked.join_next().await {
-            if let Ok((at, id, status, clock)) = reported {
-                nodes[at].1 = status;
-                clocks.extend(clock.map(|clock| (id, clock)));
-            }
-        }
-        Self { layout: layout.version, nodes, clocks }
+        let asked: Vec<_> = layout.members.iter().map(|member| timed_status(&client, member.id)).collect();
+        let (statuses, clocks): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+        let clocks =
+            layout.members.iter().zip(clocks).filter_map(|(member, clock)| Some((member.id, clock?))).collect();
+        Self { layout: layout.version, nodes: layout.members.into_iter().zip(statuses).collect(), clocks }
     }
 
     /// Returns true if every member replied, no member's store has failed, and all members have the same layout.
@@ -127,6 +105,17 @@ impl ClusterStatus {
     pub fn is_level(&self) -> bool {
         self.is_in_sync()
     }
+}
+
+/// Asks `node` for its status, and compares its clock with the local one.
+async fn timed_status(client: &Client, node: NodeId) -> (Result<NodeStatus, String>, Option<ClockReading>) {
+    let since = entropy::instant();
+    let status = client.status(node).await.map_err(reason);
+    let error_ms = since.elapsed().as_millis() as u64 / 2 + 1;
+    let here_ms = entropy::wall_ms().saturating_sub(error_ms);
+    let wall_ms = status.as_ref().ok().and_then(|status| status.counters.get(WALL_CLOCK));
+    let clock = wall_ms.map(|wall_ms| ClockReading { ahead_ms: wall_ms.wrapping_sub(here_ms).cast_signed(), error_ms });
+    (status, clock)
 }
 
 /// The reason a status request failed, without the attempt count and elapsed time, which are the same for every node.

@@ -12,6 +12,13 @@ pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> 
     crate::config::load(file, environment, flags).map(|(loaded, _)| loaded).map_err(usage_error)
 }
 
+/// Returns the process's environment variables, except those that are not UTF-8.
+pub(super) fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 pub(super) fn usage_error(error: LoadError) -> CliError {
     CliError::usage(error.to_string())
 }

@@ -7,14 +7,13 @@ use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
-use super::args::Output;
 use super::args::keys::KeyArgs;
 use super::render::{self, columns, json_bytes, text};
 use super::status::held_by;
-use super::{CliError, EXIT_FAILED, print};
+use super::{CliError, emit, exit_code};
 use crate::client::Client;
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
@@ -28,28 +27,12 @@ type NodeReply = (Member, Result<KeyStatus, String>);
 
 pub async fn run(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let (layout, _) = client.layout();
-    let mut asked = JoinSet::new();
-    for (at, member) in layout.members.iter().cloned().enumerate() {
-        let (client, key) = (client.clone(), args.key.clone());
-        asked.spawn(async move {
-            let known = client.explain(member.id, key).await.map_err(|error| error.to_string());
-            (at, (member, known))
-        });
-    }
-    let mut nodes: BTreeMap<usize, NodeReply> = BTreeMap::new();
-    while let Some(reply) = asked.join_next().await {
-        nodes.extend(reply.ok());
-    }
-    let nodes: Vec<NodeReply> = nodes.into_values().collect();
-    match args.request.connect.output {
-        Output::Text => print(&page(&nodes))?,
-        Output::Json => {
-            let wall_ms = wall_ms(&nodes);
-            let nodes: Vec<Value> = nodes.iter().map(|node| node_json(node, wall_ms)).collect();
-            print(&format!("{}\n", json!({ "key": json_bytes(&args.key), "nodes": nodes })))?;
-        }
-    }
-    Ok(if nodes.iter().all(|(_, known)| known.is_ok()) { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    let replies = join_all(layout.members.iter().map(|member| client.explain(member.id, args.key.clone()))).await;
+    let replies = replies.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
+    let nodes: Vec<NodeReply> = layout.members.into_iter().zip(replies).collect();
+    let each = || nodes.iter().map(|node| node_json(node, wall_ms(&nodes))).collect::<Value>();
+    emit(args.request.connect.output, || page(&nodes), || json!({ "key": json_bytes(&args.key), "nodes": each() }))?;
+    Ok(exit_code(nodes.iter().all(|(_, known)| known.is_ok())))
 }
 
 /// The union of the owners' causal contexts for the key's partition.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use self::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
-use super::args::{ImportArgs, ImportFormat, Output};
-use super::{CliError, EXIT_FAILED, connect, print, render};
+use super::args::{ImportArgs, ImportFormat};
+use super::{CliError, EXIT_FAILED, connect, emit, render};
 use crate::data::id::{Namespace, hash64};
 use crate::net::entropy;
 #[doc(hidden)]
@@ -63,11 +63,8 @@ pub(super) async fn run_as(args: ImportArgs, format: ImportFormat, namespace: Na
         quiet: args.quiet,
     };
     let report = import::run(client, client_large, journal, &options).await?;
-    let summary = match args.connect.output {
-        Output::Text => summary_text(&args, &report, &journal_path),
-        Output::Json => summary_json(&report, &journal_path).to_string(),
-    };
-    let printed = print(&format!("{summary}\n"));
+    let text = || summary_text(&args, &report, &journal_path) + "\n";
+    let printed = emit(args.connect.output, text, || summary_json(&report, &journal_path));
     if !report.is_complete() {
         // The import's failure determines the exit code even if standard output is closed.
         return Ok(ExitCode::from(EXIT_FAILED));

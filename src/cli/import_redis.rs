@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 
-use super::args::{ImportArgs, Output};
-use super::{CliError, EXIT_FAILED, connect, print, render};
+use super::args::ImportArgs;
+use super::{CliError, connect, emit, exit_code, render};
 use crate::data::id::{Namespace, hash64};
 use crate::transfer::from_redis::{self, CopyOptions, CopyReport, RedisUrl};
 use crate::transfer::import::sources::JOURNAL_NAME;
@@ -51,16 +51,13 @@ pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace
     let report = from_redis::run(&client, &options).await;
     client.close();
     let report = report?;
-    let summary = match args.connect.output {
-        Output::Text => summary_text(&report),
-        Output::Json => json!({
-            "copied": report.copied, "not_taken": report.not_taken, "list": report.list.as_ref().map(|list| list.display().to_string()),
-            "bytes": report.bytes, "elapsed_ms": report.elapsed.as_millis() as u64, "complete": report.not_taken == 0,
-        })
-        .to_string(),
-    };
-    print(&format!("{summary}\n"))?;
-    Ok(if report.not_taken == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    let summary = json!({
+        "copied": report.copied, "not_taken": report.not_taken, "complete": report.not_taken == 0,
+        "list": report.list.as_ref().map(|list| list.display().to_string()),
+        "bytes": report.bytes, "elapsed_ms": report.elapsed.as_millis() as u64,
+    });
+    emit(args.connect.output, || summary_text(&report) + "\n", || summary)?;
+    Ok(exit_code(report.not_taken == 0))
 }
 
 /// Returns a path in the working directory that is particular to the source, the namespace and the target cluster.

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 
 use super::args::keys::{
     DelArgs, ExpireArgs, FieldsArgs, FlagArgs, FlagState, GetArgs, HsetArgs, IncrArgs, KeyArgs, KeysVerb, MembersArgs,
-    PutArgs, SiblingsPutArgs, SiblingsVerb,
+    PutArgs, SiblingsVerb,
 };
 use super::args::{Output, RequestArgs};
 use super::render::{self, Names, columns, json_bytes, text};
-use super::{CliError, EXIT_ABSENT, connect, print};
+use super::{CliError, EXIT_ABSENT, connect, emit, print};
 use crate::client::{Answer, Client};
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
@@ -49,20 +49,26 @@ pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace) -> Result<ExitC
         KeysVerb::Expire(args) => expire(&client, args).await,
         KeysVerb::Incr(args) => increment(&client, args, args.by).await,
         KeysVerb::Decr(args) => increment(&client, args, args.by.negated()).await,
-        KeysVerb::Sadd(args) => members(&client, args, |members| Op::SetAdd { members }, "added").await,
-        KeysVerb::Srem(args) => members(&client, args, |members| Op::SetRemove { members }, "removed").await,
+        KeysVerb::Sadd(MembersArgs { request, key, members }) => {
+            change(&client, request, key, Op::SetAdd { members: members.clone() }, "added").await
+        }
+        KeysVerb::Srem(MembersArgs { request, key, members }) => {
+            change(&client, request, key, Op::SetRemove { members: members.clone() }, "removed").await
+        }
         KeysVerb::Smembers(args) => set_members(&client, args).await,
         KeysVerb::Sismember(args) => set_contains(&client, args).await,
         KeysVerb::Hset(args) => hash_set(&client, args).await,
         KeysVerb::Hget(args) => hash_get(&client, args).await,
         KeysVerb::Hgetall(args) => hash_all(&client, args).await,
-        KeysVerb::Hdel(args) => hash_remove(&client, args).await,
+        KeysVerb::Hdel(FieldsArgs { request, key, fields }) => {
+            change(&client, request, key, Op::HashRemove { fields: fields.clone() }, "removed").await
+        }
         KeysVerb::Siblings(args) => match &args.verb {
-            SiblingsVerb::Get(args) => {
-                let answer = ask(&client, &args.request, &args.key, Op::SiblingsGet).await?;
-                siblings(&client, &args.request, &args.key, answer)
+            SiblingsVerb::Get(args) => siblings(&client, &args.request, &args.key, Op::SiblingsGet).await,
+            SiblingsVerb::Put(args) => {
+                let op = Op::SiblingsPut { value: args.value.clone(), context: args.context.clone() };
+                siblings(&client, &args.request, &args.key, op).await
             }
-            SiblingsVerb::Put(args) => siblings_put(&client, args).await,
         },
         KeysVerb::Flag(args) => flag(&client, args).await,
     };
@@ -213,20 +219,16 @@ async fn from_now(client: &Client, after: std::time::Duration) -> u64 {
 }
 
 async fn del(client: &Client, args: &DelArgs) -> Result<ExitCode, CliError> {
-    let (mut code, mut printed) = (ExitCode::SUCCESS, Ok(()));
+    let mut printed = Ok(ExitCode::SUCCESS);
     for key in &args.keys {
         let answer = ask(client, &args.request, key, Op::Delete).await?;
         let Reply::Bool(deleted) = answer.value else { return Err(unexpected(&answer.value)) };
         let message = if deleted { "deleted" } else { "nothing was there" };
         let message = if args.keys.len() > 1 { format!("{}: {message}", text(key)) } else { message.to_owned() };
         // Delete every key even if standard output has been closed.
-        match show(client, &args.request, key, false, &answer, Shown::new(message, json!(deleted))) {
-            Ok(ExitCode::SUCCESS) => {}
-            Ok(shown) => code = shown,
-            Err(error) => printed = Err(error),
-        }
+        printed = show(client, &args.request, key, false, &answer, Shown::new(message, json!(deleted))).and(printed);
     }
-    printed.map(|()| code)
+    printed
 }
 
 async fn exists(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
@@ -284,16 +286,11 @@ async fn increment(client: &Client, args: &IncrArgs, by: Decimal) -> Result<Exit
     show(client, &args.request, &args.key, false, &answer, Shown::new(sum.to_string(), value))
 }
 
-async fn members(
-    client: &Client,
-    args: &MembersArgs,
-    op: impl FnOnce(Vec<Bytes>) -> Op,
-    done: &str,
-) -> Result<ExitCode, CliError> {
-    let answer = ask(client, &args.request, &args.key, op(args.members.clone())).await?;
+/// Runs a write that returns the number of members or fields that were `done`, such as "added".
+async fn change(client: &Client, request: &RequestArgs, key: &Bytes, op: Op, done: &str) -> Result<ExitCode, CliError> {
+    let answer = ask(client, request, key, op).await?;
     let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };
-    let shown = Shown::new(format!("{count} {done}"), json!(count));
-    show(client, &args.request, &args.key, false, &answer, shown)
+    show(client, request, key, false, &answer, Shown::new(format!("{count} {done}"), json!(count)))
 }
 
 async fn set_members(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
@@ -359,19 +356,8 @@ async fn hash_all(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError>
     show(client, &args.request, &args.key, true, &answer, shown)
 }
 
-async fn hash_remove(client: &Client, args: &FieldsArgs) -> Result<ExitCode, CliError> {
-    let answer = ask(client, &args.request, &args.key, Op::HashRemove { fields: args.fields.clone() }).await?;
-    let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };
-    show(client, &args.request, &args.key, false, &answer, Shown::new(format!("{count} removed"), json!(count)))
-}
-
-async fn siblings_put(client: &Client, args: &SiblingsPutArgs) -> Result<ExitCode, CliError> {
-    let op = Op::SiblingsPut { value: args.value.clone(), context: args.context.clone() };
-    let answer = ask(client, &args.request, &args.key, op).await?;
-    siblings(client, &args.request, &args.key, answer)
-}
-
-fn siblings(client: &Client, request: &RequestArgs, key: &Bytes, answer: Answer<Reply>) -> Result<ExitCode, CliError> {
+async fn siblings(client: &Client, request: &RequestArgs, key: &Bytes, op: Op) -> Result<ExitCode, CliError> {
+    let answer = ask(client, request, key, op).await?;
     let Reply::Siblings { values, context } = &answer.value else { return Err(unexpected(&answer.value)) };
     let context = render::hexadecimal(context);
     let mut lines: Vec<String> = values.iter().map(|value| text(value)).collect();
@@ -398,33 +384,15 @@ async fn flag(client: &Client, args: &FlagArgs) -> Result<ExitCode, CliError> {
 
 async fn whereabouts(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let found = client.whereabouts(&args.key).await?;
-    match args.request.connect.output {
-        Output::Text => {
-            let mut rows = Vec::new();
-            for (_, name, zone, owner, up) in &found.nodes {
-                let part = if *owner { "owner" } else { "stand-in" };
-                let up = if *up { "up" } else { "down" };
-                rows.push(vec![name.clone(), part.to_owned(), format!("zone {zone}"), up.to_owned()]);
-            }
-            print(&format!(
-                "slot {}, partition {}, layout {}\n{}",
-                found.slot,
-                found.partition,
-                found.layout,
-                columns(&rows)
-            ))?;
-        }
-        Output::Json => {
-            let node = |(_, name, zone, owner, up): &(_, String, String, bool, bool)| json!({ "node": name, "zone": zone, "owner": owner, "up": up });
-            let object = json!({
-                "key": json_bytes(&args.key),
-                "slot": found.slot,
-                "partition": found.partition.0,
-                "layout": found.layout,
-                "nodes": found.nodes.iter().map(node).collect::<Vec<_>>(),
-            });
-            print(&format!("{object}\n"))?;
-        }
+    let (mut rows, mut nodes) = (Vec::new(), Vec::new());
+    for (_, name, zone, owner, up) in found.nodes {
+        nodes.push(json!({ "node": name, "zone": zone, "owner": owner, "up": up }));
+        let (part, up) = (if owner { "owner" } else { "stand-in" }, if up { "up" } else { "down" });
+        rows.push(vec![name, part.to_owned(), format!("zone {zone}"), up.to_owned()]);
     }
+    let (key, slot, partition, layout) = (json_bytes(&args.key), found.slot, found.partition, found.layout);
+    let text = || format!("slot {slot}, partition {partition}, layout {layout}\n{}", columns(&rows));
+    let json = || json!({ "key": key, "slot": slot, "partition": partition.0, "layout": layout, "nodes": nodes });
+    emit(args.request.connect.output, text, json)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -39,6 +39,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
+use serde_json::Value;
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
@@ -47,7 +48,7 @@ pub use aliases::*;
 use args::backup::{BackupVerb, DevRestore};
 use args::layout::ClusterVerb;
 use args::start::Resize;
-use args::{Cli, ImportFormat, Verb};
+use args::{Cli, ImportFormat, Output, Verb};
 
 /// How long to wait for blocking threads after a subcommand returns. The wait is bounded because a thread blocked on an
 /// idle standard input cannot be woken.
@@ -58,6 +59,16 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 pub fn print(text: &str) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(CliError::io("the standard output"))
+}
+
+/// Prints a result in the format that `--output` selects.
+fn emit(output: Output, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) -> Result<(), CliError> {
+    print(&if output == Output::Json { format!("{}\n", json()) } else { text() })
+}
+
+/// Returns the exit code of a subcommand that has printed its result.
+fn exit_code(is_success: bool) -> ExitCode {
+    ExitCode::from(if is_success { EXIT_DONE } else { EXIT_FAILED })
 }
 
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.

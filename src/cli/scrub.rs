@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::args::{Output, ScrubArgs};
 use super::render::{self, columns};
-use super::{CliError, EXIT_FAILED, connect, print};
+use super::{CliError, connect, emit, exit_code};
 use crate::admin::ClusterStatus;
 use crate::admin::progress::Progress;
 use crate::data::consistency::Consistency;
@@ -64,12 +64,7 @@ pub async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
             "skipped": scrub.skipped, "findings": scrub.findings,
         }));
     }
-    match args.connect.output {
-        Output::Text => {
-            let notes: String = unreachable.iter().map(|line| format!("{line}\n")).collect();
-            print(&format!("{}{notes}", columns(&rows)))?;
-        }
-        Output::Json => print(&format!("{}\n", json!({ "well": is_clean, "nodes": nodes })))?,
-    }
-    Ok(if is_clean { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    let notes: String = unreachable.iter().map(|line| format!("{line}\n")).collect();
+    emit(args.connect.output, || columns(&rows) + &notes, || json!({ "well": is_clean, "nodes": nodes }))?;
+    Ok(exit_code(is_clean))
 }

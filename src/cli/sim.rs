@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::args::Output;
 use super::args::sim::SimArgs;
 use super::render::{self, columns};
-use super::{CliError, EXIT_FAILED, print};
+use super::{CliError, emit, exit_code, print};
 use crate::admin::progress::Progress;
 use crate::net::entropy;
 use crate::sim::plan::{Aim, Plan};
@@ -51,10 +51,6 @@ fn options(args: &SimArgs, lines: Lines) -> SimOptions {
         planted: args.plant.unwrap_or_default(),
         ..SimOptions::default()
     }
-}
-
-fn exit(failed: bool) -> ExitCode {
-    if failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS }
 }
 
 // --- one seed
@@ -95,7 +91,7 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
             print(&out)?;
         }
     }
-    Ok(exit(verdict.violation.is_some()))
+    Ok(exit_code(verdict.violation.is_none()))
 }
 
 /// The shell command that replays `seed` with the current options, followed by the flags in `more`.
@@ -169,7 +165,7 @@ fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
             print(&out)?;
         }
     }
-    Ok(exit(true))
+    Ok(exit_code(false))
 }
 
 fn size(plan: &Plan) -> String {
@@ -221,11 +217,8 @@ fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
     progress.finish();
     let summary = summary.into_inner().expect("no panic is possible under the lock");
     let took = entropy::instant() - begun;
-    match args.output {
-        Output::Json => print(&format!("{}\n", summary_json(args, &summary, took)))?,
-        Output::Text => print(&summary_text(args, &summary, took))?,
-    }
-    Ok(exit(summary.failed_count() > 0 || !unmet(args, &summary).is_empty()))
+    emit(args.output, || summary_text(args, &summary, took), || summary_json(args, &summary, took))?;
+    Ok(exit_code(summary.failed_count() == 0 && unmet(args, &summary).is_empty()))
 }
 
 /// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not

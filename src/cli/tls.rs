@@ -21,7 +21,7 @@ use crate::net::tls::{Identity, Role, hosts_of, user_in};
 
 use super::args::Output;
 use super::args::tls::{TlsArgs, TlsInitArgs, TlsIssueArgs, TlsRole, TlsShowArgs, TlsVerb};
-use super::{CliError, EXIT_FAILED, print};
+use super::{CliError, exit_code, print};
 
 pub fn run(args: TlsArgs) -> Result<ExitCode, CliError> {
     run_as(args, false, None)
@@ -179,7 +179,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
             print(&text)?;
         }
     }
-    Ok(if all_valid { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    Ok(exit_code(all_valid))
 }
 
 fn role_name(identity: &Identity) -> &'static str {

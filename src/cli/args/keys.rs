@@ -342,9 +342,5 @@ fn decimal(text: &str) -> Result<Decimal, String> {
 
 fn hexadecimal(text: &str) -> Result<Bytes, String> {
     let wrong = || format!("'{text}' is not a context: give the hexadecimal digits that `siblings get` printed");
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(wrong());
-    }
-    let pairs = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).map_err(|_| wrong()));
-    pairs.collect::<Result<Vec<u8>, String>>().map(Bytes::from)
+    hex::decode(text).map(Bytes::from).map_err(|_| wrong())
 }

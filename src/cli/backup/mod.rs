@@ -13,13 +13,10 @@ use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde_json::Value;
-
 use self::remote::Node;
-use super::args::Output;
 use super::args::backup::{BackupAction, BackupVerb, SourceArgs};
-use super::config::usage_error;
-use super::{CliError, EXIT_FAILED, print, render};
+use super::config::{environment, usage_error};
+use super::{CliError, emit, exit_code, render};
 use crate::admin::progress::ShareProgress;
 use crate::config::{self, ExtraSettings, Loaded};
 use crate::host::backup::{BackupSettings, Catalog, Target, prune};
@@ -45,11 +42,11 @@ async fn list(source: &SourceArgs) -> Result<ExitCode, CliError> {
         Some(settings) => Catalog::load(&Target::open(&settings).await?).await?.listing(),
         None => Node::find(&source.connect).await?.list().await?,
     };
-    emit(source.connect.output, show::listing(&listing), show::listing_json(&listing))?;
+    emit(source.connect.output, || show::listing(&listing), || show::listing_json(&listing))?;
     for (id, why) in &listing.unreadable {
         eprintln!("tidewater: the manifest of backup {id} cannot be used: {why}");
     }
-    Ok(if listing.unreadable.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    Ok(exit_code(listing.unreadable.is_empty()))
 }
 
 async fn run_prune(source: &SourceArgs, options: PruneOptions) -> Result<ExitCode, CliError> {
@@ -64,7 +61,7 @@ async fn run_prune(source: &SourceArgs, options: PruneOptions) -> Result<ExitCod
         Some(settings) => prune(&Target::open(&settings).await?, &settings, None, &options).await?,
         None => Node::find(&source.connect).await?.prune(options).await?,
     };
-    emit(source.connect.output, show::pruned(&report, is_dry_run), show::pruned_json(&report, is_dry_run))?;
+    emit(source.connect.output, || show::pruned(&report, is_dry_run), || show::pruned_json(&report, is_dry_run))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -79,14 +76,7 @@ fn local_settings(source: &SourceArgs) -> Result<Option<BackupSettings>, CliErro
 }
 
 fn load_config(file: &Path, overrides: &[String]) -> Result<(Loaded, ExtraSettings), CliError> {
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
-    config::load(file, &environment, overrides).map_err(usage_error)
-}
-
-fn emit(output: Output, text: String, json: Value) -> Result<(), CliError> {
-    print(&if output == Output::Json { format!("{json}\n") } else { text })
+    config::load(file, &environment(), overrides).map_err(usage_error)
 }
 
 /// Returns a callback that counts downloaded bytes and shows them as a share of `total_bytes`, until it is dropped.

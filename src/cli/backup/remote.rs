@@ -105,7 +105,7 @@ pub(super) async fn create(args: &ConnectArgs, quiet: bool) -> Result<ExitCode, 
     node.client.close().await;
     match followed?.map(|job| job.outcome.unwrap_or_else(|| Err("the backup has not ended".to_owned()))) {
         Ok(Ok(summary)) => {
-            emit(args.output, show::created(&summary), show::summary_json(&summary))?;
+            emit(args.output, || show::created(&summary), || show::summary_json(&summary))?;
             show::warn_if_partial(&summary);
             Ok(ExitCode::SUCCESS)
         }

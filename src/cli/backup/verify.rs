@@ -39,7 +39,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
         json["restore"] = json!({ "recovery_ms": all, "download_ms": first, "catch_up_ms": second, "keys": keys });
     }
     text.extend(rows.into_iter().map(|(label, value)| format!("  {label:<16} {value}\n")));
-    emit(args.source.connect.output, text, json)?;
+    emit(args.source.connect.output, || text, || json)?;
     show::warn_if_partial(&summary);
     Ok(ExitCode::SUCCESS)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use tokio::task::JoinSet;
+use futures_util::stream::{self, StreamExt};
 
 use super::corpus::Text;
 use super::workload::{WordLedger, Work, Written, file_key, index_key, word_key};
@@ -19,7 +19,7 @@ enum Check {
     Word(String, WordLedger),
 }
 
-/// The combined result of reading all keys back.
+/// The result of reading keys back.
 #[derive(Default)]
 pub(super) struct Audit {
     pub compared: u64,
@@ -50,30 +50,19 @@ impl Audit {
             .map(|(at, written)| Check::File(at, written))
             .chain(words.into_iter().map(|(word, ledger)| Check::Word(word, ledger)))
             .collect();
-        let progress = Arc::new(Progress::new("reading", "keys", Some(checks.len() as u64), false));
-        let audit = Arc::new(Mutex::new(Self::default()));
-        let checks = Arc::new(Mutex::new(checks.into_iter()));
-        let mut readers = JoinSet::new();
-        for _ in 0..WORKERS {
-            let (work, client, checks) = (work.clone(), client.clone(), checks.clone());
-            let (audit, progress) = (audit.clone(), progress.clone());
-            readers.spawn(async move {
-                loop {
-                    let next = checks.lock().expect("nothing that can panic happens under the lock").next();
-                    let Some(check) = next else { return };
-                    let found = Finding::of(&client, &work.texts, check).await;
-                    audit.lock().expect("as above").add(found);
-                    progress.advance(0);
-                }
-            });
+        let progress = Progress::new("reading", "keys", Some(checks.len() as u64), false);
+        let mut found =
+            stream::iter(checks).map(|check| Self::of(&client, &work.texts, check)).buffer_unordered(WORKERS);
+        let mut audit = Self::default();
+        while let Some(part) = found.next().await {
+            audit.add(part);
+            progress.advance(0);
         }
-        while readers.join_next().await.is_some() {}
-        progress.finish();
-        std::mem::take(&mut *audit.lock().expect("as above"))
+        audit
     }
 
-    fn add(&mut self, found: Finding) {
-        self.compared += found.keys;
+    fn add(&mut self, found: Self) {
+        self.compared += found.compared;
         self.strings += found.strings;
         self.counters += found.counters;
         self.members += found.members;
@@ -85,21 +74,8 @@ impl Audit {
             all.extend(new.into_iter().take(room));
         }
     }
-}
 
-/// The result of reading back the keys of one file or word.
-#[derive(Default)]
-struct Finding {
-    keys: u64,
-    strings: u64,
-    counters: u64,
-    members: u64,
-    disagreed: u64,
-    lost: Vec<String>,
-    unread: Vec<String>,
-}
-
-impl Finding {
+    /// Reads back the keys of one file or word. [`Audit::add`] counts the messages of the result.
     async fn of(client: &Client, texts: &[Text], check: Check) -> Self {
         let mut finding = Self::default();
         match check {
@@ -111,7 +87,7 @@ impl Finding {
 
     /// Counts a read of `key` and returns its value. If the read failed, records the error and returns `None`.
     fn read<T>(&mut self, key: &str, answer: Result<crate::client::Answer<T>, ClientError>) -> Option<T> {
-        self.keys += 1;
+        self.compared += 1;
         match answer {
             Ok(answer) => {
                 self.disagreed += u64::from(!answer.receipt.disagreed.is_empty());
@@ -188,7 +164,7 @@ mod tests {
     fn findings_are_summed_and_messages_are_limited() {
         let mut audit = Audit::default();
         for at in 0..20 {
-            audit.add(Finding { keys: 1, lost: vec![format!("k{at}")], ..Finding::default() });
+            audit.add(Audit { compared: 1, lost: vec![format!("k{at}")], ..Audit::default() });
         }
         assert_eq!((audit.compared, audit.lost_count, audit.lost.len()), (20, 20, REPORTED_MAX));
     }

@@ -12,9 +12,8 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::args::Output;
 use super::args::doctor::DoctorArgs;
-use super::{CliError, EXIT_FAILED, connect, print, render};
+use super::{CliError, connect, emit, exit_code, render};
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
 
@@ -70,11 +69,8 @@ pub(super) async fn run(args: DoctorArgs) -> Result<ExitCode, CliError> {
         Err(CliError::Client { error }) => vec![checks::no_connection(&error.to_string())],
         Err(error) => return Err(error),
     };
-    match args.connect.output {
-        Output::Text => print(&text(&checks))?,
-        Output::Json => print(&format!("{}\n", to_json(&checks)))?,
-    }
-    Ok(if count(&checks, Severity::Failure) == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    emit(args.connect.output, || text(&checks), || to_json(&checks))?;
+    Ok(exit_code(count(&checks, Severity::Failure) == 0))
 }
 
 fn count(checks: &[Check], severity: Severity) -> u64 {

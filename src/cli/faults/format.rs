@@ -66,15 +66,8 @@ pub fn json(faults: &FaultStatus) -> Value {
         };
         json!({ "peer": fault.name, "fault": kind, "size": size, "left_ms": fault.left_ms })
     };
-    let counts = &faults.counts;
-    json!({
-        "network": faults.network.iter().map(network).collect::<Vec<_>>(),
-        "clock": faults.clock.map(|clock| json!({ "offset_ms": clock.offset_ms, "left_ms": clock.left_ms })),
-        "packets": {
-            "cut": counts.cut, "lost": counts.lost, "duplicated": counts.duplicated,
-            "delayed": counts.delayed, "overflowed": counts.overflowed,
-        },
-    })
+    let network: Value = faults.network.iter().map(network).collect();
+    json!({ "network": network, "clock": faults.clock, "packets": faults.counts })
 }
 
 /// Formats parts per million as a percentage: `5 %`, `0.1 %`.

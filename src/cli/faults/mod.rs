@@ -15,13 +15,13 @@ pub mod words {
 use std::process::ExitCode;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use super::args::Output;
 use super::args::faults::{FaultsArgs, FaultsVerb};
 use super::render::{self, columns};
-use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, print};
+use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, emit, print};
 use crate::admin::ClusterStatus;
 use crate::client::{Client, ClientError};
 use crate::data::consistency::Consistency;
@@ -54,18 +54,12 @@ type FaultReply = Result<FaultStatus, ClientError>;
 
 /// Sends all of the plan's commands concurrently and returns the replies in plan order.
 async fn send_all(client: &Client, plan: &Plan) -> Vec<FaultReply> {
-    let mut asked = JoinSet::new();
-    for (at, part) in plan.parts.iter().enumerate() {
-        let (client, node, order) = (client.clone(), part.node.id, part.order.clone());
-        asked.spawn(async move { (at, client.fault(node, order).await) });
-    }
-    let mut replies = asked.join_all().await;
-    if replies.iter().any(|(_, reply)| reply.as_ref().is_ok_and(|status| status.soon.is_some())) {
+    let replies = join_all(plan.parts.iter().map(|part| client.fault(part.node.id, part.order.clone()))).await;
+    if replies.iter().any(|reply| reply.as_ref().is_ok_and(|status| status.soon.is_some())) {
         // Wait for the pause or exit, so that a script can rely on it once this command returns.
         tokio::time::sleep(TAKE_EFFECT_DELAY).await;
     }
-    replies.sort_by_key(|(at, _)| *at);
-    replies.into_iter().map(|(_, reply)| reply).collect()
+    replies
 }
 
 /// The result of one node's fault command.
@@ -175,9 +169,6 @@ async fn show(client: &Client, timeout: Duration, output: Output) -> Result<Exit
             Err(why) => json!({ "name": member.name, "up": false, "why": why }),
         });
     }
-    match output {
-        Output::Text => print(&columns(&rows))?,
-        Output::Json => print(&format!("{}\n", json!({ "layout": layout.version, "nodes": nodes })))?,
-    }
+    emit(output, || columns(&rows), || json!({ "layout": layout.version, "nodes": nodes }))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use self::confirm::confirm;
 use super::args::layout::{ClusterVerb, LayoutVerb, PlanArgs, StepArgs, UpgradeVerb, WaitArgs};
 use super::args::{ConnectArgs, DEFAULT_SEEDS, Output};
-use super::{CliError, connect, print};
+use super::{CliError, connect, emit, print};
 use crate::admin::certificates::{admin_identity, identity};
 use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, PlanHash, Survey};
 use crate::admin::progress::ShareProgress;
@@ -161,10 +161,7 @@ impl Session {
     }
 
     fn print(&self, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) -> Result<(), Failure> {
-        Ok(print(&match self.args.output {
-            Output::Text => text(),
-            Output::Json => format!("{}\n", json()),
-        })?)
+        Ok(emit(self.args.output, text, json)?)
     }
 
     /// Prints a sentence, unless the output is JSON.

@@ -25,7 +25,7 @@ use crate::host::{Host, foreign_certificate, identity};
 use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_config};
 
 use super::args::start::NodeArgs;
-use super::config::usage_error;
+use super::config::{environment, usage_error};
 use super::log::Log;
 use super::process::ReadyFile;
 use super::{CliError, print};
@@ -45,9 +45,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     if args.allow_faults {
         args.overrides.push("allow_faults=true".to_owned());
     }
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
+    let environment = environment();
     let (loaded, extra) = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
     if args.check {
         print(&describe_settings(&loaded))?;

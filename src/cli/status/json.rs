@@ -1,4 +1,5 @@
-//! The JSON output of `tidewater status`. Scripts depend on its field names.
+//! The JSON output of `tidewater status`. Scripts depend on its field names, some of which are those of the released
+//! status types.
 
 use serde_json::{Value, json};
 
@@ -25,28 +26,14 @@ impl ClusterStatus {
                     "held": status.held.as_ref().map(|held| json!({
                         "partition": held.partition.0, "for_ms": held.for_ms, "by": held.by, "told": held.told,
                     })),
-                    "scrub": {
-                        "running": status.scrub.running, "partitions": status.scrub.partitions,
-                        "partitions_done": status.scrub.partitions_done, "skipped": status.scrub.skipped,
-                        "rows": status.scrub.rows, "findings": status.scrub.findings,
-                    },
-                    "sync": {
-                        "under_way": status.sync.under_way, "permille": status.sync.permille,
-                        "waiting": status.sync.waiting, "done": status.sync.done, "rows": status.sync.rows,
-                    },
-                    "requests": {
-                        "under_way": status.requests.under_way, "answers": status.requests.answers,
-                        "took": status.requests.took, "took_us": status.requests.took_us,
-                    },
+                    "scrub": status.scrub, "sync": status.sync, "requests": status.requests,
                     "store_bytes": status.store_bytes, "counters": status.counters,
                     "faults": status.faults.as_ref().map(format::json),
                 });
                 let peer = |peer: &PeerStatus| {
                     json!({
                         "name": peer.name, "zone": peer.zone, "up": peer.up, "connected": peer.connected,
-                        "absence": peer.absence.map(|absence| json!({
-                            "for_ms": absence.for_ms, "left_ms": absence.left_ms, "fenced": absence.fenced,
-                        })),
+                        "absence": peer.absence,
                     })
                 };
                 object["peers"] = status.peers.iter().map(peer).collect();

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 pub use self::text::held_by;
 use self::versions::Versions;
-use super::args::{ConnectArgs, Output, StatusArgs, StatusWait};
-use super::{CliError, EXIT_FAILED, connect, print, render};
+use super::args::{ConnectArgs, StatusArgs, StatusWait};
+use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;
 #[doc(hidden)]
 pub use crate::admin::ClusterStatus as Census;
@@ -46,12 +46,9 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
             (client, cluster, versions)
         }
     };
-    match args.connect.output {
-        Output::Text => print(&cluster.text_with(Some(&versions)))?,
-        Output::Json => print(&format!("{}\n", versions.added_to(cluster.json(), &cluster)))?,
-    }
+    emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    Ok(if cluster.is_healthy() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    Ok(exit_code(cluster.is_healthy()))
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.
