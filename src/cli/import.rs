@@ -73,22 +73,22 @@ pub(super) async fn run_as(args: ImportArgs, format: ImportFormat, namespace: Na
 }
 
 fn summary_text(args: &ImportArgs, report: &ImportReport, journal: &Path) -> String {
-    let journal = journal.display();
+    let (journal, counts) = (journal.display(), &report.counts);
     let mut text = format!(
         "import: {} acknowledged, {}, in {} ({})",
-        render::counted(report.acknowledged, "item"),
+        render::counted(counts.acknowledged, "item"),
         render::bytes(report.bytes),
         render::duration(report.elapsed),
         report.rate
     );
     for (count, label) in [
-        (report.skipped, "acknowledged before"),
-        (report.expired, "already expired"),
-        (report.oversize, "too large"),
-        (report.failed, "failed"),
-        (report.blocked, "blocked by a failed item"),
-        (report.unknown, "of unknown outcome"),
-        (report.overtaken, "out of order"),
+        (counts.skipped, "acknowledged before"),
+        (counts.expired, "already expired"),
+        (counts.oversize, "too large"),
+        (counts.failed, "failed"),
+        (counts.blocked, "blocked by a failed item"),
+        (counts.unknown, "of unknown outcome"),
+        (counts.overtaken, "out of order"),
     ] {
         if count > 0 {
             text.push_str(&format!("; {} {label}", render::count(count)));
@@ -103,7 +103,7 @@ fn summary_text(args: &ImportArgs, report: &ImportReport, journal: &Path) -> Str
              {journal})"
         ));
     }
-    if report.unknown > 0 {
+    if counts.unknown > 0 {
         text.push_str(
             "\nimport: items of unknown outcome may have been applied. They count once if you resume within the nodes' \
              op_id_window (10 minutes by default); after that, check their keys and remove their lines from the file",
@@ -120,11 +120,12 @@ fn summary_text(args: &ImportArgs, report: &ImportReport, journal: &Path) -> Str
 }
 
 fn summary_json(report: &ImportReport, journal: &Path) -> Value {
+    let counts = &report.counts;
     json!({
-        "acknowledged": report.acknowledged, "acknowledged_before": report.skipped,
-        "ended": report.expired, "too_large": report.oversize,
-        "failed": report.failed, "left": report.blocked,
-        "unknown": report.unknown, "overtaken": report.overtaken, "complete": report.is_complete(),
+        "acknowledged": counts.acknowledged, "acknowledged_before": counts.skipped,
+        "ended": counts.expired, "too_large": counts.oversize,
+        "failed": counts.failed, "left": counts.blocked,
+        "unknown": counts.unknown, "overtaken": counts.overtaken, "complete": report.is_complete(),
         "bytes": report.bytes, "elapsed_ms": report.elapsed.as_millis() as u64,
         "journal": journal.exists().then_some(journal),
     })

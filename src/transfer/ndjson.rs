@@ -27,7 +27,7 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::ndjson_types::{Stored, scored, sketch};
+use super::ndjson_types::{Stored, score, sketch};
 use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
@@ -119,8 +119,8 @@ impl Item {
                 "string" => Part::String(named(name, bytes_of_json(value))?),
                 "counter" => Part::Counter(named(name, number(value))?),
                 "set" => Part::Set(named(name, list(value))?),
-                "hash" => Part::Hash(named(name, pairs(value).and_then(unreserved))?),
-                "zset" => Part::sorted_set(named(name, scored(value))?),
+                "hash" => Part::Hash(named(name, pairs(value, "[field, value]", bytes_of_json).and_then(unreserved))?),
+                "zset" => Part::sorted_set(named(name, pairs(value, "[member, score]", score))?),
                 "hyperloglog" => Part::hyperloglog(&named(name, sketch(value))?),
                 "siblings" => Part::Siblings(named(name, list(value))?),
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
@@ -167,7 +167,10 @@ impl Item {
                     None => ("counter", sum.to_string().into()),
                 },
                 Part::Set(members) => ("set", members.iter().map(|member| json_bytes(member)).collect()),
-                Part::Hash(pairs) => Stored::of(pairs).map_or_else(|| ("hash", hash(pairs)), |stored| stored.json()),
+                Part::Hash(pairs) => match Stored::of(pairs) {
+                    Some(stored) => stored.json(),
+                    None => ("hash", pairs_json(pairs, |value| json_bytes(value))),
+                },
                 Part::Siblings(values) => ("siblings", values.iter().map(|value| json_bytes(value)).collect()),
                 Part::Flag(on) => ("flag", (*on).into()),
             };
@@ -324,20 +327,20 @@ fn list(value: &Value) -> Result<Vec<Bytes>, String> {
     value.as_array().ok_or("use a list")?.iter().map(bytes_of_json).collect()
 }
 
-fn pairs(value: &Value) -> Result<Vec<(Bytes, Bytes)>, String> {
+/// Parses an object, or a list of pairs whose first elements are bytes. `form` describes a pair in error messages.
+pub(super) fn pairs<T>(
+    value: &Value,
+    form: &str,
+    read: fn(&Value) -> Result<T, String>,
+) -> Result<Vec<(Bytes, T)>, String> {
+    let pair = |pair: &Value| match pair.as_array().map(Vec::as_slice) {
+        Some([name, value]) => Ok((bytes_of_json(name)?, read(value)?)),
+        _ => Err(format!("each pair must be {form}")),
+    };
     match value {
-        Value::Object(fields) => {
-            let pair = |(field, value): (&String, &Value)| Ok((Bytes::from(field.clone()), bytes_of_json(value)?));
-            fields.iter().map(pair).collect()
-        }
-        Value::Array(pairs) => {
-            let pair = |pair: &Value| match pair.as_array().map(Vec::as_slice) {
-                Some([field, value]) => Ok((bytes_of_json(field)?, bytes_of_json(value)?)),
-                _ => Err("each pair must be [field, value]".to_owned()),
-            };
-            pairs.iter().map(pair).collect()
-        }
-        _ => Err("use an object, or a list of [field, value]".into()),
+        Value::Object(fields) => fields.iter().map(|(name, value)| Ok((name.clone().into(), read(value)?))).collect(),
+        Value::Array(pairs) => pairs.iter().map(pair).collect(),
+        _ => Err(format!("use an object, or a list of {form}")),
     }
 }
 
@@ -348,13 +351,12 @@ fn unreserved(pairs: Vec<(Bytes, Bytes)>) -> Result<Vec<(Bytes, Bytes)>, String>
     }
 }
 
-fn hash(pairs: &[(Bytes, Bytes)]) -> Value {
-    let text = |(field, value): &(Bytes, Bytes)| {
-        std::str::from_utf8(field).ok().map(|field| (field.to_owned(), json_bytes(value)))
-    };
+/// Returns `pairs` as an object, or as a list of pairs if a name is not UTF-8.
+pub(super) fn pairs_json<T>(pairs: &[(Bytes, T)], json: fn(&T) -> Value) -> Value {
+    let text = |(name, value): &(Bytes, T)| Some((std::str::from_utf8(name).ok()?.to_owned(), json(value)));
     match pairs.iter().map(text).collect::<Option<Map<String, Value>>>() {
         Some(fields) => Value::Object(fields),
-        None => pairs.iter().map(|(field, value)| Value::from(vec![json_bytes(field), json_bytes(value)])).collect(),
+        None => pairs.iter().map(|(name, value)| Value::from(vec![json_bytes(name), json(value)])).collect(),
     }
 }
 

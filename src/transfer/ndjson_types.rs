@@ -8,10 +8,9 @@
 //! names.
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::ndjson::Part;
-use crate::admin::format::{bytes_of_json, json_bytes};
+use super::ndjson::{Part, pairs_json};
 use crate::data::hyperloglog::{REGISTER_MAX, REGISTERS, Sketch, SketchOp};
 use crate::data::op::Op;
 use crate::data::sorted::{self, ScoreRule, Scored, SortedOp, format_score, parse_score};
@@ -52,7 +51,7 @@ impl Stored {
     /// Returns the name and the value of the record's field.
     pub(super) fn json(&self) -> (&'static str, Value) {
         match self {
-            Self::SortedSet(members) => ("zset", scored_json(members)),
+            Self::SortedSet(members) => ("zset", pairs_json(members, |score| score_json(*score))),
             Self::HyperLogLog(sketch) => ("hyperloglog", sketch_json(sketch)),
         }
     }
@@ -68,38 +67,13 @@ impl Stored {
     }
 }
 
-fn score(value: &Value) -> Result<f64, String> {
+pub(super) fn score(value: &Value) -> Result<f64, String> {
     let parsed = value.as_str().map_or_else(|| value.as_f64(), |text| parse_score(text.as_bytes()));
     parsed.ok_or_else(|| format!("{value} is not a score: use a number, \"inf\" or \"-inf\""))
 }
 
 fn score_json(score: f64) -> Value {
     if score.is_finite() { score.into() } else { format_score(score).into() }
-}
-
-pub(super) fn scored(value: &Value) -> Result<Vec<Scored>, String> {
-    match value {
-        Value::Object(members) => {
-            members.iter().map(|(member, value)| Ok((Bytes::from(member.clone()), score(value)?))).collect()
-        }
-        Value::Array(pairs) => {
-            let pair = |pair: &Value| match pair.as_array().map(Vec::as_slice) {
-                Some([member, value]) => Ok((bytes_of_json(member)?, score(value)?)),
-                _ => Err("each pair must be [member, score]".to_owned()),
-            };
-            pairs.iter().map(pair).collect()
-        }
-        _ => Err("use an object, or a list of [member, score]".into()),
-    }
-}
-
-fn scored_json(members: &[Scored]) -> Value {
-    let text = |(member, score): &Scored| Some((std::str::from_utf8(member).ok()?.to_owned(), score_json(*score)));
-    let pair = |(member, score): &Scored| Value::from(vec![json_bytes(member), score_json(*score)]);
-    match members.iter().map(text).collect::<Option<Map<String, Value>>>() {
-        Some(members) => Value::Object(members),
-        None => members.iter().map(pair).collect(),
-    }
 }
 
 pub(super) fn sketch(value: &Value) -> Result<Sketch, String> {

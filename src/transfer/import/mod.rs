@@ -19,8 +19,8 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,7 @@ use crate::client::Client;
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::data::path::key_hash;
+use crate::host::locks::lock;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The memory budget for items in flight, in KiB. A larger item takes the whole budget and is written alone.
@@ -56,23 +57,28 @@ const OVERTAKEN: &str = "skipped because an earlier run imported it, but a prece
                          written only now, so the key may hold the wrong value. Check and correct the key; repeating \
                          the command will not fix it";
 
-/// The outcome counters and stop flags of a running import.
+/// The number of items with each outcome.
 #[derive(Default)]
-struct Counts {
-    acknowledged: AtomicU64,
+pub(crate) struct Counts {
+    pub acknowledged: u64,
     /// The number of items (records or files) skipped because the journal shows that an earlier run imported them.
-    skipped: AtomicU64,
+    pub skipped: u64,
     /// The number of records not written because their expiry had already passed.
-    expired: AtomicU64,
-    oversize: AtomicU64,
-    failed: AtomicU64,
+    pub expired: u64,
+    pub oversize: u64,
+    pub failed: u64,
     /// Items not attempted because an earlier item with the same key was not acknowledged.
-    blocked: AtomicU64,
+    pub blocked: u64,
     /// The number of non-idempotent records (counter increments, siblings) that failed but may have been applied.
-    unknown: AtomicU64,
+    pub unknown: u64,
     /// The number of items applied out of order: an earlier run of the import wrote the item, and only this run wrote
     /// an item that precedes it in the input and has the same key. The key may hold the wrong value.
-    overtaken: AtomicU64,
+    pub overtaken: u64,
+}
+
+/// The reasons why an import has not handled its whole input.
+#[derive(Default)]
+struct Flags {
     /// Set by Ctrl-C: no further item may start.
     stopped: AtomicBool,
     /// True if Ctrl-C left items of the import unstarted or abandoned.
@@ -84,7 +90,8 @@ struct Counts {
 /// The state shared by all in-flight items of an import.
 struct Import {
     writer: Writer,
-    counts: Counts,
+    counts: Mutex<Counts>,
+    flags: Flags,
     /// Limits the size of the items held in memory; one permit is 1 KiB.
     memory: Arc<Semaphore>,
     /// Limits the number of items in flight.
@@ -113,16 +120,9 @@ pub(crate) struct ImportOptions {
     pub quiet: bool,
 }
 
-/// The totals of a finished import. [`Counts`] describes the item counts.
+/// The totals of a finished import.
 pub(crate) struct ImportReport {
-    pub acknowledged: u64,
-    pub skipped: u64,
-    pub expired: u64,
-    pub oversize: u64,
-    pub failed: u64,
-    pub blocked: u64,
-    pub unknown: u64,
-    pub overtaken: u64,
+    pub counts: Counts,
     /// True if repeating the import would write more items.
     pub is_resumable: bool,
     /// The number of imported records that would count twice if repeated (counter increments, siblings), and for which
@@ -138,7 +138,7 @@ impl ImportReport {
     /// Returns true if the cluster has acknowledged every unexpired record or file, and no key's writes were applied in
     /// an order that conflicts with their order in the input.
     pub(crate) fn is_complete(&self) -> bool {
-        !self.is_resumable && self.overtaken == 0
+        !self.is_resumable && self.counts.overtaken == 0
     }
 }
 
@@ -156,7 +156,8 @@ pub(crate) async fn run(
     let progress = Progress::new("import", "items", options.total, options.quiet);
     let import = Arc::new(Import {
         writer: Writer { client, client_large, journal, progress, retries: options.retries },
-        counts: Counts::default(),
+        counts: Mutex::default(),
+        flags: Flags::default(),
         memory: Arc::new(Semaphore::new(MEMORY_KIB as usize)),
         slots: Arc::new(Semaphore::new(usize::from(options.concurrency))),
     });
@@ -165,31 +166,22 @@ pub(crate) async fn run(
         read = read_all(&import, options, &mut in_flight) => read,
         _ = tokio::signal::ctrl_c() => {
             import.stop();
-            import.counts.interrupted.store(true, Ordering::Relaxed);
+            import.flags.interrupted.store(true, Ordering::Relaxed);
             Ok(())
         }
     };
     let is_read =
-        read.is_ok() && !import.counts.stopped.load(Ordering::Relaxed) && !import.counts.unread.load(Ordering::Relaxed);
+        read.is_ok() && !import.flags.stopped.load(Ordering::Relaxed) && !import.flags.unread.load(Ordering::Relaxed);
     in_flight.end(&import).await;
-    let Import { writer, counts, .. } = Arc::into_inner(import).expect("all tasks have ended and dropped their share");
+    let counts = std::mem::take(&mut *lock(&import.counts));
+    let Import { writer, flags, .. } = Arc::into_inner(import).expect("all tasks have ended and dropped their share");
     writer.progress.finish();
     writer.client.close();
     writer.client_large.close();
-    let number = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let missing = [&counts.failed, &counts.blocked, &counts.oversize, &counts.unknown];
+    let missing = counts.failed + counts.blocked + counts.oversize + counts.unknown;
     let mut report = ImportReport {
-        acknowledged: number(&counts.acknowledged),
-        skipped: number(&counts.skipped),
-        expired: number(&counts.expired),
-        oversize: number(&counts.oversize),
-        failed: number(&counts.failed),
-        blocked: number(&counts.blocked),
-        unknown: number(&counts.unknown),
-        overtaken: number(&counts.overtaken),
-        is_resumable: read.is_err()
-            || missing.into_iter().any(|count| number(count) > 0)
-            || counts.interrupted.load(Ordering::Relaxed),
+        counts,
+        is_resumable: read.is_err() || missing > 0 || flags.interrupted.load(Ordering::Relaxed),
         non_idempotent: 0,
         bytes: writer.progress.bytes(),
         elapsed: writer.progress.elapsed(),
@@ -366,7 +358,7 @@ impl InFlight {
                 () = async { while self.tasks.join_next().await.is_some() {} } => return,
                 _ = tokio::signal::ctrl_c() => {
                     if !import.stop() {
-                        import.counts.interrupted.store(true, Ordering::Relaxed);
+                        import.flags.interrupted.store(true, Ordering::Relaxed);
                         return self.tasks.shutdown().await;
                     }
                 }
@@ -378,7 +370,7 @@ impl InFlight {
 impl Import {
     /// Prevents further items from starting. Returns false if the import was already stopped.
     fn stop(&self) -> bool {
-        let is_new = !self.counts.stopped.swap(true, Ordering::Relaxed);
+        let is_new = !self.flags.stopped.swap(true, Ordering::Relaxed);
         if is_new {
             self.writer.progress.say("import: stopping after the requests in flight (press Ctrl-C again to exit now)");
         }
@@ -406,7 +398,7 @@ impl Import {
             if in_flight.is_overtaken(namespace, &item) && !self.writer.has_ended(&item) {
                 return self.fail(&label, &Failure::of(Fault::Overtaken, &OVERTAKEN), size);
             }
-            self.counts.skipped.fetch_add(1, Ordering::Relaxed);
+            lock(&self.counts).skipped += 1;
             return self.writer.progress.advance(size);
         };
         if self.writer.journal.knows_more() && !self.writer.has_ended(&item) {
@@ -419,8 +411,8 @@ impl Import {
         let import = self.clone();
         in_flight.tasks.spawn(async move {
             let (_slot, _reservation) = (slot, reservation);
-            if !ticket.wait(&import.counts.stopped).await {
-                import.counts.interrupted.store(true, Ordering::Relaxed);
+            if !ticket.wait(&import.flags.stopped).await {
+                import.flags.interrupted.store(true, Ordering::Relaxed);
                 return;
             }
             let written = if ticket.follows_a_failure() {
@@ -430,8 +422,10 @@ impl Import {
             };
             match written {
                 Ok(written) => {
-                    let counter = if written { &import.counts.acknowledged } else { &import.counts.expired };
-                    counter.fetch_add(1, Ordering::Relaxed);
+                    match written {
+                        true => lock(&import.counts).acknowledged += 1,
+                        false => lock(&import.counts).expired += 1,
+                    }
                     import.writer.progress.advance(size);
                 }
                 Err(failure) => {
@@ -445,20 +439,22 @@ impl Import {
     /// Reports an unreadable file or directory. The journal must then keep the entries that match no item of this run's
     /// input, because they may belong to that file.
     fn fail_to_read(&self, label: &str, error: &io::Error, size: u64) {
-        self.counts.unread.store(true, Ordering::Relaxed);
+        self.flags.unread.store(true, Ordering::Relaxed);
         self.fail(label, &Failure::new(error), size);
     }
 
     fn fail(&self, label: &str, failure: &Failure, size: u64) {
         let Failure { why, fault, .. } = failure;
+        let mut counts = lock(&self.counts);
         let (counter, what) = match fault {
-            Fault::TooLarge => (&self.counts.oversize, "oversized items"),
-            Fault::Failed => (&self.counts.failed, "failures"),
-            Fault::Blocked => (&self.counts.blocked, "blocked items"),
-            Fault::Unknown => (&self.counts.unknown, "items of unknown outcome"),
-            Fault::Overtaken => (&self.counts.overtaken, "out-of-order items"),
+            Fault::TooLarge => (&mut counts.oversize, "oversized items"),
+            Fault::Failed => (&mut counts.failed, "failures"),
+            Fault::Blocked => (&mut counts.blocked, "blocked items"),
+            Fault::Unknown => (&mut counts.unknown, "items of unknown outcome"),
+            Fault::Overtaken => (&mut counts.overtaken, "out-of-order items"),
         };
-        let earlier = counter.fetch_add(1, Ordering::Relaxed);
+        let earlier = std::mem::replace(counter, *counter + 1);
+        drop(counts);
         if *fault == Fault::Unknown {
             // Report every such item, because the user may need to check its key.
             self.writer.progress.say(&format!("import: {label}: {why}; it may have been applied"));
