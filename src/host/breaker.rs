@@ -36,42 +36,30 @@ pub struct Breaker {
     threshold: u32,
     backoff: Backoff,
     failures: u32,
-    state: State,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum State {
-    Closed,
-    Open {
-        until_us: u64,
-    },
-    /// A trial attempt is in flight. If its outcome is never reported, another is allowed at `until_us`.
-    HalfOpen {
-        until_us: u64,
-    },
+    circuit: Circuit,
+    /// The monotonic time of the next trial, unless the circuit is closed. A half-open circuit allows another trial then,
+    /// in case the outcome of the first is never reported.
+    until_us: u64,
 }
 
 impl Breaker {
     pub fn new(threshold: u32, backoff: Backoff) -> Self {
-        Self { threshold: threshold.max(1), backoff, failures: 0, state: State::Closed }
+        Self { threshold: threshold.max(1), backoff, failures: 0, circuit: Circuit::Closed, until_us: 0 }
     }
 
     /// Returns true if an attempt may be made now. Unless the circuit is closed, that attempt is the single trial.
     pub fn admit(&mut self, now_us: u64) -> bool {
-        match self.state {
-            State::Closed => true,
-            State::Open { until_us } | State::HalfOpen { until_us } if now_us < until_us => false,
-            State::Open { .. } | State::HalfOpen { .. } => {
-                self.state = State::HalfOpen { until_us: now_us.saturating_add(self.backoff.most_ms * 1000) };
-                true
-            }
+        let is_trial = self.circuit != Circuit::Closed && now_us >= self.until_us;
+        if is_trial {
+            (self.circuit, self.until_us) = (Circuit::HalfOpen, now_us.saturating_add(self.backoff.most_ms * 1000));
         }
+        is_trial || self.circuit == Circuit::Closed
     }
 
     /// Records a success and closes the circuit.
     pub fn succeed(&mut self) {
         self.failures = 0;
-        self.state = State::Closed;
+        self.circuit = Circuit::Closed;
     }
 
     /// Records a failure and opens the circuit if the threshold is reached.
@@ -79,7 +67,7 @@ impl Breaker {
         self.failures = self.failures.saturating_add(1);
         if self.failures >= self.threshold {
             let wait_ms = self.backoff.wait_ms(self.failures, random);
-            self.state = State::Open { until_us: now_us.saturating_add(wait_ms * 1000) };
+            (self.circuit, self.until_us) = (Circuit::Open, now_us.saturating_add(wait_ms * 1000));
         }
     }
 
@@ -89,11 +77,7 @@ impl Breaker {
     }
 
     pub fn circuit(&self) -> Circuit {
-        match self.state {
-            State::Closed => Circuit::Closed,
-            State::Open { .. } => Circuit::Open,
-            State::HalfOpen { .. } => Circuit::HalfOpen,
-        }
+        self.circuit
     }
 }
 
