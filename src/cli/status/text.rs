@@ -112,57 +112,7 @@ impl ClusterStatus {
                         versions.map(|all| all.of_node(member).map_or("-".into(), |version| version.to_string())),
                     );
                     rows.push(row);
-                    for (peer, hints) in status.hints_for.iter().filter(|(_, hints)| **hints > 0) {
-                        let _ = writeln!(notes, "{name} keeps {} for {peer}", render::counted(*hints, "hint"));
-                    }
-                    if status.unheard > 0 {
-                        let unheard = render::counted(status.unheard, "partition");
-                        let _ = writeln!(notes, "{name} is waiting for anti-entropy reports on {unheard}");
-                    }
-                    if let Some(held) = status.held.as_ref().filter(|held| held.for_ms > GC_WARNING_MS) {
-                        let _ = writeln!(notes, "{name} {}", held_by(held));
-                    }
-                    if let Some(note) = sync_note(&status.sync) {
-                        let _ = writeln!(notes, "{name} {note}");
-                    }
-                    if let Some(note) = background_note(&status.counters) {
-                        let _ = writeln!(notes, "{name} {note}");
-                    }
-                    if status.scrub.running {
-                        let (done, all) = (status.scrub.partitions_done, status.scrub.partitions);
-                        let _ = writeln!(notes, "{name} is scrubbing: {done} of {all} partitions");
-                    }
-                    if status.scrub.findings > 0 {
-                        let found = render::counted(status.scrub.findings, "partition");
-                        let _ = writeln!(
-                            notes,
-                            "{name} found {found} differing between owners in its last scrub: see its log"
-                        );
-                    }
-                    if let Some(cause) = &status.fenced {
-                        let _ = writeln!(notes, "{name} has a failed store: {cause}");
-                    }
-                    if let Some(lanes) = status.counters.get(LANES_SILENT).filter(|lanes| **lanes > 0) {
-                        let lanes = render::counted(*lanes, "lane");
-                        let _ = writeln!(
-                            notes,
-                            "{name} has {lanes} (shard tasks) not responding: its figures may be stale"
-                        );
-                    }
-                    if let Some(note) = disk_note(&status.counters) {
-                        let _ = writeln!(notes, "{name}'s disk {note}");
-                    }
-                    let days = status.counters.get(CERTIFICATE_DAYS).filter(|days| **days < CERTIFICATE_DAYS_TOLD);
-                    if let Some(days) = days {
-                        let days = render::counted(*days, "day");
-                        let _ = writeln!(
-                            notes,
-                            "{name}'s certificate expires in {days}: issue a new one and send the node SIGHUP"
-                        );
-                    }
-                    for line in status.faults.iter().flat_map(format::lines) {
-                        let _ = writeln!(notes, "{name} {line}: injected fault");
-                    }
+                    notes.extend(node_notes(status).iter().map(|note| format!("{name}{note}\n")));
                 }
                 Err(why) => {
                     let mut row = vec![name.clone(), zone, "down".to_owned()];
@@ -197,6 +147,39 @@ impl ClusterStatus {
         let gap = if notes.is_empty() { "" } else { "\n" };
         format!("{}{gap}{notes}", columns(&rows))
     }
+}
+
+/// Returns the warnings and notes about one node. Each text directly follows the node's name in the output.
+fn node_notes(status: &NodeStatus) -> Vec<String> {
+    let (mut notes, scrub) = (Vec::new(), &status.scrub);
+    for (peer, hints) in status.hints_for.iter().filter(|(_, hints)| **hints > 0) {
+        notes.push(format!(" keeps {} for {peer}", render::counted(*hints, "hint")));
+    }
+    if status.unheard > 0 {
+        notes.push(format!(" is waiting for anti-entropy reports on {}", render::counted(status.unheard, "partition")));
+    }
+    let held = status.held.as_ref().filter(|held| held.for_ms > GC_WARNING_MS).map(held_by);
+    let work = [held, sync_note(&status.sync), background_note(&status.counters)];
+    notes.extend(work.into_iter().flatten().map(|note| format!(" {note}")));
+    if scrub.running {
+        notes.push(format!(" is scrubbing: {} of {} partitions", scrub.partitions_done, scrub.partitions));
+    }
+    if scrub.findings > 0 {
+        let found = render::counted(scrub.findings, "partition");
+        notes.push(format!(" found {found} differing between owners in its last scrub: see its log"));
+    }
+    notes.extend(status.fenced.iter().map(|cause| format!(" has a failed store: {cause}")));
+    if let Some(lanes) = status.counters.get(LANES_SILENT).filter(|lanes| **lanes > 0) {
+        let lanes = render::counted(*lanes, "lane");
+        notes.push(format!(" has {lanes} (shard tasks) not responding: its figures may be stale"));
+    }
+    notes.extend(disk_note(&status.counters).map(|note| format!("'s disk {note}")));
+    if let Some(days) = status.counters.get(CERTIFICATE_DAYS).filter(|days| **days < CERTIFICATE_DAYS_TOLD) {
+        let days = render::counted(*days, "day");
+        notes.push(format!("'s certificate expires in {days}: issue a new one and send the node SIGHUP"));
+    }
+    notes.extend(status.faults.iter().flat_map(format::lines).map(|line| format!(" {line}: injected fault")));
+    notes
 }
 
 /// Describes which members are blocking tombstone garbage collection. The text follows a node's name in the output.
