@@ -43,7 +43,6 @@ mod error;
 mod link;
 mod namespaces;
 mod options;
-mod owners;
 mod pool;
 mod quic;
 #[doc(hidden)]

@@ -12,13 +12,13 @@ use super::Calls;
 use crate::client::error::{ClientError, unexpected};
 use crate::client::link::{CallFailure, WaitLimits};
 use crate::client::options::ClientOptions;
-use crate::client::owners::Owners;
 use crate::client::pool::Pool;
 use crate::client::routing::{self, Hop};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
 use crate::net::{entropy, task};
 use crate::ring::layout::{Layout, Member};
+use crate::ring::view::View;
 use crate::wire::client::{ClientMessage, ServerMessage};
 
 /// The shortest interval at which an idle client checks the age of its layout.
@@ -31,14 +31,17 @@ pub(crate) struct ClusterMap {
     pub layout: Layout,
     /// `up[i]` is the liveness of `layout.members[i]`.
     pub up: Vec<bool>,
-    owners: Owners,
+    /// The placement, which lets the client send a request directly to an owner. It is built once per layout.
+    view: Arc<View>,
 }
 
 impl ClusterMap {
     fn new(layout: Layout, mut up: Vec<bool>) -> Result<Self, String> {
+        if layout.members.is_empty() || layout.partitions == 0 {
+            return Err("the node sent a layout with no members or no partitions".into());
+        }
         up.resize(layout.members.len(), false);
-        let owners = Owners::of(&layout)?;
-        Ok(Self { layout, up, owners })
+        Ok(Self { view: Arc::new(View::new(Arc::new(layout.clone()))), layout, up })
     }
 
     /// Returns the error for a node ID or name that is not in the layout.
@@ -102,7 +105,7 @@ impl Calls {
     pub(super) fn learn(&self, layout: Layout, up: Vec<bool>) -> Result<Arc<ClusterMap>, String> {
         let known = self.map();
         let updated = if layout == known.layout {
-            ClusterMap { layout, up, owners: known.owners.clone() }
+            ClusterMap { layout, up, view: known.view.clone() }
         } else if layout.version < known.layout.version {
             return Ok(known);
         } else {
@@ -132,15 +135,15 @@ impl Calls {
     ) -> Vec<Hop> {
         let now = entropy::instant();
         let partition = match about {
-            Subject::Key(key) => Some(map.owners.partition(key)),
+            Subject::Key(key) => Some(map.view.partition_of(&key.bytes)),
             Subject::Partition(partition) => Some(partition),
             Subject::Nothing => None,
         };
-        let owners = partition.map(|partition| map.owners.list(partition)).unwrap_or_default();
+        let partition = partition.filter(|partition| partition.0 < map.layout.partitions);
         let hop = |(at, member): (usize, &Member)| {
             let health = self.pool.health(member.id, now);
             Hop {
-                owner: owners.iter().position(|owner| *owner == member.id),
+                owner: partition.and_then(|partition| map.view.owners(partition).position(|owner| owner == member.id)),
                 far: self.options.zone.as_ref().is_some_and(|zone| *zone != member.zone),
                 up: map.up.get(at).copied().unwrap_or(false),
                 answers: health.answers,
