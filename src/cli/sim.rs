@@ -16,6 +16,7 @@ use super::render::{self, columns};
 use super::{CliError, emit, exit_code, print};
 use crate::admin::progress::Progress;
 use crate::net::entropy;
+use crate::sim::check::Violation;
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
 use crate::sim::shrink::{Shrunk, shrink};
@@ -61,10 +62,7 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     match args.output {
         Output::Json => print(&format!("{}\n", verdict_json(&verdict)))?,
         Output::Text => {
-            let mut out = String::new();
-            for line in &verdict.lines {
-                let _ = writeln!(out, "{line}");
-            }
+            let mut out = trace(&verdict);
             let _ = writeln!(out, "seed          {seed}");
             let _ = writeln!(out, "trace hash    {:016x}", verdict.trace_hash);
             let _ = writeln!(out, "simulated     {}", seconds(verdict.simulated_us));
@@ -75,13 +73,7 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
                     let _ = writeln!(out, "all invariants held");
                 }
                 Some(violation) => {
-                    let _ = writeln!(
-                        out,
-                        "BROKEN        '{}' at {}: {}",
-                        violation.checker,
-                        seconds(violation.at_us),
-                        violation.message
-                    );
+                    let _ = writeln!(out, "BROKEN        {}", describe(violation));
                     if !args.trace {
                         let _ = writeln!(out, "trace with    {}", command(args, seed, " --trace"));
                     }
@@ -119,6 +111,14 @@ fn verdict_json(verdict: &Verdict) -> Value {
     })
 }
 
+fn describe(violation: &Violation) -> String {
+    format!("'{}' at {}: {}", violation.checker, seconds(violation.at_us), violation.message)
+}
+
+fn trace(verdict: &Verdict) -> String {
+    verdict.lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
 fn seconds(us: u64) -> String {
     format!("{}.{:03} s", render::count(us / 1_000_000), us / 1_000 % 1_000)
 }
@@ -148,16 +148,10 @@ fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
             print(&format!("{object}\n"))?;
         }
         Output::Text => {
-            let mut out = String::new();
-            if args.trace {
-                for line in &found.verdict.lines {
-                    let _ = writeln!(out, "{line}");
-                }
-            }
+            let mut out = if args.trace { trace(&found.verdict) } else { String::new() };
             let _ = writeln!(out, "from    {}", size(&whole));
             let _ = writeln!(out, "to      {}", size(&found.plan));
-            let _ =
-                writeln!(out, "BROKEN  '{}' at {}: {}", violation.checker, seconds(violation.at_us), violation.message);
+            let _ = writeln!(out, "BROKEN  {}", describe(violation));
             let _ = writeln!(out, "plan    {:#?}", found.plan);
             if !args.trace {
                 let _ = writeln!(out, "trace with    {}", command(args, seed, " --shrink --trace"));
@@ -266,13 +260,7 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
     }
     for (seed, verdict) in summary.failures.iter().take(REPORTED_MAX) {
         if let Some(violation) = &verdict.violation {
-            let _ = writeln!(
-                out,
-                "\nseed {seed}, '{}' at {}: {}",
-                violation.checker,
-                seconds(violation.at_us),
-                violation.message
-            );
+            let _ = writeln!(out, "\nseed {seed}, {}", describe(violation));
             let _ = writeln!(out, "  replay: {}", command(args, *seed, " --trace"));
         }
     }
