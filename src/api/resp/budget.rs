@@ -10,7 +10,6 @@ use crate::api::resp::frame::Frame;
 use crate::api::resp::lock::lock;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
-use crate::data::acl::Action;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::host::access::Caller;
 use crate::host::reply::HungUp;
@@ -85,13 +84,6 @@ impl Budget {
 
     pub(super) fn caller(&self) -> Option<&Caller> {
         self.caller.as_ref()
-    }
-
-    /// Checks one step of the command against its user's current rights.
-    pub(super) fn authorize(&self, action: Action<'_>) -> Result<(), RequestError> {
-        let what = if matches!(action, Action::Read(_)) { "read" } else { "write" };
-        let checked = self.caller.as_ref().map_or(Ok(()), |caller| caller.authorize(action, what));
-        checked.map_err(|denial| crate::data::failure::Failure::Denied(denial).into())
     }
 
     /// Makes the collected data also count against the node's client buffer budget.

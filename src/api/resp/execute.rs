@@ -9,10 +9,11 @@ use crate::api::resp::budget::{self, Budget};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::{key_scan, paged_read};
-use crate::data::acl::Action;
 use crate::data::consistency::Receipt;
+use crate::data::failure::Failure;
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::host::submit;
 use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
@@ -104,8 +105,9 @@ async fn submit<B: Backend>(
     number: u64,
     budget: &Budget,
 ) -> Response {
-    if let Err(error) = budget.authorize(Action::of(&key, &op)) {
-        return Response { result: Err(error), receipt: Receipt::default() };
+    // The user's rights may have changed since the command began.
+    if let Some(Err(denial)) = budget.caller().map(|caller| submit::authorize(caller, &key, &op, None)) {
+        return Response { result: Err(Failure::Denied(denial).into()), receipt: Receipt::default() };
     }
     if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() {
         return Response { result: Err(RequestError::given_up()), receipt: Receipt::default() };

@@ -14,11 +14,11 @@ use crate::api::resp::glob::Matcher;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
 use crate::api::resp::scan_types::TypeFilter;
-use crate::data::acl::Action;
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::host::access::Caller;
+use crate::host::submit;
 use crate::wire::carriers::scan::unpack_count;
 
 /// Maximum number of partitions that a scan queries concurrently.
@@ -75,12 +75,11 @@ impl<'a, B: Backend> Scanner<'a, B> {
             Some(namespace) => scan.in_namespace(namespace),
             None => scan.in_every_namespace(),
         };
-        let mut page = self.backend.scan(scan).await?;
-        if let Some(caller) = self.caller.filter(|caller| !caller.is_unrestricted()) {
-            caller.authorize(Action::Scan, "scan").map_err(crate::data::failure::Failure::Denied)?;
-            page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
+        let page = self.backend.scan(scan).await?;
+        match self.caller {
+            Some(caller) => submit::check_page(caller, Ok(page)),
+            None => Ok(page),
         }
-        Ok(page)
     }
 
     /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.

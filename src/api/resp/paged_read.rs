@@ -10,7 +10,7 @@ use crate::api::backend::{Backend, Through};
 use crate::api::resp::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
-use crate::host::paged_delete;
+use crate::host::submit;
 use crate::wire::message::PAGE_PLACES;
 
 /// A set or hash that is read in full is sorted by member or field name if it has at most this many entries; a larger
@@ -25,21 +25,12 @@ pub fn is_whole(op: &Op) -> bool {
 /// Runs one request, in pages if necessary, and counts its result against the command's budget. The timeout applies to
 /// each page, so the total time is not limited.
 pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Response {
-    if matches!(request.op, Op::Delete) {
-        let response = backend.submit(request.clone(), &budget.hung_up).await;
-        return match response.result {
-            Err(RequestError::CollectionTooLarge { .. }) => {
-                let through = Through { door: backend, hung_up: &budget.hung_up };
-                Box::pin(paged_delete::delete(&through, request, u64::MAX)).await
-            }
-            _ => response,
-        };
-    }
-    if is_whole(&request.op) {
+    let is_delete = matches!(request.op, Op::Delete);
+    if is_whole(&request.op) && !is_delete {
         return Box::pin(read_pages(backend, request, budget)).await;
     }
-    let response = backend.submit(request, &budget.hung_up).await;
-    if let Ok(reply) = &response.result {
+    let response = submit::run(&Through { door: backend, hung_up: &budget.hung_up }, request, u64::MAX).await;
+    if !is_delete && let Ok(reply) = &response.result {
         budget.take_reply(reply);
     }
     response

@@ -16,6 +16,7 @@ use super::lock::lock;
 use super::plan::Plan;
 use crate::data::acl::{Action, Category, Denial};
 use crate::host::access::{Access, Caller};
+use crate::host::submit;
 
 pub(super) use classify::commands_of;
 use classify::{Need, need};
@@ -161,9 +162,9 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
 pub(super) fn check_plan(caller: &Caller, name: &str, plan: &Plan) -> Result<(), Denial> {
     match plan {
         Plan::Now(_) => Ok(()),
-        Plan::One(key, op, _) => caller.authorize(Action::of(key, op), name),
+        Plan::One(key, op, _) => submit::authorize(caller, key, op, Some(name)),
         Plan::Many(many) => {
-            many.parts.iter().try_for_each(|(key, op)| caller.authorize(Action::of(key, op), name))?;
+            many.parts.iter().try_for_each(|(key, op)| submit::authorize(caller, key, op, Some(name)))?;
             many.later.iter().try_for_each(|key| caller.authorize(Action::Write(key), name))
         }
         Plan::Walk(_) => caller.authorize(Action::Scan, name),
