@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lock::lock;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::host::access::Caller;
+use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
 use crate::wire::message::PAGE_BYTES;
 

@@ -9,12 +9,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::error::Refusal;
 use super::frame::{Frame, Version};
-use super::lock::lock;
 use super::options::RespOptions;
 use super::plan::Scope;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::Namespace;
 use crate::host::access::{Caller, Origin, Protocol};
+use crate::host::locks::lock_anyway as lock;
 
 /// The details of one connection that `CLIENT LIST` reports.
 pub struct Client {

@@ -14,7 +14,6 @@ use super::error::Refusal;
 use super::failover::CutOffCache;
 use super::flags::{ADMIN, FAST, FLAG_NAMES, Flags, READ, WRITE};
 use super::keyspace::KeyCounter;
-use super::lock::lock;
 use super::memory::{self, ClientMemory};
 use super::node_info::NodeInfo;
 use super::options::{RespOptions, ServerSettings};
@@ -24,6 +23,7 @@ use super::pubsub::Broker;
 use super::scripts::Scripts;
 use crate::host::access::Access;
 use crate::host::handle::{Handle, WeakHandle};
+use crate::host::locks::lock_anyway as lock;
 
 /// A function that builds the plan for one command.
 pub type Handler = fn(&mut Call<'_>) -> Result<Plan, Refusal>;

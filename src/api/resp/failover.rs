@@ -12,9 +12,9 @@ use std::sync::atomic::Ordering;
 
 use crate::api::resp::client_state::Client;
 use crate::api::resp::error::MAY_HAVE_HAPPENED;
-use crate::api::resp::lock::lock;
 use crate::api::resp::node_info::NodeInfo;
 use crate::data::consistency::Consistency;
+use crate::host::locks::lock_anyway as lock;
 use crate::node::availability::coverage;
 use crate::ring::slot;
 

@@ -10,12 +10,12 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::resp::execute::request;
 use crate::api::resp::key_scan::Scanner;
-use crate::api::resp::lock::lock;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::host::locks::lock_anyway as lock;
 use crate::net::task;
 
 /// The number of keys that the first pages of all partitions hold together.

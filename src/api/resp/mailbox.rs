@@ -6,9 +6,9 @@ use std::task::Context;
 
 use futures_util::task::AtomicWaker;
 
-use crate::api::resp::lock::lock;
 use crate::api::resp::plan::Shape;
 use crate::data::op::Response;
+use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::{Answered, HungUp, Reply};
 use crate::host::telemetry::Phases;
 

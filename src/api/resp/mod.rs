@@ -35,7 +35,6 @@ pub mod glob;
 mod key_scan;
 mod keyspace;
 mod listener;
-mod lock;
 mod lua;
 pub mod mailbox;
 mod memory;

@@ -13,11 +13,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lock::lock;
 use crate::api::resp::lua::{self, Failure};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Reply};
+use crate::host::locks::lock_anyway as lock;
 use crate::node::script_cache::ScriptCache;
 use crate::wire::unit::{Action, ScriptId};
 

@@ -12,10 +12,10 @@ use super::client_state::{Client, Deferred, Finish, Session};
 use super::context::{Call, Command, Server};
 use super::error::{self, Refusal};
 use super::flags::{MOVABLE, NO_AUTH};
-use super::lock::lock;
 use super::plan::Plan;
 use crate::data::acl::{Action, Category, Denial};
 use crate::host::access::{Access, Caller};
+use crate::host::locks::lock_anyway as lock;
 use crate::host::submit;
 
 pub(super) use classify::commands_of;

@@ -11,7 +11,7 @@ use mlua::{Error, Lua, Table, Value};
 
 use super::errors::{message, out_of_memory};
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lock::lock;
+use crate::host::locks::lock_anyway as lock;
 
 /// The maximum nesting of the tables in a reply.
 const DEPTH_MAX: usize = 64;

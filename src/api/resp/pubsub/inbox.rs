@@ -8,8 +8,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::task::AtomicWaker;
 
 use crate::api::resp::frame::{Frame, Version};
-use crate::api::resp::lock::lock;
 use crate::api::resp::mailbox::IDLE_CAPACITY;
+use crate::host::locks::lock_anyway as lock;
 
 /// An inbox overflows when a message arrives while this many bytes wait in it.
 const BYTES_MAX: usize = 32 << 20;
