@@ -20,13 +20,12 @@ use crate::node::membership::{Membership, SwimOptions};
 use crate::transfer::from_redis::hyperloglog;
 use crate::transfer::ndjson::Item;
 use crate::wire::admin::{AdminReply, AdminRequest};
-use crate::wire::carriers::op::TypedOp;
+use crate::wire::carriers::op::Decoded;
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::FrameReader;
 use crate::wire::message::Body;
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::unit::Envelope;
 
 const BYTES_MAX: usize = 1 << 16;
 
@@ -72,7 +71,7 @@ pub fn frames(input: &[u8]) {
 /// Decodes every kind of message, with the operations and log pages that messages contain in encoded form.
 pub fn messages(input: &[u8]) {
     if let Some(ClientMessage::Request { request, .. }) = decode_stably::<ClientMessage>(input) {
-        let _ = (TypedOp::of(&request.op), Envelope::open(&request.op), request.op.payload_bytes());
+        let _ = (Decoded::open(&request.op), request.op.payload_bytes());
     }
     decode_stably::<ServerMessage>(input);
     if let Some(Body::PullReply { entries, .. }) = decode_stably::<Body>(input) {

@@ -34,6 +34,7 @@ mod namespace;
 #[doc(hidden)]
 pub mod object;
 pub mod op;
+pub(crate) mod operation;
 pub mod path;
 pub mod row;
 pub mod sorted;

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! Input ──> shard ──┬── coordinator    runs a request: route, read, decide, replicate, reply
+//!                   ├── types          the rules of each data type: what an operation reads, replies and writes
 //!                   ├── replica        rows, causal contexts and the replication log
 //!                   ├── hints          writes stored for unreachable owners
 //!                   ├── anti_entropy   finds and pulls writes that this replica missed
@@ -47,6 +48,7 @@ pub(crate) mod scheduler;
 pub(crate) mod script_cache;
 pub mod scrub;
 pub mod shard;
+pub(crate) mod types;
 pub(crate) mod users;
 
 // Former module names, kept so that existing programs still compile.

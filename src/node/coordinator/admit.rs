@@ -1,4 +1,4 @@
-//! Admits a request: validates it, drops duplicates, and starts it here or forwards it.
+//! Admits a request: decodes and validates it, drops duplicates, and starts it here or forwards it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,10 +8,11 @@ use super::unit_lock::UnitRole;
 use super::{Coordinator, CoordinatorContext, Origin, expiry, not_in_layout};
 use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
-use crate::data::op::{Op, Request, RequestError};
+use crate::data::op::{Request, RequestError};
 use crate::node::io::ShardOptions;
-use crate::ring::record::RECORD_VERSION;
+use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
+use crate::wire::carriers::op::Decoded;
 use crate::wire::message::Ticket;
 
 /// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
@@ -21,9 +22,6 @@ const FORWARDS_REMEMBERED: usize = 8192;
 /// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
 /// retry interval. Half of the request's timeout is used if that is less.
 const FRESH_MAX_MS: u64 = 200;
-
-/// The maximum count of an `SRANDMEMBER` that may repeat members, so that a one-member set cannot produce a huge reply.
-const PICKS_MAX: u32 = 1_000_000;
 
 /// A bounded set of the writes that were recently forwarded to this node. A link should deliver each message once; this
 /// set makes sure that a duplicate does not run an answered request again.
@@ -70,6 +68,13 @@ impl Coordinator {
             Origin::Peer { ticket, .. } => expiry::remaining_us(ticket, cx.now.wall_ms),
             _ => None,
         };
+        let ((decoded, action), invalid) = match Decoded::open(&request.op) {
+            Ok(opened) => (opened, None),
+            Err(error) => (Default::default(), Some(error)),
+        };
+        let needs = decoded.operation(&request.op).needs();
+        // A transaction or script acts on an increment's result, which must include increments that this replica missed.
+        let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
         let mut running = Box::new(InFlightRequest {
             origin,
             partition,
@@ -89,14 +94,16 @@ impl Coordinator {
             cancelled: false,
             timestamping: Timestamping::default(),
             paging: Paging::default(),
-            probe: Probe::default(),
+            probe: Probe { numeric_recheck, ..Probe::default() },
             provisional: Provisional::default(),
             counter_reset: CounterReset::default(),
-            unit: UnitRole::default(),
+            unit: UnitRole { action, has_started: false },
             stage: Stage::Starting,
             request,
+            decoded,
+            needs,
         });
-        if let Err(error) = running.open_envelope() {
+        if let Some(error) = invalid {
             return self.finish(cx, running, Err(error));
         }
         // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
@@ -106,9 +113,9 @@ impl Coordinator {
             || running.request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         // Only the node that received the request from the client counts it.
         if matches!(origin, Origin::Door { .. }) && running.is_command() {
-            cx.stats.add(if running.request.op.is_read() { "reads_total" } else { "writes_total" }, 1);
+            cx.stats.add(if needs.is_read() { "reads_total" } else { "writes_total" }, 1);
         }
-        if let Err(error) = self.admit(cx, &running.request) {
+        if let Err(error) = self.admit(cx, &running) {
             return self.finish(cx, running, Err(error));
         }
         if running.is_forwarded() && running.has_expired(cx) {
@@ -123,8 +130,8 @@ impl Coordinator {
         self.begin(cx, running)
     }
 
-    fn admit(&self, cx: &CoordinatorContext, request: &Request) -> Result<(), RequestError> {
-        let options = cx.options;
+    fn admit(&self, cx: &CoordinatorContext, running: &InFlightRequest) -> Result<(), RequestError> {
+        let (options, request) = (cx.options, &running.request);
         if !cx.view.takes_requests(options.me) {
             return Err(not_in_layout(cx.view, options.me));
         }
@@ -132,17 +139,8 @@ impl Coordinator {
         if size > options.key_size_max {
             return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
         }
-        let size = largest_value(&request.op);
-        if size > options.value_size_max {
-            return Err(RequestError::ValueTooLarge { size, limit: options.value_size_max });
-        }
-        super::plan::typed::check(&request.op, cx.view.version() >= RECORD_VERSION, options.value_size_max)?;
-        if let Op::SetPick { count, repeat: true, .. } = request.op
-            && count > PICKS_MAX
-        {
-            let bytes = options.message_bytes_max as u64;
-            return Err(RequestError::CollectionTooLarge { entries: PICKS_MAX.into(), bytes });
-        }
+        running.decoded.check(&request.op, cx.view.version())?;
+        running.operation().check(options)?;
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
@@ -178,17 +176,4 @@ pub(super) fn check_op_id(options: &ShardOptions, request: &Request, wall_ms: u6
         }
         _ => Ok(()),
     }
-}
-
-fn largest_value(op: &Op) -> u64 {
-    let size = match op {
-        Op::Set { value, .. } | Op::Append { value } | Op::SiblingsPut { value, .. } => value.len(),
-        Op::SetAdd { members } => members.iter().map(|member| member.len()).max().unwrap_or(0),
-        Op::HashSet { fields, .. } => {
-            fields.iter().map(|(field, value)| field.len().max(value.len())).max().unwrap_or(0)
-        }
-        Op::HashIncrement { field, .. } => field.len(),
-        _ => 0,
-    };
-    size as u64
 }

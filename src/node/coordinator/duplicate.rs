@@ -6,12 +6,14 @@ use super::errors::refused;
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload};
 use super::write::is_syncing;
-use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, plan};
+use super::{Coordinator, CoordinatorContext, ROUNDS_MAX};
 use crate::data::clock::Hlc;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::row::Row;
+use crate::node::types::facts::Found;
+use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
 use crate::wire::message::{LogRow, Refusal};
 
@@ -38,9 +40,10 @@ impl Coordinator {
         let request = &running.request;
         let known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
         let hinted = hinted.filter(|_| known.is_empty());
-        let traces = plan::Traces::new(request.op_id, &known, hinted.as_ref());
+        let traces = Traces::new(request.op_id, &known, hinted.as_ref());
         let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
-        let told = plan::repeated(&request.op, &request.key, &with_expiry, cx.now.wall_ms, &traces);
+        let told =
+            running.operation().duplicate_reply(&Found::whole(&request.key, &with_expiry, cx.now.wall_ms), &traces);
         // Apply the check that every owner applies: a write into an expired generation would never be visible.
         let late = match &hinted {
             _ if !owner => false,

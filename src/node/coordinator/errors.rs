@@ -37,7 +37,7 @@ pub(crate) fn not_in_layout(view: &View, me: NodeId) -> RequestError {
 /// owner may have applied it.
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
     match running.unanswered_forward {
-        Some(node) if !running.request.op.is_read() && error.outcome() == Outcome::NotApplied => {
+        Some(node) if !running.needs.is_read() && error.outcome() == Outcome::NotApplied => {
             RequestError::Timeout { needed: 1, got: 0, missing: vec![view.name_of(node).to_string()], mutation: true }
         }
         _ => error,

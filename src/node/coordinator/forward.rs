@@ -4,10 +4,10 @@ use super::admit::check_op_id;
 use super::errors::in_doubt;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext, expiry, plan, push_answer, relocate};
+use super::{Coordinator, CoordinatorContext, expiry, push_answer};
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
-use crate::data::op::{Op, Outcome, Request, RequestError, Response};
+use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
@@ -31,7 +31,7 @@ impl Coordinator {
             return Ok(None);
         };
         let forwards = !cx.view.is_owner(running.partition, me)
-            || plan::prefers_first_owner(&running.request)
+            || running.needs.prefers_first_owner(running.request.alike)
             || adds_to_key_with_ttl(cx, running)?;
         Ok(forwards.then_some(first))
     }
@@ -44,7 +44,6 @@ impl Coordinator {
         tried: NodeSet,
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
-        request.op = running.close_envelope(request.op);
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
         // An earlier owner may have applied the request.
         request.fresh &= tried.is_empty();
@@ -105,9 +104,9 @@ impl Coordinator {
     ) -> Option<NodeId> {
         let owners = cx.view.owners(running.partition);
         let mut up = owners.filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
-        let Request { op, consistency, .. } = &running.request;
-        let level = if op.is_read() { consistency.read } else { consistency.write };
-        if level == Level::LocalQuorum && !plan::prefers_first_owner(&running.request) {
+        let consistency = &running.request.consistency;
+        let level = if running.needs.is_read() { consistency.read } else { consistency.write };
+        if level == Level::LocalQuorum && !running.needs.prefers_first_owner(running.request.alike) {
             let zone = cx.view.zone_of(cx.options.me);
             let is_near = |node: &NodeId| cx.view.zone_of(*node) == zone;
             let answers = |node: &NodeId| !self.peers.is_silent(*node, cx.now.mono_us);
@@ -171,9 +170,9 @@ impl Coordinator {
 /// is then the client that sees it empty (`docs/design/ttl.md`). `LocalQuorum` is exempt, because that level promises
 /// not to wait for another zone.
 fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-    let Request { key, op, consistency, .. } = &running.request;
-    Ok(relocate::may_be_misplaced(op)
-        && !matches!(op, Op::Set { .. })
+    let Request { key, consistency, .. } = &running.request;
+    Ok(running.needs.is_relocatable()
+        && !running.needs.replaces()
         && consistency.write != Level::LocalQuorum
         && cx.options.planted != InjectedBug::GenerationsUnordered
         && cx.replica.state(cx.turn, running.partition)?.ends

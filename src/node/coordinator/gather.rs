@@ -6,19 +6,20 @@ use super::errors::too_many_entries;
 use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
-use super::plan::Reach;
 use super::quorum::Quorum;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners, plan};
+use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::object::Object;
-use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
+use crate::node::types::facts::Reach;
+use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
 
@@ -31,11 +32,11 @@ impl Coordinator {
         let Some(mut running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let me = cx.options.me;
         let partition = running.partition;
-        let request = &running.request;
+        let (request, needs) = (&running.request, running.needs);
         let owner = cx.view.is_owner(partition, me);
         let mut quorum = self.quorum_read(cx, &running, &NodeSet::default());
         let mut strict = request.consistency.owners_only;
-        let is_lagging = owner && reads_one_owner(request, &quorum) && is_lagging(cx, partition)?;
+        let is_lagging = owner && needs.is_read() && reads_one_owner(request, &quorum) && is_lagging(cx, partition)?;
         if is_lagging {
             // The local rows are merged into the reply whoever else answers, and they alone satisfy the level. The read
             // may therefore fall back to them even if it asks for owners only.
@@ -44,16 +45,16 @@ impl Coordinator {
             cx.stats.add("lagging_reads_total", 1);
         }
         let asks_beside = matches!(running.probe.state, ProbeState::Reading(_));
-        let needs_rows = request.op.is_read() || plan::needs_pre_read(&request.op);
+        let needs_rows = needs.is_read() || needs.has_pre_read();
         // Any owner may know of an earlier attempt, whatever the consistency level.
-        let find_prior_attempt = !request.fresh && !request.op.is_read();
+        let find_prior_attempt = !request.fresh && !needs.is_read();
         let asks_others = needs_rows || find_prior_attempt || asks_beside || running.probe.numeric_recheck;
-        if asks_others && !request.op.is_read() && running.timestamping.start.is_none() {
+        if asks_others && !needs.is_read() && running.timestamping.start.is_none() {
             running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
         }
         // Determine whether the pre-read intersects every write at this request's write level, and every majority
         // write.
-        let (meets, meets_quorums) = if asks_others && !request.op.is_read() {
+        let (meets, meets_quorums) = if asks_others && !needs.is_read() {
             let members = owners(cx.view, partition);
             let most = members.len();
             let write = Quorum::write(&request.consistency, members, running.zone(cx));
@@ -72,7 +73,7 @@ impl Coordinator {
             own.insert(me, ack(cx, me, None, false));
         }
         let alone = !asks_others || (owner && quorum.met(&acks) && !find_prior_attempt);
-        let is_get = matches!(request.op, Op::Get) && !asks_beside;
+        let is_get = needs.handling == Handling::ReturnsText && !asks_beside;
         let as_of = cx.as_of(partition)?;
         if is_get
             && alone
@@ -94,7 +95,7 @@ impl Coordinator {
                 Err(error) => self.finish(cx, running, Err(error)),
             };
         }
-        if owner && matches!(request.op, Op::Delete) && has_too_many_entries(cx, &request.key)? {
+        if owner && running.needs.handling == Handling::DeletesAll && has_too_many_entries(cx, &request.key)? {
             if request.fresh && !request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
                 return self.finish(cx, running, Err(too_many_entries(cx)));
             }
@@ -104,7 +105,13 @@ impl Coordinator {
         }
         let scope = match &running.probe.state {
             ProbeState::Reading(scope) => scope.clone(),
-            _ => super::ranges::scope(cx, request, &mut running.paging, owner)?,
+            _ => super::ranges::scope(
+                cx,
+                running.decoded.operation(&request.op),
+                &request.key,
+                &mut running.paging,
+                owner,
+            )?,
         };
         let write_quorum = (asks_others && !needs_rows && !strict).then(|| {
             let consistency = Consistency { read: request.consistency.write, ..request.consistency };
@@ -136,7 +143,7 @@ impl Coordinator {
             reread: if running.skips_digests { Reread::Sent { waiting: NodeSet::default() } } else { Reread::NotSent },
             scope,
         });
-        if !alone && !request.op.is_read() && !running.holds_key_lock && !running.skips_key_lock {
+        if !alone && !needs.is_read() && !running.holds_key_lock && !running.skips_key_lock {
             let Some(locked) = self.lock_key(cx, running) else { return Ok(()) };
             running = locked;
         }
@@ -190,8 +197,7 @@ impl Coordinator {
         running: &InFlightRequest,
         failed: &NodeSet,
     ) -> Option<Quorum> {
-        let Request { op, consistency, .. } = &running.request;
-        let is_local = op.is_read() && consistency.read == Level::LocalQuorum;
+        let is_local = running.needs.is_read() && running.request.consistency.read == Level::LocalQuorum;
         let is_from_afar = || running.zone(cx) != cx.view.zone_of(cx.options.me);
         (is_local && is_from_afar()).then(|| self.quorum_read(cx, running, failed))
     }
@@ -199,8 +205,8 @@ impl Coordinator {
     /// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
     /// search for an earlier attempt of the same request.
     fn is_blind(&self, cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-        let Request { key, op, op_id, fresh, .. } = &running.request;
-        if !fresh || !plan::is_blind(op) {
+        let Request { key, op_id, fresh, .. } = &running.request;
+        if !fresh || !running.needs.replaces() || running.needs.has_pre_read() {
             return Ok(false);
         }
         // Loading the partition state also loads its recent operation IDs.
@@ -257,7 +263,7 @@ impl Coordinator {
                 key: running.request.key.clone(),
                 scope: reads.scope.clone(),
                 digest,
-                op_id: asked_about(&running.request),
+                op_id: asked_about(&running),
             };
             self.send(cx, node, running.partition, body);
         }
@@ -402,7 +408,7 @@ impl Coordinator {
         let ticket = self.ticket();
         for node in reads.same.iter() {
             let (key, scope) = (running.request.key.clone(), reads.scope.clone());
-            let body = Body::Read { ticket, key, scope, digest: None, op_id: asked_about(&running.request) };
+            let body = Body::Read { ticket, key, scope, digest: None, op_id: asked_about(&running) };
             self.send(cx, node, running.partition, body);
         }
         running.asked_us = cx.now.mono_us;
@@ -470,7 +476,7 @@ impl Coordinator {
             Err(_) if is_reread => return self.restart(cx, running, Restart::RereadFailed),
             // Handle this like a key that is too large on the local replica.
             Err(Refusal::TooLarge { .. })
-                if matches!(running.request.op, Op::Delete)
+                if running.needs.handling == Handling::DeletesAll
                     && !running.request.fresh
                     && running.paging.reach != Reach::Rest =>
             {
@@ -536,11 +542,11 @@ impl Coordinator {
     }
 }
 
-/// Returns true if the request is a read that any one of several owners can answer. A zone level never counts, because it
+/// Returns true if any one of several owners can answer a read with this quorum. A zone level never counts, because it
 /// promises not to wait for another zone.
 fn reads_one_owner(request: &Request, quorum: &Quorum) -> bool {
     let is_zoned = matches!(request.consistency.read, Level::LocalQuorum | Level::EachQuorum);
-    !is_zoned && quorum.needed() == 1 && quorum.owner_count() > 1 && request.op.is_read()
+    !is_zoned && quorum.needed() == 1 && quorum.owner_count() > 1
 }
 
 /// Returns true if the local replica has lost no data, but knows that another owner may have writes which it lacks.
@@ -559,6 +565,6 @@ pub(super) fn has_too_many_entries(cx: &mut CoordinatorContext, key: &Key) -> Re
 /// Returns the operation ID that a write's pre-read asks the replicas to look up; `None` for a read request. Even a
 /// write that was never sent before asks: its pre-read may be answered after the forwarding node has had the write
 /// applied elsewhere, and a removal would then see entries that it must not remove.
-pub(super) fn asked_about(request: &Request) -> Option<OpId> {
-    request.op_id.filter(|_| !request.op.is_read())
+pub(super) fn asked_about(running: &InFlightRequest) -> Option<OpId> {
+    running.request.op_id.filter(|_| !running.needs.is_read())
 }

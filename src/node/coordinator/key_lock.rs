@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::request::{InFlightRequest, ProbeState, Stage};
-use super::{Coordinator, CoordinatorContext, plan};
+use super::{Coordinator, CoordinatorContext};
 use crate::storage::StoreError;
 
 impl Coordinator {
@@ -32,7 +32,7 @@ impl Coordinator {
         running.wake_us = running.deadline_us;
         // The lock's holder may be waiting for unreachable owners. That must not fail a sloppy write that has no condition
         // to evaluate in sequence.
-        if !running.request.consistency.owners_only && !plan::is_conditional(&running.request.op) {
+        if !running.request.consistency.owners_only && !running.needs.is_conditional() {
             running.wake_us = running.wake_us.min(cx.now.mono_us + running.fallback_after_us(cx));
         }
         self.park(ticket, running);

@@ -14,6 +14,9 @@
 //! read only the local replica. Writes that must read other replicas queue behind each other per key.
 //! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
 //!
+//! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
+//! depends on the type to `node::types`.
+//!
 //! The coordinator trusts the cluster view for ownership only. A node that the view reports as up may still be
 //! unreachable, so an owner that is down or slow gets a fallback node.
 
@@ -33,7 +36,6 @@ mod peer_latency;
 pub mod plan;
 pub mod provisional;
 pub mod quorum;
-mod range_walk;
 mod ranges;
 mod read;
 mod read_phase;
@@ -54,8 +56,7 @@ use crate::data::clock::{AsOf, Now};
 use crate::data::consistency::Ack;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::object::Object;
-use crate::data::op::{Key, Op, Reply, RequestError, Response};
+use crate::data::op::{Key, Reply, RequestError, Response};
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::hints::Hints;
 use crate::node::injected_bugs::InjectedBug;
@@ -216,7 +217,7 @@ impl Coordinator {
             let started = matches!(running.stage, Stage::Replicating(_) | Stage::Forwarded { .. });
             // An owner that left a forwarded write unanswered may have applied it.
             let started = started || running.unanswered_forward.is_some();
-            let result = Err(error(started && !running.request.op.is_read()));
+            let result = Err(error(started && !running.needs.is_read()));
             running.receipt.took_us = now.mono_us.saturating_sub(running.started_us);
             running.receipt.missing = missing(view, running.partition, &running.receipt.acks);
             push_answer(out, running.origin, running.partition, Response { result, receipt: running.receipt });
@@ -312,12 +313,6 @@ fn missing(view: &View, partition: Partition, acks: &[Ack]) -> Vec<NodeId> {
 
 fn ack(cx: &CoordinatorContext, node: NodeId, stand_in_for: Option<NodeId>, fsynced: bool) -> Ack {
     Ack { node, zone: cx.view.zone_of(node), stand_in_for, fsynced }
-}
-
-/// Returns true if the key has a live row of the data type that the operation works on.
-fn own_visible(op: &Op, object: &Object, wall_ms: u64) -> bool {
-    plan::own_components(op).is_none()
-        || object.rows.iter().any(|(path, row)| plan::is_own(op, path) && object.path_is_visible(path, row, wall_ms))
 }
 
 /// Returns the first dot of a delta, which identifies the delta in logs.

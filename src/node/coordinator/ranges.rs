@@ -1,14 +1,15 @@
-//! Runs the read phases that a [`RangeWalk`] asks for.
+//! Runs the read phases that a `RangeWalk` asks for.
 
-use super::range_walk::{Progress, RangeWalk};
 use super::read::with_expiry;
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Paging, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, plan};
+use super::{Coordinator, CoordinatorContext};
 use crate::data::object::Object;
-use crate::data::op::Request;
+use crate::data::op::Key;
+use crate::data::operation::Operation;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::sorted::range_walk::Progress;
 use crate::storage::StoreError;
 use crate::wire::message::{PAGE_BYTES, Scope};
 
@@ -25,22 +26,23 @@ type Walked = (Box<InFlightRequest>, Object, u64);
 /// Returns the rows that a request reads next, and starts a walk if the request covers a range of a sorted set.
 pub(super) fn scope(
     cx: &mut CoordinatorContext,
-    request: &Request,
+    operation: Operation,
+    key: &Key,
     paging: &mut Paging,
     owner: bool,
 ) -> Result<Scope, StoreError> {
     let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
     if paging.walk.is_none()
-        && let Some(mut walk) = RangeWalk::new(&request.op, whole_rows as u32)
+        && let Some(mut walk) = operation.walk(whole_rows as u32)
     {
-        if owner && cx.replica.has_more_entries(cx.turn, &request.key, whole_rows, PAGE_BYTES)? {
+        if owner && cx.replica.has_more_entries(cx.turn, key, whole_rows, PAGE_BYTES)? {
             walk.start_large();
         }
         paging.walk = Some(Box::new(walk));
     }
     Ok(match &paging.walk {
         Some(walk) => walk.scope(),
-        None => plan::scope(&request.op, paging.reach),
+        None => operation.scope(paging.reach),
     })
 }
 
@@ -64,7 +66,7 @@ impl Coordinator {
         let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
         let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
         // A write always reads by name, because that read also finds an earlier attempt of the write.
-        let may_trust = running.request.op.is_read();
+        let may_trust = running.needs.is_read();
         match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted, may_trust)) {
             Some(rows) => self.answer(cx, running, rows, owner),
             None => self.read_on(cx, running),
@@ -82,7 +84,7 @@ impl Coordinator {
         let Some(mut walk) = running.paging.walk.take() else { return Ok(Some((running, rows, 0))) };
         let as_of = cx.as_of(running.partition)?;
         let next = running.paging.next_cursor.take();
-        match walk.absorb(&running.request.op, &rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
+        match walk.absorb(&rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
             Ok(Progress::Done { rows, skipped }) => {
                 if let Some(acks) = running.paging.degraded_acks.take() {
                     running.receipt.acks = acks;
@@ -109,7 +111,7 @@ impl Coordinator {
         }
         running.paging.phases += 1;
         // A write that reads only the local replica holds no key lock, so it must not be interrupted.
-        if running.paging.phases <= UNINTERRUPTED_PHASES || !running.request.op.is_read() {
+        if running.paging.phases <= UNINTERRUPTED_PHASES || !running.needs.is_read() {
             let reach = running.paging.reach;
             return self.restart(cx, running, Restart::ReadMore(reach));
         }

@@ -5,25 +5,26 @@ use std::borrow::Cow;
 use super::errors::too_many_entries;
 use super::gather::has_too_many_entries;
 use super::merge::ReplicaRows;
-use super::plan::Reach;
 use super::read_phase::{LocalRead, ReadPhase};
 use super::request::{InFlightRequest, ProbeState};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, merge, own_visible, plan};
+use super::{Coordinator, CoordinatorContext, merge};
 use crate::data::clock::AsOf;
 use crate::data::consistency::Level;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::{Op, Reply, RequestError};
+use crate::data::op::{Reply, RequestError};
 use crate::data::path::Component;
-use crate::data::types::{FIELD_COMPONENTS, Type};
+use crate::data::types::FIELD_COMPONENTS;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
+use crate::node::types::facts::{Found, Reach};
+use crate::node::types::key::hides_some;
+use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::TypedOp;
 use crate::wire::message::{GLANCE, Scope};
 
 /// The most rows of fields and members that a type check examines. Without a limit, every command on a large expired
@@ -35,8 +36,7 @@ const TYPE_CHECK_ROWS_MAX: usize = 4_096;
 fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool, as_of: AsOf) -> Option<Reach> {
     object.rows.append(&mut running.paging.sampled_rows.rows);
     let more = running.paging.next_cursor.is_some() || is_short;
-    let reach =
-        plan::further(&running.request.op, running.paging.reach, &with_expiry(object, as_of), more, as_of.wall_ms)?;
+    let reach = running.operation().further(running.paging.reach, &with_expiry(object, as_of), more, as_of.wall_ms)?;
     if matches!(reach, Reach::Around { .. }) {
         running.paging.sampled_rows = std::mem::take(object);
     }
@@ -80,7 +80,7 @@ impl Coordinator {
             let alone = same.is_empty() && replies.is_empty() && hinted.is_empty();
             // If all replies agree, a read returns the agreed rows. A row that arrived here since may be one that the
             // other owners know to be removed.
-            let agreed = running.request.op.is_read() && replies.is_empty() && hinted.is_empty();
+            let agreed = running.needs.is_read() && replies.is_empty() && hinted.is_empty();
             if let Some(rows) = plain {
                 if agreed {
                     let text = read::text(&rows, as_of)?;
@@ -148,8 +148,8 @@ impl Coordinator {
         if held.len() > 1 && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
         }
-        let needs_owner = held.is_empty() && plan::relies_on_absence(&running.request.op, &object, as_of.wall_ms);
-        if running.request.op.is_read() {
+        let needs_owner = held.is_empty() && running.operation().relies_on_absence(&object, as_of.wall_ms);
+        if running.needs.is_read() {
             if needs_owner {
                 return self.fail_without_owner(cx, running);
             }
@@ -189,11 +189,13 @@ impl Coordinator {
         if needs_owner {
             return self.fail_without_owner(cx, running);
         }
-        if matches!(running.request.op, Op::Delete) && scope == Scope::Rest {
+        if running.needs.handling == Handling::DeletesAll && scope == Scope::Rest {
             // No earlier attempt exists, and the entries to delete are too many to read.
             return self.finish(cx, running, Err(too_many_entries(cx)));
         }
-        if plan::judges_kinds(&running.request.op) && matches!(running.probe.state, ProbeState::Local) {
+        if matches!(running.needs.handling, Handling::Replaces { tests_existence: true, .. })
+            && matches!(running.probe.state, ProbeState::Local)
+        {
             // A replica without rows of another type may have missed their creation; a replica with them, their
             // removal.
             if mixed || owner && cx.replica.mask(cx.turn, &running.request.key)?.is_mixed() {
@@ -232,17 +234,14 @@ impl Coordinator {
         let mut others = self.others(cx, &running, &object, owner)?;
         others.end_by(as_of);
         // Live entries may be on a later page, unless this page shows that the rows belong to another type.
-        let (op, next) = (&running.request.op, running.paging.next_cursor);
-        let mine = skipped > 0
-            || own_visible(op, &object, wall_ms)
-            || next.is_some() && !plan::has_foreign(op, &object, wall_ms);
-        if let Err(error) = plan::check_kind(&running.request.op, mine, &others, wall_ms) {
+        let (rows, next) = (running.needs.rows, running.paging.next_cursor);
+        let mine =
+            skipped > 0 || rows.has_live(&object, wall_ms) || next.is_some() && !rows.has_foreign(&object, wall_ms);
+        if let Err(error) = running.needs.check_type(mine, &others, wall_ms) {
             return self.refuse_type(cx, running, error);
         }
-        let reply = match TypedOp::of(op) {
-            Some(typed) => plan::typed::answer(&typed, &object, next, skipped, wall_ms),
-            None => plan::answer(op, &running.request.key, &object, next, wall_ms),
-        };
+        let reply =
+            running.operation().answer(&Found { key: &running.request.key, object: &object, next, skipped, wall_ms });
         self.finish(cx, running, Ok(reply))
     }
 
@@ -306,8 +305,8 @@ impl Coordinator {
         let at_a_glance = matches!(running.probe.state, ProbeState::Reading(Scope::Glance));
         let evaluated = with_expiry(&object, as_of);
         // One live entry of the operation's own type is enough for an anchor.
-        let has_anchor = running.probe.for_anchor && own_visible(&running.request.op, &evaluated, as_of.wall_ms);
-        let may_miss = at_a_glance && !has_anchor && plan::hides_some(&evaluated, as_of.wall_ms);
+        let has_anchor = running.probe.for_anchor && running.needs.rows.has_live(&evaluated, as_of.wall_ms);
+        let may_miss = at_a_glance && !has_anchor && hides_some(&evaluated, as_of.wall_ms);
         drop(evaluated);
         let state = match may_miss {
             true => ProbeState::Reading(Scope::Everything),
@@ -325,12 +324,12 @@ impl Coordinator {
         object: &Object,
         owner: bool,
     ) -> Result<Object, StoreError> {
-        let request = &running.request;
-        let Some(own) = plan::own_components(&request.op) else { return Ok(Object::default()) };
-        let replaces = matches!(request.op, Op::Set { .. });
+        let (request, rows) = (&running.request, running.needs.rows);
+        let Some(own) = rows.components() else { return Ok(Object::default()) };
+        let replaces = running.needs.replaces();
         let mut gathered = Object::default();
         if let ProbeState::Done(object) = &running.probe.state {
-            gathered = plan::typed::foreign_rows(&request.op, object, cx.now.wall_ms);
+            gathered = rows.foreign(object, cx.now.wall_ms);
             let mut with_expiry = gathered.clone();
             with_expiry.end_by(cx.as_of(running.partition)?);
             // If the probe found nothing live, the local rows of other types need not be replaced.
@@ -341,7 +340,7 @@ impl Coordinator {
         if !owner {
             return Ok(gathered);
         }
-        if !replaces && own_visible(&request.op, object, cx.now.wall_ms) {
+        if !replaces && rows.has_live(object, cx.now.wall_ms) {
             return Ok(Object::default());
         }
         let mask = cx.replica.mask(cx.turn, &request.key)?;
@@ -349,12 +348,10 @@ impl Coordinator {
             .into_iter()
             .filter(|component| !own.contains(component) && *component != Component::Deadline)
             .collect();
-        // Hashes, sorted sets and HyperLogLogs use the same components.
+        // Several data types are stored as fields, so the operation's own components may hold foreign rows too.
         let may_share_fields = mask.has_any(FIELD_COMPONENTS)
-            && match plan::typed::field_type(&request.op) {
-                Some(Type::Hash) => cx.replica.may_hold_reserved_fields(cx.turn, &request.key)?,
-                other => other.is_some(),
-            };
+            && rows.shares_fields()
+            && (!rows.are_unreserved_fields() || cx.replica.may_hold_reserved_fields(cx.turn, &request.key)?);
         if !may_share_fields && !cx.replica.may_have(cx.turn, &request.key, &foreign)? {
             return Ok(gathered);
         }
@@ -365,10 +362,10 @@ impl Coordinator {
             cx.replica.read(cx.turn, key, if replaces { &Scope::Everything } else { &Scope::Glance })?
         });
         // The first rows may all be removed or expired, while later ones are live.
-        if !replaces && plan::hides_some(&local, wall_ms) {
+        if !replaces && hides_some(&local, wall_ms) {
             local = Object::new(cx.replica.read_visible_among(cx.turn, key, wall_ms, GLANCE, TYPE_CHECK_ROWS_MAX)?);
         }
-        for (path, row) in plan::typed::foreign_rows(&request.op, &local, wall_ms).rows {
+        for (path, row) in rows.foreign(&local, wall_ms).rows {
             // The removal must cover the dots that either side knows.
             let row = match gathered.rows.remove(&path) {
                 Some(other) => row.joined(other),

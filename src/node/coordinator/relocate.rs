@@ -2,18 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
-use super::plan;
-use super::plan::{Facts, TargetGeneration};
-use crate::data::extended::Extended;
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
-use crate::data::op::{Condition, Op, Reply, SetExpiry};
+use crate::data::op::Reply;
+use crate::data::operation::Operation;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Deadline, Put, Row};
 use crate::node::replica::DotAllocator;
+use crate::node::types::facts::Facts;
+use crate::node::types::generation::TargetGeneration;
+use crate::node::types::mutations::Mutations;
 use crate::wire::message::{BESIDE_MAX, PlacementReport};
 
 /// A decision to move a write to another TTL generation (the part of a key's history that shares one expiry), with the
@@ -114,18 +113,6 @@ pub fn decide(
     missed.then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }
 
-/// Returns true if the operation writes entries whose expiry the coordinator chooses from the rows that it knows. The
-/// choice is wrong if the coordinator has missed a TTL change or a deletion.
-pub fn may_be_misplaced(op: &Op) -> bool {
-    match op {
-        Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
-        Op::SetAdd { .. } | Op::HashSet { .. } | Op::Increment { .. } | Op::HashIncrement { .. } => true,
-        Op::SiblingsPut { .. } => Extended::of(op).is_none(),
-        Op::FlagSet { on: true } => true,
-        _ => false,
-    }
-}
-
 /// Returns true if this node has added later increments to the per-node counter total that contains `delta`. `here`
 /// holds the key's local rows. If `delta` were rewritten under another expiry of the key, that total would no longer
 /// show whether it contains the increment.
@@ -160,7 +147,7 @@ pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
 /// `facts.object` includes the rows of `delta`. If `ended` is true, the old generation has expired and does not count
 /// toward the reply.
 pub fn rewrite(
-    op: &Op,
+    operation: Operation,
     facts: &Facts,
     delta: &mut Delta,
     ended: bool,
@@ -178,25 +165,12 @@ pub fn rewrite(
             }
         }
     }
-    let paths: BTreeSet<&Path> = existing.iter().map(|(_, effect)| &effect.path).collect();
-    let stands = |component, name: &Bytes| paths.contains(&Path::new(component, name.clone()));
-    let op = match op {
-        _ if existing.is_empty() => return None,
-        Op::Set { value, .. } => {
-            Op::Set { value: value.clone(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
-        }
-        Op::HashSet { fields, .. } => {
-            let fields = fields.iter().filter(|(field, _)| stands(Component::Field, field)).cloned().collect();
-            Op::HashSet { fields, absent_only: false }
-        }
-        Op::SetAdd { members } => {
-            let members = members.iter().filter(|member| stands(Component::Member, member)).cloned().collect();
-            Op::SetAdd { members }
-        }
-        op => op.clone(),
-    };
+    if existing.is_empty() {
+        return None;
+    }
+    let live: BTreeSet<Path> = existing.iter().map(|(_, effect)| effect.path.clone()).collect();
     let mut others = delta.left_out(rows.clone()).collect::<Vec<_>>();
-    if matches!(op, Op::Set { .. }) {
+    if operation.needs().replaces() {
         // The first round has already removed the old value.
         others.retain(|(path, _)| path.component == Component::Deadline);
     }
@@ -209,7 +183,7 @@ pub fn rewrite(
                 None
             }
             Some(Put::Sibling { .. }) => Some(Effect { path, removes: vec![dot], put: None }),
-            Some(Put::Tally { .. }) => match (rows.get(&path), &op) {
+            Some(Put::Tally { .. }) => match (rows.get(&path), operation.amount()) {
                 // The running total contains only this increment.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
                     if held.dot == dot && held.holds_only(dot.counter) =>
@@ -222,11 +196,8 @@ pub fn rewrite(
                 {
                     Effect::reset(&path, row)
                 }
-                (
-                    Some(Row::Counter { tally: Some(held), .. }),
-                    Op::Increment { by, .. } | Op::HashIncrement { by, .. },
-                ) => {
-                    let total = held.total.saturating_sub(*by);
+                (Some(Row::Counter { tally: Some(held), .. }), Some(by)) => {
+                    let total = held.total.saturating_sub(by);
                     // If no increment has followed, the previous increment is again the last one.
                     let before =
                         delta.basis.as_ref().and_then(|basis| basis.added).filter(|_| held.added == dot.counter);
@@ -246,11 +217,12 @@ pub fn rewrite(
         let deadline = Deadline { dot, stamp: mint.stamp, at_ms: Some(0) };
         others.push((Path::deadline(life), Row::Deadline(deadline)));
     }
-    let (mut puts, reply) = plan::plan(&op, &Facts { object: &Object::new(others), ..*facts }, mint).ok()?;
+    let mut puts = Mutations::new(mint);
+    let reply = operation.plan_again(&mut puts, &Facts { object: &Object::new(others), ..*facts }, &live).ok()?;
     for (path, dot) in again {
-        let effects = puts.iter_mut().flat_map(|mutation| &mut mutation.effects);
+        let effects = puts.list.iter_mut().flat_map(|mutation| &mut mutation.effects);
         effects.filter(|effect| effect.path == path).for_each(|effect| effect.removes.push(dot));
     }
-    list.append(&mut puts);
+    list.append(&mut puts.list);
     Some((list, reply))
 }

@@ -5,21 +5,23 @@ use std::sync::Arc;
 use super::errors::{refused, refused_among, timeout};
 use super::fallback::fallbacks_for_down_owners;
 use super::node_set::{NodeMap, NodeSet};
-use super::plan::{Facts, Reach, TargetGeneration};
 use super::relocate::Move;
 use super::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
 use super::write::is_syncing;
-use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, plan, relocate, write_quorum};
+use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, relocate, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Basis, Delta, Entry, Mutation};
 use crate::data::object::Object;
-use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
+use crate::node::types::facts::{Facts, Reach};
+use crate::node::types::generation::TargetGeneration;
+use crate::node::types::needs::{Handling, Needs};
 use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
@@ -157,7 +159,7 @@ impl Coordinator {
             if !all {
                 counted.leave_counts();
             }
-            if running.request.mixes && matches!(running.request.op, Op::Set { .. }) {
+            if running.request.mixes && running.needs.replaces() {
                 counted.leave_kinds();
             }
             if all || running.replaces_all() {
@@ -190,12 +192,11 @@ impl Coordinator {
             Ok(Kept { newer: Some(stamp), .. })
                 if replicating.rounds < ROUNDS_MAX
                     && !running.timestamping.retry_read_is_quorum
-                    // `GETDEL` removes only the value that it returns; a newer write comes after it.
-                    && !matches!(running.request.op, Op::GetDelete)
+                    && running.needs.handling != Handling::KeepsTimestamp
                     && cx.options.planted != InjectedBug::NotStampedAgain
                     // If the quorum is already met, a late report of a newer write must not fail the request.
                     && (replicating.extra_wait_until_us.is_none() || running.is_waited_for(cx))
-                    && replicating.payload.is_timestamped(&running.request.op) =>
+                    && replicating.payload.is_timestamped(running.needs) =>
             {
                 if running.is_waited_for(cx) {
                     return self.retimestamp(cx, running, replicating, stamp.hlc);
@@ -249,7 +250,7 @@ impl Coordinator {
         let owner = cx.view.is_owner(running.partition, cx.options.me);
         let again =
             cx.replica.build_delta(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
-                retimestamped(&running.request.op, &delta, mint)
+                retimestamped(running.needs, &delta, mint)
             })?;
         if !self.store_locally(cx, &running, &again, owner)? {
             // The first round was already sent, so the outcome is unknown.
@@ -258,7 +259,7 @@ impl Coordinator {
         }
         // The new round also repeats the mutations without timestamps, because acknowledgements are counted per round.
         let mut whole = Arc::unwrap_or_clone(delta);
-        whole.mutations.retain(|mutation| !is_timestamped(&running.request.op, mutation));
+        whole.mutations.retain(|mutation| !is_timestamped(running.needs, mutation));
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
         self.replicate(cx, running, Payload::Delta(Arc::new(whole)), replicating.reply, replicating.rounds + 1)
@@ -308,7 +309,7 @@ impl Coordinator {
         // generation.
         if replaced
             && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_life())
-            && matches!(running.request.op, Op::Set { .. })
+            && running.needs.replaces()
             && cx.replica.state(cx.turn, running.partition)?.ends
             && !running.client_may_have_moved_on(cx)
             && replicating.rounds < ROUNDS_MAX
@@ -414,7 +415,7 @@ impl Coordinator {
             return Ok(Relocation::TooLate);
         }
         let request = &running.request;
-        let rows = cx.replica.read(cx.turn, &request.key, &plan::scope(&request.op, Reach::Whole))?;
+        let rows = cx.replica.read(cx.turn, &request.key, &running.operation().scope(Reach::Whole))?;
         let mut object = Object::new(rows);
         object.end_by(cx.as_of(running.partition)?);
         // Relocating an increment that later increments build on can hide it from the sum for a while. That is
@@ -450,7 +451,7 @@ impl Coordinator {
             basis.added = added;
         }
         let again = cx.replica.build_delta(cx.turn, cx.now, &request.key, op_id, remember, above, |mint| {
-            let (mutations, told) = relocate::rewrite(&request.op, &facts, &mut whole, ended, mint).unzip();
+            let (mutations, told) = relocate::rewrite(running.operation(), &facts, &mut whole, ended, mint).unzip();
             reply = told;
             mutations.unwrap_or_default()
         })?;
@@ -469,11 +470,10 @@ impl Coordinator {
         whole.made = again.made;
         *delta = Arc::new(whole);
         // The write that starts a generation must report an empty key, or no client would set the generation's TTL.
-        let as_first = plan::reply_if_empty(&running.request.op).filter(|_| joins == TargetGeneration::New);
+        let as_first = running.operation().reply_if_empty().filter(|_| joins == TargetGeneration::New);
         // A sibling context must list the new dots, and a counter reply must leave out the expired generation.
-        let is_set = matches!(running.request.op, Op::Set { .. });
-        let recomputed = reply.filter(|reply| ended && !is_set || matches!(reply, Reply::Siblings { .. }));
-        if let Some(reply) = as_first.or(recomputed) {
+        let is_outdated = ended && !running.needs.replaces() || running.needs.handling == Handling::ReturnsDots;
+        if let Some(reply) = as_first.or(reply.filter(|_| is_outdated)) {
             replicating.reply = reply;
         }
         Ok(Relocation::Done)
@@ -552,8 +552,8 @@ enum Relocation {
 /// Returns true if the mutation must be timestamped later than the stored row. The "no TTL yet" row that an addition
 /// writes when it creates or re-creates a key is exempt: any later TTL in that row was set by a request that saw the
 /// addition.
-pub(super) fn is_timestamped(op: &Op, mutation: &Mutation) -> bool {
-    let sets_deadline = matches!(op, Op::SetDeadline { .. } | Op::GetExpire { .. });
+pub(super) fn is_timestamped(needs: Needs, mutation: &Mutation) -> bool {
+    let sets_deadline = matches!(needs.handling, Handling::SetsExpiry { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {
         Put::Deadline { .. } => sets_deadline,
         put => put.stamp().is_some(),
@@ -561,12 +561,12 @@ pub(super) fn is_timestamped(op: &Op, mutation: &Mutation) -> bool {
 }
 
 /// Rebuilds the timestamped mutations of `delta` with new dots and the allocator's later timestamp.
-fn retimestamped(op: &Op, delta: &Delta, mint: &mut DotAllocator) -> Vec<Mutation> {
+fn retimestamped(needs: Needs, delta: &Delta, mint: &mut DotAllocator) -> Vec<Mutation> {
     let stamp = mint.stamp;
     delta
         .mutations
         .iter()
-        .filter(|mutation| is_timestamped(op, mutation))
+        .filter(|mutation| is_timestamped(needs, mutation))
         .map(|mutation| {
             let mut effects = mutation.effects.clone();
             for effect in &mut effects {

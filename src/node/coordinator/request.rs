@@ -6,26 +6,33 @@ use super::counter_dedup::CounterDedup;
 use super::counter_reset::Counts;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
-use super::plan::Reach;
 use super::quorum::Quorum;
-use super::range_walk::RangeWalk;
 use super::read_phase::ReadPhase;
 use super::replicate::is_timestamped;
 use super::unit_lock::UnitRole;
-use super::{AWAITED_US, CoordinatorContext, OP_ID_AHEAD_MS, Origin, plan};
+use super::{AWAITED_US, CoordinatorContext, OP_ID_AHEAD_MS, Origin};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::{Condition, Op, Reply, Request, RequestError};
+use crate::data::op::{Reply, Request, RequestError};
+use crate::data::operation::Operation;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::facts::Reach;
+use crate::node::types::needs::{Handling, Needs};
+use crate::node::types::sorted::range_walk::RangeWalk;
+use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{LogRow, RepairRow, Scope};
 
 /// A request between admission and reply.
 pub struct InFlightRequest {
     pub origin: Origin,
+    /// The request as it arrived, which is also the form in which it is forwarded.
     pub request: Request,
+    /// The operation that `request` carries in encoded form, if any. [`InFlightRequest::operation`] reads it.
+    pub decoded: Decoded,
+    pub needs: Needs,
     pub partition: Partition,
     /// The epoch (version) of the cluster configuration when the request was admitted.
     pub epoch: u64,
@@ -130,6 +137,10 @@ pub struct CounterReset {
 }
 
 impl InFlightRequest {
+    pub fn operation(&self) -> Operation<'_> {
+        self.decoded.operation(&self.request.op)
+    }
+
     /// Returns true if a peer forwarded the request. Such a request is not forwarded again.
     pub fn is_forwarded(&self) -> bool {
         matches!(self.origin, Origin::Peer { .. })
@@ -151,7 +162,7 @@ impl InFlightRequest {
 
     /// Returns true for a read whose client has disconnected. No further node is asked for such a read.
     pub fn is_cancelled_read(&self) -> bool {
-        self.cancelled && self.request.op.is_read()
+        self.cancelled && self.needs.is_read()
     }
 
     /// Microseconds until the sender of this request stops waiting for the answer.
@@ -198,16 +209,13 @@ impl InFlightRequest {
     /// A write does that once, and not after a pre-read: increments that the pre-read missed were not yet acknowledged,
     /// or are not part of the reply.
     pub fn resets_counters(&self) -> bool {
-        !self.counter_reset.applied
-            && !self.timestamping.retry_read_is_quorum
-            && !plan::needs_pre_read(&self.request.op)
+        !self.counter_reset.applied && !self.timestamping.retry_read_is_quorum && !self.needs.has_pre_read()
     }
 
     /// Returns true for a `SET` that must still remove the entries of other data types that the owners report. Its
     /// pre-read covers only string rows.
     pub fn replaces_all(&self) -> bool {
-        let replaces =
-            matches!(self.request.op, Op::Set { condition: Condition::Always | Condition::Present, old: false, .. });
+        let replaces = matches!(self.needs.handling, Handling::Replaces { removes_reported: true, .. });
         !self.counter_reset.applied && !self.request.mixes && replaces
     }
 
@@ -288,9 +296,9 @@ pub enum Payload {
 
 impl Payload {
     /// Returns true if repeating this write with a later timestamp could change its effect (last writer wins).
-    pub fn is_timestamped(&self, op: &Op) -> bool {
+    pub fn is_timestamped(&self, needs: Needs) -> bool {
         match self {
-            Payload::Delta(delta) => delta.mutations.iter().any(|mutation| is_timestamped(op, mutation)),
+            Payload::Delta(delta) => delta.mutations.iter().any(|mutation| is_timestamped(needs, mutation)),
             _ => true,
         }
     }

@@ -1,10 +1,10 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
-use super::plan::Reach;
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::{Coordinator, CoordinatorContext};
 use crate::data::clock::Hlc;
 use crate::data::id::Partition;
+use crate::node::types::facts::Reach;
 use crate::storage::StoreError;
 use crate::wire::message::Scope;
 

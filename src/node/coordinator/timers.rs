@@ -164,7 +164,7 @@ impl Coordinator {
                 key: running.request.key.clone(),
                 scope: reads.scope.clone(),
                 digest,
-                op_id: gather::asked_about(&running.request),
+                op_id: gather::asked_about(running),
             };
             self.send(cx, node, running.partition, body);
         }
@@ -177,7 +177,7 @@ impl Coordinator {
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        let mutation = !running.request.op.is_read();
+        let mutation = !running.needs.is_read();
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
@@ -216,7 +216,7 @@ impl Coordinator {
                     running.stage = Stage::Forwarded { to, tried };
                     // The write may have arrived before the link broke, and the owner may apply it until its ticket
                     // expires. An earlier retry would let the client write a newer value in that time.
-                    if !running.request.op.is_read() {
+                    if !running.needs.is_read() {
                         self.park(ticket, running);
                         continue;
                     }

@@ -37,12 +37,11 @@ const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
 const STILL_WAITING: &str = "a transaction or script holds the key";
 
 /// A request's part in the ordering of units.
-#[derive(Default)]
 pub struct UnitRole {
     /// The action of the envelope in which the request arrived, if any.
     pub(super) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
-    has_started: bool,
+    pub(super) has_started: bool,
 }
 
 /// The locks of one shard, and the script directory.
@@ -264,7 +263,7 @@ impl Coordinator {
         }
         next.unit.has_started = true;
         // The client may have retried at another node during the wait.
-        next.request.fresh &= next.request.op.is_read() || next.is_waited_for(cx);
+        next.request.fresh &= next.needs.is_read() || next.is_waited_for(cx);
         self.begin(cx, next)
     }
 }

@@ -9,9 +9,9 @@ use super::request::{InFlightRequest, Stage};
 use super::unit_lock::{is_still_waiting, waited_too_long};
 use super::{Coordinator, CoordinatorContext};
 use crate::data::id::NodeId;
-use crate::data::op::{Op, RequestError, Response};
+use crate::data::op::{RequestError, Response};
 use crate::storage::StoreError;
-use crate::wire::unit::{Action, Envelope, Hold};
+use crate::wire::unit::{Action, Hold};
 
 /// A unit passes over an owner that is up only after the owner has been unresponsive for this long. Other requests do so
 /// sooner, but units at two owners do not exclude each other.
@@ -20,24 +20,6 @@ const UNRESPONSIVE_US: u64 = 500_000;
 const FORWARD_AGAIN_US_MIN: u64 = 10_000;
 
 impl InFlightRequest {
-    /// If the request's operation is an envelope, replaces it by the operation inside and records the action.
-    pub(super) fn open_envelope(&mut self) -> Result<(), RequestError> {
-        let Some(Envelope { action, op }) = Envelope::open(&self.request.op)? else { return Ok(()) };
-        // A unit acts on the result of an increment, so the result must include the increments that this replica missed.
-        self.probe.numeric_recheck = matches!(op, Op::Increment { .. } | Op::HashIncrement { .. });
-        self.request.op = op;
-        self.unit.action = Some(Box::new(action));
-        Ok(())
-    }
-
-    /// Returns `op` in the form in which it is forwarded: inside an envelope, if the request arrived in one.
-    pub(super) fn close_envelope(&self, op: Op) -> Op {
-        match &self.unit.action {
-            Some(action) => Envelope { action: Action::clone(action), op }.into_op(),
-            None => op,
-        }
-    }
-
     /// Returns false for a request that concerns only a unit's lock or the script directory.
     pub(super) fn is_command(&self) -> bool {
         matches!(self.unit.action.as_deref(), None | Some(Action::Run(_)))
@@ -75,7 +57,7 @@ impl Coordinator {
         is_last_chance: bool,
     ) -> Result<(), StoreError> {
         if running.hold().is_some() {
-            let (node, mutation) = (cx.view.name_of(node).to_string(), !running.request.op.is_read());
+            let (node, mutation) = (cx.view.name_of(node).to_string(), !running.needs.is_read());
             return self.finish(cx, running, Err(RequestError::Disconnected { node, mutation }));
         }
         match self.route_unit(cx, &running, &tried).filter(|_| !is_last_chance) {

@@ -4,23 +4,27 @@ use std::sync::Arc;
 
 use super::admit::check_op_id;
 use super::errors::too_many_entries;
-use super::plan::Facts;
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, merge, own_visible, plan, relocate};
+use super::{Coordinator, CoordinatorContext, merge};
 use crate::data::clock::Hlc;
+use crate::data::extended::Access;
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
-use crate::data::op::{Op, Reply, Request, RequestError};
+use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
+use crate::node::types::check_sizes;
+use crate::node::types::facts::Facts;
+use crate::node::types::generation::basis;
+use crate::node::types::mutations::Mutations;
+use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
-use crate::wire::carriers::op::carried_type;
 use crate::wire::message::{RepairRow, Scope};
 
 /// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
@@ -46,7 +50,8 @@ impl Coordinator {
         if running.has_expired(cx) {
             return self.reject_expired(cx, running);
         }
-        let request = &running.request;
+        let (request, needs) = (&running.request, running.needs);
+        debug_assert!(!needs.is_read(), "a read must not build a delta");
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
         let with_expiry = with_expiry(&object, as_of);
         others.end_by(as_of);
@@ -58,8 +63,8 @@ impl Coordinator {
             return self.finish(cx, running, Err(error));
         }
         // Live entries may be on a later page.
-        let mine = running.paging.next_cursor.is_some() || own_visible(&request.op, &with_expiry, wall_ms);
-        if let Err(error) = plan::check_kind(&request.op, mine || request.mixes, &others, wall_ms) {
+        let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
+        if let Err(error) = needs.check_type(mine || request.mixes, &others, wall_ms) {
             return self.refuse_type(cx, running, error);
         }
         let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
@@ -75,12 +80,11 @@ impl Coordinator {
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
             return self.restart(cx, running, Restart::NewerWrite(above));
         }
-        // Sorted sets and HyperLogLogs are never relocated, so they take their anchor from a read at the read level.
-        let reads_first = carried_type(&request.op).is_some();
+        let reads_first = needs.placement == Placement::FromPreRead;
         let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
         // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
-        let adds = relocate::may_be_misplaced(&request.op) && !matches!(request.op, Op::Set { .. });
-        let adds = owner && adds || reads_first && request.op.asks_for_room();
+        let adds = needs.is_relocatable() && !needs.replaces();
+        let adds = owner && adds || reads_first && needs.access == Access::Write;
         if adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
             match &running.probe.state {
                 ProbeState::Local => return self.restart(cx, running, Restart::FindAnchor),
@@ -101,7 +105,7 @@ impl Coordinator {
         let is_level = owner && !cx.replica.state(cx.turn, running.partition)?.behind;
         let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
         let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
-        let lags = matches!(request.op, Op::Set { .. }) && !knows_all();
+        let lags = needs.replaces() && !knows_all();
         let facts = Facts {
             key: &request.key,
             object: &with_expiry,
@@ -121,24 +125,19 @@ impl Coordinator {
             counts_on,
             planted: cx.options.planted,
         };
-        let mut planned = Ok(Reply::Bool(false));
-        let make = |mint: &mut DotAllocator| match plan::plan(&request.op, &facts, mint) {
-            Ok((mutations, reply)) => {
-                planned = Ok(reply);
-                mutations
-            }
-            Err(error) => {
-                planned = Err(error);
-                Vec::new()
-            }
+        let (operation, mut planned) = (running.decoded.operation(&request.op), Ok(Reply::Bool(false)));
+        let make = |mint: &mut DotAllocator| {
+            let mut out = Mutations::new(mint);
+            planned = operation.plan(&mut out, &facts);
+            if planned.is_ok() { out.list } else { Vec::new() }
         };
         // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
         // write must stay earlier than the client's next one.
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
         let mut delta =
             cx.replica.build_delta_at(cx.turn, cx.now, began, &request.key, op_id, remember, above, make)?;
-        if owner && relocate::may_be_misplaced(&request.op) {
-            let mut basis = plan::basis(&facts, &delta);
+        if owner && needs.is_relocatable() {
+            let mut basis = basis(&facts, &delta);
             if let Some(beside) = &mut basis.beside {
                 running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
                     || self.leaning.was_told(running.partition, beside.dot);
@@ -156,9 +155,7 @@ impl Coordinator {
         let reply = match planned {
             Ok(reply) => reply,
             // This node may have missed a write that replaced the value.
-            Err(error)
-                if is_numeric_error(&error) && !plan::needs_pre_read(&request.op) && !running.probe.numeric_recheck =>
-            {
+            Err(error) if is_numeric_error(&error) && !needs.has_pre_read() && !running.probe.numeric_recheck => {
                 return self.restart(cx, running, Restart::RecheckNumber);
             }
             Err(error) => return self.finish(cx, running, Err(error)),
@@ -192,9 +189,7 @@ impl Coordinator {
             return self.replicate(cx, running, payload, reply, 0);
         }
         merge::name_superseded(&mut delta, &object, &surplus);
-        let size = largest_payload(&delta);
-        if size > cx.options.value_size_max {
-            let error = RequestError::ValueTooLarge { size, limit: cx.options.value_size_max };
+        if let Err(error) = check_sizes(payload_sizes(&delta), cx.options) {
             return self.finish(cx, running, Err(error));
         }
         // The value to replace has more entries than were read.
@@ -213,7 +208,7 @@ impl Coordinator {
         }
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
-        if owner && matches!(running.request.op, Op::SetDeadline { .. }) {
+        if owner && matches!(needs.handling, Handling::SetsExpiry { stores_rows: true }) {
             let state = cx.replica.state(cx.turn, running.partition)?;
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
             if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
@@ -335,7 +330,7 @@ pub(super) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
     entries > 1 && delta.bytes() > message_bytes_max / 2
 }
 
-fn largest_payload(delta: &Delta) -> u64 {
+fn payload_sizes(delta: &Delta) -> impl Iterator<Item = usize> {
     let size = |put: &Option<Put>| match put {
         Some(
             Put::Register { payload: Some(payload), .. } | Put::Field { payload, .. } | Put::Sibling { payload, .. },
@@ -343,5 +338,5 @@ fn largest_payload(delta: &Delta) -> u64 {
         _ => 0,
     };
     let effects = delta.mutations.iter().flat_map(|mutation: &Mutation| &mutation.effects);
-    effects.map(|effect| size(&effect.put)).max().unwrap_or(0) as u64
+    effects.map(move |effect| size(&effect.put))
 }

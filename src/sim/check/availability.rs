@@ -32,7 +32,7 @@ pub(crate) fn check(
     let is_checked = matches!(error, RequestError::Unavailable { .. } | RequestError::Timeout { .. })
         && !consistency.owners_only
         // The reply to a repeated `GETDEL` or `GETSET` cannot be reconstructed.
-        && !plan::is_conditional(call.op())
+        && !plan::needs(call.op()).is_conditional()
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
         && world.moves.is_none()

@@ -6,9 +6,9 @@
 
 use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
-use crate::data::extended::Extended;
 use crate::data::op::{Op, SetExpiry};
 use crate::data::path::key_hash;
+use crate::wire::carriers::op::is_carrier;
 
 /// Checks that the history allows the page that a scan returned.
 pub fn judge(world: &World, scan: &Scan) -> Result<(), String> {
@@ -51,8 +51,8 @@ fn only_adds(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
         Op::Increment { .. } | Op::Append { .. } => true,
-        // An extended operation may remove data, or may have a condition.
-        _ if Extended::of(op).is_some() => false,
+        // A carried operation may remove data, or may have a condition.
+        _ if is_carrier(op) => false,
         Op::SetAdd { .. } | Op::HashSet { .. } | Op::HashIncrement { .. } | Op::SiblingsPut { .. } => true,
         _ => false,
     }

@@ -21,6 +21,7 @@ use crate::data::hyperloglog::{self, Sketch, SketchOp};
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply};
+use crate::data::operation::Operation;
 use crate::data::path::{parse_row_key, row_prefix};
 use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
@@ -28,7 +29,7 @@ use crate::data::types::Type;
 use crate::node::coordinator::plan;
 use crate::node::replica::score_index;
 use crate::storage::{Space, Storage};
-use crate::wire::carriers::op::TypedOp;
+use crate::wire::carriers::op::Decoded;
 use crate::wire::codec;
 
 /// The largest increment in the workload.
@@ -39,10 +40,9 @@ type Story<'a> = Vec<(&'a Call, Option<Bytes>)>;
 type Stories<'a> = BTreeMap<(&'a Key, Bytes), Story<'a>>;
 
 fn sorted_op(call: &Call) -> Option<SortedOp> {
-    match TypedOp::of(call.op())? {
-        TypedOp::Sorted(op) => Some(op),
-        TypedOp::Sketch(_) => None,
-    }
+    let decoded = Decoded::new(call.op());
+    let Operation::Sorted(op) = decoded.operation(call.op()) else { return None };
+    Some(op.clone())
 }
 
 fn stories(world: &World, kind: u8) -> Stories<'_> {
@@ -242,7 +242,8 @@ fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> 
         if call.request.key != *key || !call.may_have_happened() || !look.may_meet(call) {
             continue;
         }
-        let Some(TypedOp::Sketch(SketchOp::Merge(added))) = TypedOp::of(call.op()) else { continue };
+        let decoded = Decoded::new(call.op());
+        let Operation::HyperLogLog(SketchOp::Merge(added)) = decoded.operation(call.op()) else { continue };
         let is_certain = look.must_meet(call);
         for number in added.numbers() {
             let (block, held) = (added.block(number), seen.block(number));

@@ -1,40 +1,127 @@
-//! Encodes operations on sorted sets and HyperLogLogs as extended operations (`data::extended`).
+//! Decodes a released [`Op`] into an [`Operation`], and encodes the operations that `Op` has no variant for.
 //!
-//! The payload is the code of the data type followed by the encoded operation, so that the type is known without
-//! decoding.
+//! An operation on a sorted set or a HyperLogLog travels as an extended operation (`data::extended`). Its payload is the
+//! code of the data type followed by the encoded operation, so that the type is known without decoding.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::hyperloglog::SketchOp;
-use crate::data::op::Op;
+use crate::data::op::{Op, RequestError};
+use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
+use crate::ring::record::RECORD_VERSION;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::unit::{Action, Envelope};
 
-/// A decoded operation on a sorted set or a HyperLogLog.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum TypedOp {
+/// The decoded contents of an [`Op`]. The value is empty, and allocates nothing, unless the `Op` carries another one.
+#[derive(Default)]
+pub(crate) struct Decoded(Option<Box<Carried>>);
+
+enum Carried {
+    /// A released operation that arrived in an envelope.
+    Released(Op),
     Sorted(SortedOp),
-    Sketch(SketchOp),
+    HyperLogLog(SketchOp),
+    /// A carrier whose payload is damaged or understates its access.
+    Malformed(Op),
 }
 
-impl TypedOp {
-    /// Decodes the operation that `op` carries. Returns `None` if `op` is any other operation, or is malformed.
-    pub fn of(op: &Op) -> Option<Self> {
-        let extended = Extended::of(op)?;
-        let encoded = extended.payload.get(1..)?;
-        match carried_type(op)? {
-            Type::SortedSet => {
-                let sorted: SortedOp = codec::decode_v6(encoded, MESSAGE_BYTES_MAX).ok()?;
-                (sorted.access() == extended.access).then_some(Self::Sorted(sorted))
-            }
-            Type::HyperLogLog => {
-                let sketch: SketchOp = codec::decode_v6(encoded, MESSAGE_BYTES_MAX).ok()?;
-                (sketch.access() == extended.access).then_some(Self::Sketch(sketch))
-            }
-            _ => None,
+impl Decoded {
+    /// Decodes the operation that `op` carries, if any. An envelope is not opened.
+    pub fn new(op: &Op) -> Self {
+        let carried = carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone())));
+        Self(carried.map(Box::new))
+    }
+
+    /// Decodes the operation of a request. If `op` is the envelope of a transaction or script, returns the operation
+    /// inside and the envelope's action. Fails if the envelope is invalid.
+    pub fn open(op: &Op) -> Result<(Self, Option<Box<Action>>), RequestError> {
+        let Some(Envelope { action, op }) = Envelope::open(op)? else { return Ok((Self::new(op), None)) };
+        let carried = Self::new(&op).0.unwrap_or_else(|| Box::new(Carried::Released(op)));
+        Ok((Self(Some(carried)), Some(Box::new(action))))
+    }
+
+    /// Returns the operation. `op` must be the `Op` from which this value was decoded.
+    pub fn operation<'a>(&'a self, op: &'a Op) -> Operation<'a> {
+        match self.0.as_deref() {
+            None => released(op),
+            Some(Carried::Released(op) | Carried::Malformed(op)) => released(op),
+            Some(Carried::Sorted(op)) => Operation::Sorted(op),
+            Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
         }
+    }
+
+    /// Refuses an operation that is malformed, or that some node of a cluster at `cluster_version` may be unable to
+    /// decode. `op` must be the `Op` from which this value was decoded.
+    pub fn check(&self, op: &Op, cluster_version: u16) -> Result<(), RequestError> {
+        let Some(carried) = self.0.as_deref() else { return Ok(()) };
+        let is_malformed = matches!(carried, Carried::Malformed(_));
+        let needed = match self.operation(op) {
+            Operation::Sorted(_) | Operation::HyperLogLog(_) => RECORD_VERSION,
+            Operation::Siblings(_) if is_malformed => RECORD_VERSION,
+            Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => 0,
+            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => 0,
+        };
+        if cluster_version < needed {
+            let why = "sorted sets and HyperLogLogs need cluster version 6; run `tidewater upgrade finalize`";
+            return Err(RequestError::BadConsistency(why.into()));
+        }
+        if is_malformed { Err(RequestError::BadConsistency("the operation is malformed".into())) } else { Ok(()) }
+    }
+}
+
+/// Decodes the operation on the data type `of` that `op` carries. Returns `None` if the operation is malformed.
+fn decode(op: &Op, of: Type) -> Option<Carried> {
+    fn payload<T: DeserializeOwned>(extended: Extended, access: fn(&T) -> Access) -> Option<T> {
+        codec::decode_v6(&extended.payload[1..], MESSAGE_BYTES_MAX).ok().filter(|op| access(op) == extended.access)
+    }
+    match of {
+        Type::SortedSet => payload(Extended::of(op)?, SortedOp::access).map(Carried::Sorted),
+        Type::HyperLogLog => payload(Extended::of(op)?, SketchOp::access).map(Carried::HyperLogLog),
+        Type::String | Type::Set | Type::Hash | Type::Siblings | Type::Flag => None,
+    }
+}
+
+/// Returns the operation that a variant of `Op` stands for in the first release.
+fn released(op: &Op) -> Operation<'_> {
+    use Operation::{Counter, Flag, Hash, Key, Set, Siblings, String};
+    match *op {
+        Op::Kind => Key(KeyOp::Type),
+        Op::Kinds => Key(KeyOp::Types),
+        Op::Exists => Key(KeyOp::Exists),
+        Op::Deadline => Key(KeyOp::Expiry),
+        Op::SetDeadline { at_ms, condition } => Key(KeyOp::SetExpiry(at_ms, condition)),
+        Op::Delete => Key(KeyOp::Delete),
+        Op::DeleteRest => Key(KeyOp::DeleteRest),
+        Op::Get => String(StringOp::Get),
+        Op::Set { ref value, expiry, condition, old } => String(StringOp::Set { value, expiry, condition, old }),
+        Op::GetDelete => String(StringOp::GetDelete),
+        Op::GetExpire { at_ms } => String(StringOp::GetExpire(at_ms)),
+        Op::Append { ref value } => String(StringOp::Append(value)),
+        Op::Increment { ref by, integer } => Counter(Increment { field: None, by, integer }),
+        Op::HashIncrement { ref field, ref by, integer } => Counter(Increment { field: Some(field), by, integer }),
+        Op::SetAdd { ref members } => Set(SetOp::Add(members)),
+        Op::SetRemove { ref members } => Set(SetOp::Remove(members)),
+        Op::SetContains { ref members } => Set(SetOp::Contains(members)),
+        Op::SetMembers => Set(SetOp::Members),
+        Op::SetLength => Set(SetOp::Length),
+        Op::SetPage { from, limit } => Set(SetOp::Page { from, limit, remove: false }),
+        Op::SetPageRemove { from, limit } => Set(SetOp::Page { from, limit, remove: true }),
+        Op::SetPick { count, repeat, remove, seed } => Set(SetOp::Pick { count, repeat, remove, seed }),
+        Op::HashSet { ref fields, absent_only } => Hash(HashOp::Set { fields, absent_only }),
+        Op::HashGet { ref fields } => Hash(HashOp::Get(fields)),
+        Op::HashRemove { ref fields } => Hash(HashOp::Remove(fields)),
+        Op::HashAll => Hash(HashOp::All),
+        Op::HashLength => Hash(HashOp::Length),
+        Op::HashPage { from, limit } => Hash(HashOp::Page { from, limit, remove: false }),
+        Op::HashPageRemove { from, limit } => Hash(HashOp::Page { from, limit, remove: true }),
+        Op::SiblingsGet => Siblings(SiblingsOp::Get),
+        Op::SiblingsPut { ref value, ref context } => Siblings(SiblingsOp::Put { value, context: context.as_ref() }),
+        Op::FlagGet => Flag(FlagOp::Get),
+        Op::FlagSet { on } => Flag(FlagOp::Set(on)),
     }
 }
 
@@ -79,14 +166,15 @@ mod tests {
         let op = add.clone().into_op();
         let payload = Extended::of(&op).expect("an extended operation").payload;
         assert_eq!(payload, b"z\x06\x00\x01\x01a\0\0\0\0\0\0\0\x40\x00\x00\x01");
-        assert_eq!(TypedOp::of(&op), Some(TypedOp::Sorted(add)));
+        assert_eq!(Decoded::new(&op).operation(&op), Operation::Sorted(&add));
         assert_eq!(Extended::of(&SketchOp::Count.into_op()).expect("an extended operation").payload, b"h\x06\x01");
     }
 
     #[test]
     fn a_write_that_claims_to_be_a_read_is_malformed() {
         let op = SortedOp::Remove { members: vec!["a".into()] }.into_op();
-        let forged = Extended { access: Access::Read, ..Extended::of(&op).expect("an extended operation") };
-        assert_eq!(TypedOp::of(&forged.into_op()), None);
+        let forged = Extended { access: Access::Read, ..Extended::of(&op).expect("an extended operation") }.into_op();
+        assert_eq!(Decoded::new(&op).check(&op, RECORD_VERSION), Ok(()));
+        assert!(Decoded::new(&forged).check(&forged, RECORD_VERSION).is_err());
     }
 }

@@ -28,7 +28,7 @@ impl Envelope {
     ///
     /// # Errors
     /// The envelope is damaged, contains another envelope, or understates what its operation does.
-    pub fn open(op: &Op) -> Result<Option<Self>, RequestError> {
+    pub(super) fn open(op: &Op) -> Result<Option<Self>, RequestError> {
         let Some(extended) = Extended::of(op).filter(|extended| extended.tag == Tag::TRANSACTION) else {
             return Ok(None);
         };

@@ -34,7 +34,7 @@ const EMPTY_GENERATIONS_MAX: usize = 3;
 /// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
 /// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the coordinator
 /// then moves the value to another generation.
-pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
+pub(super) fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
     let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
     if joins.is_some() || lags {
         return out.new_life();
@@ -64,7 +64,7 @@ pub fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generat
 /// of the key's live entries, so that the addition expires with them. Any other unexpired generation may belong to a
 /// deleted value. A new generation gets an expiry row, so that a later `EXPIRE` finds it. If `named` is given, every
 /// attempt of that operation derives the same new generation.
-pub fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
+pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {
         Some(TargetGeneration::Life(life)) => return life,
@@ -144,7 +144,12 @@ fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Ge
     life
 }
 
-pub fn set_deadline(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>, condition: DeadlineCondition) -> bool {
+pub(super) fn set_deadline(
+    out: &mut Mutations,
+    facts: &Facts,
+    at_ms: Option<u64>,
+    condition: DeadlineCondition,
+) -> bool {
     let Facts { object, wall_ms, .. } = *facts;
     let current = deadline(object, wall_ms);
     let holds = match condition {
@@ -194,7 +199,7 @@ fn lives(object: &Object, wall_ms: u64) -> Vec<Generation> {
 }
 
 /// Returns the key's expiry time: the latest among its live entries, or `None` if one of them has no TTL.
-pub fn deadline(object: &Object, wall_ms: u64) -> Option<u64> {
+pub(super) fn deadline(object: &Object, wall_ms: u64) -> Option<u64> {
     let mut latest = None;
     let is_visible = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);
     for life in lives(object, wall_ms) {

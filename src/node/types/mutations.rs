@@ -12,12 +12,16 @@ use crate::node::replica::DotAllocator;
 /// The maximum number of rows in one removal mutation. A larger removal is split into several mutations.
 const REMOVALS_MAX: usize = 4096;
 
-pub struct Mutations<'a> {
+pub(crate) struct Mutations<'a> {
     pub mint: &'a mut DotAllocator,
     pub list: Vec<Mutation>,
 }
 
-impl Mutations<'_> {
+impl<'a> Mutations<'a> {
+    pub fn new(mint: &'a mut DotAllocator) -> Self {
+        Self { mint, list: Vec::new() }
+    }
+
     pub fn push(&mut self, effects: Vec<Effect>) -> Dot {
         let dot = self.mint.dot();
         self.list.push(Mutation { dot, effects });
@@ -32,6 +36,13 @@ impl Mutations<'_> {
             _ => object.rows.get(&path).map(Row::removable).unwrap_or_default(),
         };
         self.push(vec![Effect { path, removes, put: Some(put) }]);
+    }
+
+    /// Writes the value of a field in the TTL generation `life`, and resets the increments that the value replaces.
+    pub fn put_field(&mut self, object: &Object, field: &Bytes, life: Generation, payload: Bytes) {
+        let put = Put::Field { stamp: self.mint.stamp, life, payload };
+        self.put(Path::new(Component::Field, field.clone()), object, put);
+        self.floors(object.counts_of(field).filter_map(|(path, row)| Effect::reset(path, row)).collect());
     }
 
     /// Removes the known entries of these rows, by dot.

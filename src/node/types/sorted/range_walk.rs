@@ -13,16 +13,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::plan;
+use super::ROWS;
 use crate::data::id::mix64;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::{Op, RequestError};
+use crate::data::op::RequestError;
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Generation;
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
-use crate::wire::carriers::op::TypedOp;
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{Collection, PAGE_PLACES, Scope};
 
@@ -60,7 +59,7 @@ enum Step {
 
 /// The state of a walk after a read phase.
 #[derive(PartialEq, Debug)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     /// The walk needs another read phase, with [`RangeWalk::scope`].
     Continues,
     /// `rows` suffice for the operation, apart from `skipped` members at the start of its range.
@@ -90,28 +89,27 @@ pub(crate) struct RangeWalk {
 impl RangeWalk {
     /// Starts a walk, or returns `None` if `op` needs none. The walk first tries to read the set whole, if it has fewer
     /// than `whole_max` members.
-    pub(super) fn new(op: &Op, whole_max: u32) -> Option<Self> {
-        let TypedOp::Sorted(op) = TypedOp::of(op)? else { return None };
+    pub(super) fn new(op: &SortedOp, whole_max: u32) -> Option<Self> {
         let (mut first_step, mut range, mut reverse) = (Step::Count, Range::ALL, false);
-        let (skip, take) = match op {
-            SortedOp::Range { selection } => {
-                let (is_reversed, skip, take) = extent(&selection);
-                (range, reverse) = (selection.range, is_reversed);
+        let (skip, take) = match *op {
+            SortedOp::Range { ref selection } => {
+                let (is_reversed, skip, take) = extent(selection);
+                (range, reverse) = (selection.range.clone(), is_reversed);
                 (skip, take)
             }
             // A write is planned from rows alone, so it keeps the members that a read would only count.
-            SortedOp::RemoveRange { selection, .. } => {
-                let (is_reversed, skip, take) = extent(&selection);
-                (range, reverse) = (selection.range, is_reversed);
+            SortedOp::RemoveRange { ref selection, .. } => {
+                let (is_reversed, skip, take) = extent(selection);
+                (range, reverse) = (selection.range.clone(), is_reversed);
                 (0, skip.saturating_add(take))
             }
             SortedOp::Count { range: Range::Rank(start, stop) } if (start, stop) != (0, -1) => (0, u64::MAX),
-            SortedOp::Count { range: counted } => {
-                range = counted;
+            SortedOp::Count { range: ref counted } => {
+                range = counted.clone();
                 (u64::MAX, 0)
             }
-            SortedOp::Rank { member, reverse: is_reversed } => {
-                (first_step, reverse) = (Step::Member(sorted::field(&member)), is_reversed);
+            SortedOp::Rank { ref member, reverse: is_reversed } => {
+                (first_step, reverse) = (Step::Member(sorted::field(member)), is_reversed);
                 (u64::MAX, 0)
             }
             SortedOp::Pick { count, seed } => {
@@ -138,7 +136,7 @@ impl RangeWalk {
     }
 
     /// Starts over, without trying to read the set whole.
-    pub(super) fn start_large(&mut self) {
+    pub fn start_large(&mut self) {
         (self.window.after, self.window.before) = (None, None);
         (self.skipped, self.kept_bytes, self.pages) = (0, 0, 0);
         self.rows.rows.clear();
@@ -151,12 +149,12 @@ impl RangeWalk {
     }
 
     /// Returns true if the next read is a window, whose replies go to [`RangeWalk::compare`].
-    pub(super) fn reads_window(&self) -> bool {
+    pub fn reads_window(&self) -> bool {
         matches!(self.step, Step::Count | Step::List)
     }
 
     /// Returns the rows to read next.
-    pub(super) fn scope(&self) -> Scope {
+    pub fn scope(&self) -> Scope {
         let page = |from, upto, limit| Scope::Page { of: Collection::Fields, from, upto, limit };
         let window = |limit: u64, counts_only| Window { limit: limit as u32, counts_only, ..self.window.clone() };
         let to_skip = self.skip - self.skipped;
@@ -176,7 +174,7 @@ impl RangeWalk {
 
     /// Takes the owners' replies to a window and the fallback nodes' hints. If the replies need no merging and
     /// `may_trust` is set, returns their rows for [`RangeWalk::absorb`]. Otherwise the walk needs another read.
-    pub(super) fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
+    pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
         let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
         // Only a merged read detects a retried increment that counts twice.
         if agree && may_trust && replies[0].counted_beside().is_empty() {
@@ -201,9 +199,8 @@ impl RangeWalk {
 
     /// Takes the merged `rows` of a read phase. `evaluated` holds the same rows with their expiries adjusted to the GC
     /// watermark, and `next` is the cursor after a page in hash order.
-    pub(super) fn absorb(
+    pub fn absorb(
         &mut self,
-        op: &Op,
         rows: &Object,
         evaluated: &Object,
         next: Option<u64>,
@@ -228,7 +225,7 @@ impl RangeWalk {
             }
             Step::Sample { start, has_wrapped, .. } => {
                 let members = sorted::positions(evaluated, wall_ms);
-                if members.is_empty() && self.kept.is_empty() && plan::has_foreign(op, evaluated, wall_ms) {
+                if members.is_empty() && self.kept.is_empty() && ROWS.has_foreign(evaluated, wall_ms) {
                     return Ok(Progress::Done { rows: rows.clone(), skipped: 0 });
                 }
                 members.iter().for_each(|position| self.keep(rows, sorted::field(&position.member)));

@@ -1,0 +1,89 @@
+//! The engine's own model of an operation, with one enum per data type.
+//!
+//! The released [`Op`](super::op::Op) cannot gain variants, so it is only the public and the wire form.
+//! `wire::carriers::op` presents it as an [`Operation`], which borrows the payload, and `node::types` executes that.
+//! `Op` documents the fields and replies of the commands that it has variants for.
+
+use bytes::Bytes;
+
+use super::decimal::Decimal;
+use super::hyperloglog::SketchOp;
+use super::op::{Condition, DeadlineCondition, SetExpiry};
+use super::sorted::SortedOp;
+
+/// An operation on one key, by data type. A match over this enum must have no wildcard arm, so that the compiler lists
+/// every place that a new data type has to change.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Operation<'a> {
+    Key(KeyOp),
+    String(StringOp<'a>),
+    Counter(Increment<'a>),
+    Set(SetOp<'a>),
+    Hash(HashOp<'a>),
+    Sorted(&'a SortedOp),
+    HyperLogLog(&'a SketchOp),
+    Siblings(SiblingsOp<'a>),
+    Flag(FlagOp),
+}
+
+/// An operation on a key of any data type.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum KeyOp {
+    Type,
+    Types,
+    Exists,
+    Expiry,
+    SetExpiry(Option<u64>, DeadlineCondition),
+    Delete,
+    DeleteRest,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum StringOp<'a> {
+    Get,
+    Set { value: &'a Bytes, expiry: SetExpiry, condition: Condition, old: bool },
+    GetDelete,
+    GetExpire(Option<Option<u64>>),
+    Append(&'a Bytes),
+}
+
+/// An increment of the hash field `field`, or of the key's string if `field` is `None`.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) struct Increment<'a> {
+    pub field: Option<&'a Bytes>,
+    pub by: &'a Decimal,
+    pub integer: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum SetOp<'a> {
+    Add(&'a [Bytes]),
+    Remove(&'a [Bytes]),
+    Contains(&'a [Bytes]),
+    Members,
+    Length,
+    Page { from: u64, limit: u32, remove: bool },
+    Pick { count: u32, repeat: bool, remove: bool, seed: u64 },
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum HashOp<'a> {
+    Set { fields: &'a [(Bytes, Bytes)], absent_only: bool },
+    Get(&'a [Bytes]),
+    Remove(&'a [Bytes]),
+    All,
+    Length,
+    Page { from: u64, limit: u32, remove: bool },
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum SiblingsOp<'a> {
+    Get,
+    Put { value: &'a Bytes, context: Option<&'a Bytes> },
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum FlagOp {
+    Get,
+    Set(bool),
+}

@@ -1,0 +1,102 @@
+//! Operations on a key of any data type: its type, existence, expiry and deletion.
+
+use std::collections::BTreeSet;
+
+use super::generation::{deadline, set_deadline};
+use super::needs::{Handling, OwnRows, PreRead};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces};
+use crate::data::object::Object;
+use crate::data::op::{Kind, Reply, RequestError};
+use crate::data::operation::KeyOp;
+use crate::data::path::Component;
+use crate::data::types::Type;
+use crate::wire::message::{GLANCE, Scope};
+
+impl DataType for KeyOp {
+    fn needs(&self) -> Needs {
+        match self {
+            Self::Type | Self::Types | Self::Exists | Self::Expiry => Needs::read(OwnRows::All),
+            Self::SetExpiry(..) => {
+                Needs::write(OwnRows::All, PreRead::Conditional).with(Handling::SetsExpiry { stores_rows: true })
+            }
+            Self::Delete => Needs::removal(OwnRows::All, PreRead::Observes).with(Handling::DeletesAll),
+            Self::DeleteRest => Needs::removal(OwnRows::All, PreRead::Observes),
+        }
+    }
+
+    fn scope(&self, reach: Reach) -> Scope {
+        match (self, reach) {
+            (Self::DeleteRest, _) | (Self::Delete, Reach::Rest) => Scope::Rest,
+            (Self::Delete, _) | (_, Reach::Whole) => Scope::Everything,
+            _ => Scope::Glance,
+        }
+    }
+
+    fn further(&self, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
+        // A live row of one data type reveals nothing about the other types.
+        let sees_nothing =
+            || if *self == Self::Types { hides_some(object, wall_ms) } else { !object.is_visible(wall_ms) };
+        // The probed rows may all have expired while later rows are live, provided that any generation is live.
+        let goes_on = || object.will_end(wall_ms) || object.endless_life().is_some();
+        (more && self.scope(reach) == Scope::Glance && sees_nothing() && goes_on()).then_some(Reach::Whole)
+    }
+
+    fn relies_on_absence(&self, object: &Object, wall_ms: u64) -> bool {
+        // A write acts on the whole key, and would treat every row that only the owners hold as absent.
+        !self.needs().is_read() || self.needs().finds_nothing(object, wall_ms)
+    }
+
+    fn answer(&self, &Found { object, wall_ms, .. }: &Found) -> Reply {
+        match self {
+            Self::Type | Self::Types => Type::reply(types(object, wall_ms), *self == Self::Type),
+            Self::Expiry => Reply::Deadline(object.is_visible(wall_ms).then(|| deadline(object, wall_ms))),
+            Self::Exists | Self::SetExpiry(..) | Self::Delete | Self::DeleteRest => {
+                Reply::Bool(object.is_visible(wall_ms))
+            }
+        }
+    }
+
+    fn plan(&self, out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError> {
+        match *self {
+            Self::SetExpiry(at_ms, condition) => {
+                let exists = facts.object.is_visible(facts.wall_ms);
+                return Ok(Reply::Bool(exists && set_deadline(out, facts, at_ms, condition)));
+            }
+            Self::Delete | Self::DeleteRest => out.remove_all(facts.object),
+            Self::Type | Self::Types | Self::Exists | Self::Expiry => {}
+        }
+        Ok(self.answer(&facts.found()))
+    }
+
+    fn duplicate_reply(&self, _: &Found, traces: &Traces) -> Option<Reply> {
+        // A large key is deleted in steps, and the last step may find nothing.
+        Some(Reply::Bool(matches!(self, Self::Delete | Self::DeleteRest) || !traces.changed_nothing()))
+    }
+}
+
+/// Returns true if a read of only a key's first rows may have missed live ones: for some row kind, `object` reached the
+/// row limit and has no live row.
+pub fn hides_some(object: &Object, wall_ms: u64) -> bool {
+    Component::ALL.into_iter().filter(|component| *component != Component::Deadline).any(|component| {
+        let rows = || object.of(component);
+        rows().count() >= GLANCE && !rows().any(|(path, row)| object.path_is_visible(path, row, wall_ms))
+    })
+}
+
+/// Returns every data type of which the key has live rows, in the order of [`Type`].
+fn types(object: &Object, wall_ms: u64) -> Vec<Type> {
+    let visible = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms));
+    visible.filter_map(|(path, _)| Type::of_path(path)).collect::<BTreeSet<Type>>().into_iter().collect()
+}
+
+/// Returns the first of the key's live types. Sorted sets and HyperLogLogs count as hashes.
+pub fn kind(object: &Object, wall_ms: u64) -> Option<Kind> {
+    kinds(object, wall_ms).first().copied()
+}
+
+/// Returns every data type of which the key has live rows, in the order of [`Kind`].
+pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
+    let mut kinds: Vec<Kind> = types(object, wall_ms).into_iter().map(Type::kind).collect();
+    kinds.dedup();
+    kinds
+}

@@ -1,0 +1,135 @@
+//! The rules of each data type, as pure functions: what an operation reads, replies and writes.
+//!
+//! The coordinator sees an operation only through [`DataType`] and [`Needs`]. Each data type implements the trait in its
+//! own module; `facts`, `generation`, `mutations` and `traces` hold what the types share.
+//!
+//! A removal removes exactly the entries that were read. An addition supersedes the entries that it read in its own
+//! row. An addition to a key without live entries starts a new TTL generation if the old one has a TTL.
+
+mod counter;
+pub(crate) mod facts;
+mod flag;
+pub(crate) mod generation;
+mod hash;
+mod hyperloglog;
+pub(crate) mod key;
+pub(crate) mod mutations;
+pub(crate) mod needs;
+mod set;
+mod siblings;
+pub(crate) mod sorted;
+mod string;
+pub(crate) mod traces;
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+
+use crate::data::decimal::Decimal;
+use crate::data::object::Object;
+use crate::data::op::{Reply, RequestError};
+use crate::data::operation::Operation;
+use crate::data::path::Path;
+use crate::node::io::ShardOptions;
+use crate::wire::message::{Collection, PAGE_PLACES, Scope};
+use facts::{Facts, Found, Reach};
+use mutations::Mutations;
+use needs::Needs;
+use sorted::range_walk::RangeWalk;
+use traces::Traces;
+
+/// The behaviour of the operations on one data type. An [`Operation`] dereferences to this trait.
+pub(crate) trait DataType {
+    /// Returns how the coordinator must route, read and replicate the operation.
+    fn needs(&self) -> Needs;
+
+    /// Refuses invalid or oversized input when the request is admitted.
+    fn check(&self, _options: &ShardOptions) -> Result<(), RequestError> {
+        Ok(())
+    }
+
+    /// Returns the rows that the operation must read.
+    fn scope(&self, reach: Reach) -> Scope;
+
+    /// Returns the part of the key to read next, or `None` if `object` is sufficient. `reach` is the part that was just
+    /// read, and `more` is true if the key may have rows beyond it.
+    fn further(&self, _reach: Reach, _object: &Object, _more: bool, _wall_ms: u64) -> Option<Reach> {
+        None
+    }
+
+    /// Returns a walk that reads fewer rows than [`DataType::scope`], if the operation covers a range of members. The
+    /// walk reads a collection with fewer than `whole_max` members whole.
+    fn walk(&self, _whole_max: u32) -> Option<RangeWalk> {
+        None
+    }
+
+    /// Returns true if the result depends on the absence of the key, a member or a field from `object`. Only an owner
+    /// can establish absence: a fallback node holds just the writes that were handed to it.
+    fn relies_on_absence(&self, object: &Object, wall_ms: u64) -> bool {
+        self.needs().finds_nothing(object, wall_ms)
+    }
+
+    /// Computes the reply to a read.
+    fn answer(&self, found: &Found) -> Reply;
+
+    /// Adds the mutations of a write to `out` and returns the reply. A write that has no effect adds none.
+    fn plan(&self, out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError>;
+
+    /// Returns the reply to a retry of an applied write, or `None` if the original reply cannot be reconstructed.
+    fn duplicate_reply(&self, found: &Found, traces: &Traces) -> Option<Reply>;
+
+    /// Plans a relocated write again, but only for the rows in `live`, which still hold the write's entries.
+    fn plan_again(&self, out: &mut Mutations, facts: &Facts, _live: &BTreeSet<Path>) -> Result<Reply, RequestError> {
+        self.plan(out, facts)
+    }
+
+    /// Returns the reply that an addition (such as `INCR` or `SADD`) gives on an empty key, or `None` if its reply does
+    /// not show whether the key was empty.
+    fn reply_if_empty(&self) -> Option<Reply> {
+        None
+    }
+
+    /// Returns the amount that a relocation of this write must subtract from the counter that the write leaves.
+    fn amount(&self) -> Option<Decimal> {
+        None
+    }
+}
+
+impl<'a> Deref for Operation<'a> {
+    type Target = dyn DataType + 'a;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Operation::Key(op) => op,
+            Operation::String(op) => op,
+            Operation::Counter(op) => op,
+            Operation::Set(op) => op,
+            Operation::Hash(op) => op,
+            Operation::Sorted(op) => *op,
+            Operation::HyperLogLog(op) => *op,
+            Operation::Siblings(op) => op,
+            Operation::Flag(op) => op,
+        }
+    }
+}
+
+/// Returns an error for invalid input. `BadConsistency` is the only released variant that carries free text, has the
+/// error code `ERR` and means that nothing was applied.
+fn invalid(text: &str) -> RequestError {
+    RequestError::BadConsistency(text.to_string())
+}
+
+/// Refuses a request if the largest of its values, members or fields, whose lengths are `sizes`, exceeds the limit.
+pub(crate) fn check_sizes(sizes: impl IntoIterator<Item = usize>, options: &ShardOptions) -> Result<(), RequestError> {
+    let (size, limit) = (sizes.into_iter().max().unwrap_or(0) as u64, options.value_size_max);
+    if size > limit { Err(RequestError::ValueTooLarge { size, limit }) } else { Ok(()) }
+}
+
+fn page(of: Collection, from: u64, limit: u32) -> Scope {
+    Scope::Page { of, from, upto: None, limit: limit.clamp(1, PAGE_PLACES) }
+}
+
+/// Returns the list without duplicates, in order of first occurrence.
+fn distinct<T: Ord>(list: &[T]) -> impl Iterator<Item = &T> {
+    let mut met = BTreeSet::new();
+    list.iter().filter(move |one| met.insert(*one))
+}

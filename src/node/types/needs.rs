@@ -1,0 +1,204 @@
+//! What an operation requires of its coordinator. The coordinator computes this once, when it admits the request.
+
+use crate::data::extended::Access;
+use crate::data::object::Object;
+use crate::data::op::{Kind, RequestError};
+use crate::data::path::{Component, Path};
+use crate::data::types::{FIELD_COMPONENTS, Type};
+
+/// The properties of an operation that decide how the coordinator routes, reads and replicates it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Needs {
+    pub rows: OwnRows,
+    pub access: Access,
+    pub pre_read: PreRead,
+    pub placement: Placement,
+    pub handling: Handling,
+}
+
+/// The rows of a key that an operation works on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum OwnRows {
+    All,
+    Of(Type),
+    /// The rows of all data types that are stored as hash fields.
+    Fields,
+}
+
+/// The reason why a write first reads its key at the request's read level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PreRead {
+    /// The operation is a read, or a write that needs only the coordinator's own copy.
+    None,
+    /// The write must see the entries that it removes or supersedes, but it commutes with other writes.
+    Observes,
+    /// The write's effect depends on the stored value, so such writes should run in sequence at the first owner.
+    Conditional,
+}
+
+/// How a write finds the TTL generation (the part of a key's history that shares one expiry) for its entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Placement {
+    /// The write stays in the generation that it chose, or adds no entry.
+    Fixed,
+    /// The coordinator chooses from the rows that it knows, and relocates the write if it missed a TTL or a deletion.
+    Relocatable,
+    /// The write is never relocated, so it chooses from a read at the read level and not from local rows.
+    FromPreRead,
+}
+
+/// The treatment that an operation gets beyond the ordinary read and write paths.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Handling {
+    Ordinary,
+    /// The reply is the key's text, which the object cache may hold.
+    ReturnsText,
+    /// The operation continues a scan of a collection, even if the key has gained another data type meanwhile.
+    ContinuesScan,
+    /// The write replaces the key's value of any data type.
+    Replaces {
+        /// True if the write fails with `WrongType` when the key holds only other data types.
+        checks_type: bool,
+        /// True if the result depends on whether the key holds a value of any data type.
+        tests_existence: bool,
+        /// True if the write also removes the entries of other data types that the owners report afterwards.
+        removes_reported: bool,
+    },
+    /// The write adds to a counter.
+    Increments,
+    /// The write removes all rows of the key, which may be too many for one request.
+    DeletesAll,
+    /// The write removes only the value that it returns, so it must not be re-timestamped to beat a newer write.
+    KeepsTimestamp,
+    /// The write changes the key's expiry. If `stores_rows` is set, the coordinator also stores the rows that it read.
+    SetsExpiry {
+        stores_rows: bool,
+    },
+    /// The reply lists the write's dots, so a relocation must compute the reply again.
+    ReturnsDots,
+}
+
+impl Needs {
+    pub fn read(rows: OwnRows) -> Self {
+        Self { access: Access::Read, ..Self::write(rows, PreRead::None) }
+    }
+
+    pub fn write(rows: OwnRows, pre_read: PreRead) -> Self {
+        Self { rows, access: Access::Write, pre_read, placement: Placement::Fixed, handling: Handling::Ordinary }
+    }
+
+    pub fn removal(rows: OwnRows, pre_read: PreRead) -> Self {
+        Self { access: Access::Remove, ..Self::write(rows, pre_read) }
+    }
+
+    /// Returns the needs of a relocatable write that reads only the coordinator's own copy.
+    pub fn addition(rows: OwnRows) -> Self {
+        Self { placement: Placement::Relocatable, ..Self::write(rows, PreRead::None) }
+    }
+
+    /// Returns the needs of a read of one page of a collection, or of its removal. `from` is the page's cursor.
+    pub fn page(rows: OwnRows, from: u64, remove: bool) -> Self {
+        let needs = if remove { Self::removal(rows, PreRead::Observes) } else { Self::read(rows) };
+        if from > 0 { needs.with(Handling::ContinuesScan) } else { needs }
+    }
+
+    pub fn with(self, handling: Handling) -> Self {
+        Self { handling, ..self }
+    }
+
+    pub fn is_read(self) -> bool {
+        self.access == Access::Read
+    }
+
+    pub fn has_pre_read(self) -> bool {
+        self.pre_read != PreRead::None
+    }
+
+    pub fn is_conditional(self) -> bool {
+        self.pre_read == PreRead::Conditional
+    }
+
+    pub fn is_relocatable(self) -> bool {
+        self.placement == Placement::Relocatable
+    }
+
+    /// Returns true if the write replaces the key's value of any data type, as `SET` does.
+    pub fn replaces(self) -> bool {
+        matches!(self.handling, Handling::Replaces { .. })
+    }
+
+    /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
+    /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that node's
+    /// counter total. `alike` is `Request::alike`.
+    pub fn prefers_first_owner(self, alike: bool) -> bool {
+        self.is_conditional() || alike && self.handling == Handling::Increments
+    }
+
+    /// Returns true if the result depends on the stored rows, and `object` has no live row that the operation works on.
+    pub fn finds_nothing(self, object: &Object, wall_ms: u64) -> bool {
+        (self.is_read() || self.has_pre_read()) && !self.rows.has_live(object, wall_ms)
+    }
+
+    /// Returns `WrongType` if `others` has a live row of another data type, unless `mine` reports that the key has live
+    /// rows of the operation's own type too.
+    pub fn check_type(self, mine: bool, others: &Object, wall_ms: u64) -> Result<(), RequestError> {
+        let is_exempt =
+            matches!(self.handling, Handling::ContinuesScan | Handling::Replaces { checks_type: false, .. });
+        if mine || is_exempt || !self.rows.has_foreign(others, wall_ms) { Ok(()) } else { Err(RequestError::WrongType) }
+    }
+}
+
+impl OwnRows {
+    /// Returns the kinds of these rows; `None` means all kinds.
+    pub fn components(self) -> Option<&'static [Component]> {
+        let kind = match self {
+            OwnRows::All => return None,
+            OwnRows::Of(own) => own.kind(),
+            OwnRows::Fields => Kind::Hash,
+        };
+        Some(match kind {
+            Kind::String => &[Component::Register, Component::Counter, Component::Retry],
+            Kind::Set => &[Component::Member],
+            Kind::Hash => FIELD_COMPONENTS,
+            Kind::Siblings => &[Component::Sibling],
+            Kind::Flag => &[Component::Flag],
+        })
+    }
+
+    /// Returns true if other data types use the same kinds of rows, so that only a row's name shows its type.
+    pub fn shares_fields(self) -> bool {
+        matches!(self, OwnRows::Of(own) if own.kind() == Kind::Hash)
+    }
+
+    /// Returns true if these rows are the hash fields without a reserved name.
+    pub fn are_unreserved_fields(self) -> bool {
+        self == OwnRows::Of(Type::Hash)
+    }
+
+    fn contains(self, path: &Path) -> bool {
+        match self {
+            OwnRows::All => true,
+            OwnRows::Of(own) => Type::of_path(path) == Some(own),
+            OwnRows::Fields => FIELD_COMPONENTS.contains(&path.component),
+        }
+    }
+
+    /// Returns true if one of these rows is live in `object`.
+    pub fn has_live(self, object: &Object, wall_ms: u64) -> bool {
+        object.rows.iter().any(|(path, row)| self.contains(path) && object.path_is_visible(path, row, wall_ms))
+    }
+
+    /// Returns true if `object` has a live row of another data type.
+    pub fn has_foreign(self, object: &Object, wall_ms: u64) -> bool {
+        object.rows.iter().any(|(path, row)| !self.contains(path) && object.path_is_visible(path, row, wall_ms))
+    }
+
+    /// Returns the rows of `object` that belong to other data types. If a key holds several of the types that are stored
+    /// as hash fields, none of them makes an operation on another one fail.
+    pub fn foreign(self, object: &Object, wall_ms: u64) -> Object {
+        let keeps_fields = self.shares_fields() && self.has_live(object, wall_ms);
+        let is_foreign = |path: &Path| !(self.contains(path) || keeps_fields && path.field().is_some());
+        let rows = object.rows.iter().filter(|(path, _)| is_foreign(path));
+        Object::new(rows.map(|(path, row)| (path.clone(), row.clone())))
+    }
+}
