@@ -13,7 +13,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
 use crate::data::path::key_hash;
-use crate::node::replica::{Turn, decode, upper_bound};
+use crate::node::replica::{Turn, decode, try_scan, upper_bound};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -164,22 +164,12 @@ impl Hints {
 fn scan(turn: &Turn, prefix: &[u8], bytes_max: usize) -> Result<Vec<(Vec<u8>, Delta)>, StoreError> {
     let mut found = Vec::new();
     let mut bytes = 0;
-    let mut damaged = None;
-    turn.scan(Space::Hints, prefix, &upper_bound(prefix), &mut |key, value| match decode::<Delta>(value, "a hint") {
-        Ok(delta) => {
-            bytes += value.len();
-            found.push((key.to_vec(), delta));
-            bytes < bytes_max
-        }
-        Err(error) => {
-            damaged = Some(error);
-            false
-        }
+    try_scan(turn, Space::Hints, prefix, &upper_bound(prefix), |key, value| {
+        bytes += value.len();
+        found.push((key.to_vec(), decode(value, "a hint")?));
+        Ok(bytes < bytes_max)
     })?;
-    match damaged {
-        Some(error) => Err(error),
-        None => Ok(found),
-    }
+    Ok(found)
 }
 
 fn key_prefix(partition: Partition, owner: NodeId, key: &Key) -> Vec<u8> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::keys::upper_bound;
 use super::log::log_entry;
-use super::{LogEntry, Replica, Turn, corrupt, decode, get_row};
+use super::{LogEntry, Replica, Turn, decode_row, get_row, try_scan};
 use crate::data::clock::{Hlc, Now};
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::mutation::{Effect, Mutation};
@@ -228,17 +228,12 @@ fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result
 fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
     let from = row_key(prefix, &Path::tally(field, Generation(0), Incarnation(0)));
     let mut rows = BTreeMap::new();
-    let mut failure = None;
     let end = end_of(prefix, [Component::Counter, Component::FieldCounter], field);
-    turn.scan(Space::Rows, &from, &end, &mut |at, value| {
-        match (parse_row_key(at), decode::<Row>(value, "a row")) {
-            (Some((.., path)), Ok(row)) => drop(rows.insert(path, row)),
-            (None, _) => failure = Some(corrupt("a row key")),
-            (_, Err(error)) => failure = Some(error),
-        }
-        failure.is_none()
+    try_scan(turn, Space::Rows, &from, &end, |at, value| {
+        rows.extend([decode_row(at, value)?]);
+        Ok(true)
     })?;
-    failure.map_or(Ok(Object { rows }), Err)
+    Ok(Object { rows })
 }
 
 /// Returns the exclusive end key of one kind of counter row: component `plain` for a string's counter, or `in_field`

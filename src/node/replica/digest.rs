@@ -7,13 +7,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::data::id::Partition;
 use crate::data::object::Object;
-use crate::data::path::{Component, Path, parse_row_key, row_key, row_prefix};
+use crate::data::path::{Component, Path, row_key, row_prefix};
 use crate::data::row::{Generation, Row};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
 use super::keys::{log_range, tagged, upper_bound};
-use super::{PartitionState, Replica, Turn, corrupt, decode, get_row};
+use super::{PartitionState, Replica, Turn, decode_row, get_row, try_scan};
 
 /// The row limit of a piece: the key range of a partition that the scrub (the background comparison of the owners'
 /// data) hashes in one step.
@@ -183,32 +183,18 @@ fn piece(
 ) -> Result<(Vec<StoredRow>, Option<Bytes>), StoreError> {
     let start = partition.0.to_be_bytes();
     let end = to.map_or_else(|| upper_bound(&start), |to| to.to_vec());
-    let (mut rows, mut bytes, mut next, mut failure) = (Vec::new(), 0, None, None);
-    turn.scan(Space::Rows, from.max(&start[..]), &end, &mut |at, value| {
+    let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+    try_scan(turn, Space::Rows, from.max(&start[..]), &end, |at, value| {
         if rows.len() >= PIECE_ROWS || bytes >= PIECE_BYTES {
             next = Some(Bytes::copy_from_slice(at));
-            return false;
+            return Ok(false);
         }
-        match (parse_row_key(at), decode::<Row>(value, "a row")) {
-            (Some((_, _, _, path)), Ok(row)) => {
-                bytes += at.len() + value.len();
-                rows.push(StoredRow { at: at.to_vec(), path, row });
-                true
-            }
-            (None, _) => {
-                failure = Some(corrupt("a row key"));
-                false
-            }
-            (_, Err(error)) => {
-                failure = Some(error);
-                false
-            }
-        }
+        let (path, row) = decode_row(at, value)?;
+        bytes += at.len() + value.len();
+        rows.push(StoredRow { at: at.to_vec(), path, row });
+        Ok(true)
     })?;
-    match failure {
-        Some(error) => Err(error),
-        None => Ok((rows, next)),
-    }
+    Ok((rows, next))
 }
 
 /// Returns the hashes, in key order, of the rows that are not just waiting for garbage collection.

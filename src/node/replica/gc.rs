@@ -41,7 +41,7 @@ use crate::wire::codec;
 use crate::wire::message::Scope;
 
 use super::keys::{tagged, upper_bound};
-use super::{PartitionState, Replica, Turn, decode, get_row};
+use super::{PartitionState, Replica, Turn, decode, decode_row, get_row, try_scan};
 
 /// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
 /// garbage-collection step examines.
@@ -490,21 +490,13 @@ impl Replica {
         let incarnation = u64::from_be_bytes(*incarnation);
         let from = row_key(&key_prefix(partition, key), &Path::new(component, Bytes::copy_from_slice(shared)));
         let mut claimed = false;
-        let mut failure = None;
-        turn.scan(Space::Rows, &from, &upper_bound(&from), &mut |_, value| {
-            match decode::<Row>(value, "a row") {
-                Ok(Row::Retried(retried)) => {
-                    claimed = retried.tallies.iter().any(|dot| dot.incarnation.0 == incarnation);
-                }
-                Ok(_) => {}
-                Err(error) => failure = Some(error),
+        try_scan(turn, Space::Rows, &from, &upper_bound(&from), |_, value| {
+            if let Row::Retried(retried) = decode(value, "a row")? {
+                claimed = retried.tallies.iter().any(|dot| dot.incarnation.0 == incarnation);
             }
-            !claimed && failure.is_none()
+            Ok(!claimed)
         })?;
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(claimed),
-        }
+        Ok(claimed)
     }
 
     /// Continues the garbage-collection scan in `position.closing`, which covers a key's entries that share one expiry.
@@ -525,18 +517,11 @@ impl Replica {
             from.push(0);
         }
         let mut rows: Vec<(Vec<u8>, Path, Row)> = Vec::new();
-        let mut failure = None;
-        turn.scan(Space::Rows, &from, &upper_bound(&prefix), &mut |at, value| {
-            match (parse_row_key(at), decode::<Row>(value, "a row")) {
-                (Some((_, _, _, path)), Ok(row)) => rows.push((at.to_vec(), path, row)),
-                (None, _) => failure = Some(super::corrupt("a row key")),
-                (_, Err(error)) => failure = Some(error),
-            }
-            rows.len() < STEP_MAX && failure.is_none()
+        try_scan(turn, Space::Rows, &from, &upper_bound(&prefix), |at, value| {
+            let (path, row) = decode_row(at, value)?;
+            rows.push((at.to_vec(), path, row));
+            Ok(rows.len() < STEP_MAX)
         })?;
-        if let Some(error) = failure {
-            return Err(error);
-        }
         let (ended, examined) = (rows.len() < STEP_MAX, rows.len());
         closing.after = rows.last().map(|(at, ..)| at.clone()).or(closing.after);
         let mut effects = Vec::new();

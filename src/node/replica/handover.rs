@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keys::{op_key, tagged, upper_bound};
 use super::recent_ops::Known;
-use super::{Replica, Turn, corrupt, decode, gc};
+use super::{Replica, Turn, corrupt, decode, gc, try_scan};
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
@@ -28,17 +28,18 @@ fn operations(
 ) -> Result<(Vec<Operation>, Option<OpId>), StoreError> {
     let prefix = tagged(b'o', partition);
     let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to));
-    let (mut found, mut next, mut result) = (Vec::new(), None, Ok(()));
-    turn.scan(Space::Meta, &op_key(partition, from), &to, &mut |key, value| {
-        let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"));
-        match op_id.and_then(|op_id| Ok((op_id, decode::<Known>(value, "an operation id")?))) {
-            Ok((op_id, _)) if found.len() >= count_max => next = Some(op_id),
-            Ok((op_id, Known { dot, tally })) => found.push((op_id, dot, tally)),
-            Err(error) => result = Err(error),
+    let (mut found, mut next) = (Vec::new(), None);
+    try_scan(turn, Space::Meta, &op_key(partition, from), &to, |key, value| {
+        let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"))?;
+        let Known { dot, tally } = decode(value, "an operation id")?;
+        if found.len() >= count_max {
+            next = Some(op_id);
+        } else {
+            found.push((op_id, dot, tally));
         }
-        result.is_ok() && next.is_none()
+        Ok(next.is_none())
     })?;
-    result.map(|()| (found, next))
+    Ok((found, next))
 }
 
 /// Returns the number of operation IDs in a page of about `bytes_max` bytes.

@@ -22,7 +22,7 @@ use crate::wire::message::LogRow;
 
 use super::keys::{log_key, parse_log_key};
 use super::sync::size;
-use super::{Replica, Turn, corrupt, decode, get_row};
+use super::{Replica, Turn, corrupt, decode, get_row, try_scan};
 
 /// A page of the replication log ends once the row bytes read for it exceed this multiple of its size limit.
 const READ_FOR_SENT: usize = 8;
@@ -114,24 +114,11 @@ impl Replica {
             let from = log_key(partition, Dot { incarnation, counter: first });
             let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
             let mut wanted = Vec::new();
-            let mut failure = None;
-            turn.scan(Space::Log, &from, &to, &mut |key, value| {
-                let Some(dot) = parse_log_key(key) else {
-                    failure = Some(corrupt("a log key"));
-                    return false;
-                };
-                match decode::<LogEntry>(value, "a log entry") {
-                    Ok(entry) => wanted.push((dot, entry)),
-                    Err(error) => {
-                        failure = Some(error);
-                        return false;
-                    }
-                }
-                wanted.len() < entries_max
+            try_scan(turn, Space::Log, &from, &to, |key, value| {
+                let dot = parse_log_key(key).ok_or_else(|| corrupt("a log key"))?;
+                wanted.push((dot, decode::<LogEntry>(value, "a log entry")?));
+                Ok(wanted.len() < entries_max)
             })?;
-            if let Some(error) = failure {
-                return Err(error);
-            }
             let cut_at = wanted.get(entries_max - 1).map(|(dot, _)| dot.counter);
             for (dot, entry) in wanted {
                 // After an expensive search for removers, use the result for as many entries as fit.
@@ -357,22 +344,15 @@ fn removals(
     let from = log_key(partition, Dot { incarnation, counter: counters.start + 1 });
     let to = log_key(partition, Dot { incarnation, counter: counters.end.saturating_add(1) });
     let mut removals = Vec::new();
-    let mut failure = None;
-    turn.scan(Space::Log, &from, &to, &mut |key, value| {
-        let Some(by) = parse_log_key(key) else { return true };
-        match decode::<LogEntry>(value, "a log entry") {
-            Ok(entry) if only.is_none_or(|key| *key == entry.key) => {
-                removals.extend(entry.removes.iter().map(|removed| (*removed, by)));
-            }
-            Ok(_) => {}
-            Err(error) => failure = Some(error),
+    try_scan(turn, Space::Log, &from, &to, |key, value| {
+        let Some(by) = parse_log_key(key) else { return Ok(true) };
+        let entry: LogEntry = decode(value, "a log entry")?;
+        if only.is_none_or(|key| *key == entry.key) {
+            removals.extend(entry.removes.iter().map(|removed| (*removed, by)));
         }
-        failure.is_none()
+        Ok(true)
     })?;
-    match failure {
-        Some(error) => Err(error),
-        None => Ok(removals),
-    }
+    Ok(removals)
 }
 
 /// Pairs a log entry with the current state of the rows that it touched.
@@ -427,20 +407,17 @@ fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Con
     }
     let from = log_key(partition, Dot { incarnation, counter: counter + 1 });
     let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
-    let (mut has_later_tally, mut examined, mut failure) = (false, 0, None);
-    turn.scan(Space::Log, &from, &to, &mut |key, value| {
+    let (mut has_later_tally, mut examined) = (false, 0);
+    try_scan(turn, Space::Log, &from, &to, |key, value| {
         examined += 1;
-        match (parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
-            (Some(dot), Ok(later)) => {
-                let is_later = later.puts && later.key == entry.key && have.contains(dot);
-                has_later_tally = is_later && dropped.iter().all(|path| later.paths.contains(path));
-            }
-            (None, _) => {}
-            (_, Err(error)) => failure = Some(error),
+        if let Some(dot) = parse_log_key(key) {
+            let later: LogEntry = decode(value, "a log entry")?;
+            let is_later = later.puts && later.key == entry.key && have.contains(dot);
+            has_later_tally = is_later && dropped.iter().all(|path| later.paths.contains(path));
         }
-        !has_later_tally && examined < SEARCHED_AT_ONCE && failure.is_none()
+        Ok(!has_later_tally && examined < SEARCHED_AT_ONCE)
     })?;
-    failure.map_or(Ok(has_later_tally), Err)
+    Ok(has_later_tally)
 }
 
 #[cfg(test)]

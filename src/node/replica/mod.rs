@@ -58,7 +58,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::data::clock::HybridClock;
 use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::op::Key;
-use crate::data::path::{Component, key_prefix, split_row_key};
+use crate::data::path::{Component, Path, key_prefix, parse_row_key, split_row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::FIRST_VERSION;
@@ -200,6 +200,25 @@ pub(super) fn get_row(turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError>
         Some(bytes) => decode(&bytes, "a row").map(Some),
         None => Ok(None),
     }
+}
+
+/// Visits the entries in `from..to` in order, until `visit` returns false or fails.
+pub(super) fn try_scan(
+    turn: &Turn,
+    space: Space,
+    from: &[u8],
+    to: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
+) -> Result<(), StoreError> {
+    let mut failure = None;
+    turn.scan(space, from, to, &mut |key, value| visit(key, value).map_err(|error| failure = Some(error)) == Ok(true))?;
+    failure.map_or(Ok(()), Err)
+}
+
+/// Decodes the row that is stored under the key `at`.
+fn decode_row(at: &[u8], value: &[u8]) -> Result<(Path, Row), StoreError> {
+    let (.., path) = parse_row_key(at).ok_or_else(|| corrupt("a row key"))?;
+    Ok((path, decode(value, "a row")?))
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StoreError> {

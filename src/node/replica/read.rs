@@ -15,7 +15,7 @@ use super::keys::{after_components, component_start, upper_bound};
 use super::lookup::with_changes;
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::{Packed, Piece};
-use super::{Replica, Turn, corrupt, decode};
+use super::{Replica, Turn, corrupt, decode, decode_row, try_scan};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -194,23 +194,16 @@ impl Replica {
         let prefix = key_prefix(self.partition_of(key), key);
         let mut object = Object::new(self.read(turn, key, &Scope::Rest)?);
         let from = component_start(&prefix, Component::Field as u8);
-        let (mut visible, mut failure, mut examined) = (Vec::new(), None, 0);
-        turn.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
-            match (parse_row_key(at), decode::<Row>(value, "a row")) {
-                (Some((.., path)), Ok(mut row)) if object.path_is_visible(&path, &row, wall_ms) => {
-                    row.empty_fields();
-                    visible.push((path, row))
-                }
-                (Some(_), Ok(_)) => {}
-                (None, _) => failure = Some(corrupt("a row key")),
-                (_, Err(error)) => failure = Some(error),
+        let (mut visible, mut examined) = (Vec::new(), 0);
+        try_scan(turn, Space::Rows, &from, &after_components(&prefix), |at, value| {
+            let (path, mut row) = decode_row(at, value)?;
+            if object.path_is_visible(&path, &row, wall_ms) {
+                row.empty_fields();
+                visible.push((path, row));
             }
             examined += 1;
-            failure.is_none() && visible.len() < most && examined < examined_max
+            Ok(visible.len() < most && examined < examined_max)
         })?;
-        if let Some(error) = failure {
-            return Err(error);
-        }
         object.rows.extend(visible);
         Ok(object.rows.into_iter().collect())
     }
@@ -269,31 +262,22 @@ impl Replica {
         touched: bool,
     ) -> Result<Option<Vec<(Path, Row)>>, StoreError> {
         let from = component_start(prefix, Component::Register as u8);
-        let (mut mask, mut count, mut bytes, mut failure) = (Mask::default(), 0, 0, None);
+        let (mut mask, mut count, mut bytes) = (Mask::default(), 0, 0);
         let (mut rows, mut all) = (Vec::new(), Vec::new());
-        turn.scan(Space::Rows, &from, &after_components(prefix), &mut |at, value| {
+        try_scan(turn, Space::Rows, &from, &after_components(prefix), |at, value| {
             count += 1;
             bytes += at.len() + value.len();
-            let Some((_, _, _, path)) = parse_row_key(at) else {
-                failure = Some(corrupt("a row key"));
-                return false;
-            };
+            let (.., path) = parse_row_key(at).ok_or_else(|| corrupt("a row key"))?;
             mask.add(path.component);
             // Rows outside the scope are kept for the cache while the whole object still fits.
             if bytes <= SMALL_BYTES {
                 all.push((path.clone(), value.to_vec()));
             }
             if scope.covers(&path) {
-                match decode::<Row>(value, "a row") {
-                    Ok(row) => rows.push((path, row)),
-                    Err(error) => failure = Some(error),
-                }
+                rows.push((path, decode(value, "a row")?));
             }
-            failure.is_none() && count <= SMALL_ROWS
+            Ok(count <= SMALL_ROWS)
         })?;
-        if let Some(error) = failure {
-            return Err(error);
-        }
         if count > SMALL_ROWS {
             return Ok(None);
         }
@@ -413,26 +397,12 @@ fn collect_while(
     rows: &mut Vec<(Path, Row)>,
     mut keep_going: impl FnMut(&Path, &Row) -> bool,
 ) -> Result<(), StoreError> {
-    let mut failure = None;
-    turn.scan(Space::Rows, from, to, &mut |key, value| match (parse_row_key(key), decode::<Row>(value, "a row")) {
-        (Some((_, _, _, path)), Ok(row)) => {
-            let more = keep_going(&path, &row);
-            rows.push((path, row));
-            more
-        }
-        (None, _) => {
-            failure = Some(corrupt("a row key"));
-            false
-        }
-        (_, Err(error)) => {
-            failure = Some(error);
-            false
-        }
-    })?;
-    match failure {
-        Some(error) => Err(error),
-        None => Ok(()),
-    }
+    try_scan(turn, Space::Rows, from, to, |at, value| {
+        let (path, row) = decode_row(at, value)?;
+        let more = keep_going(&path, &row);
+        rows.push((path, row));
+        Ok(more)
+    })
 }
 
 #[cfg(test)]

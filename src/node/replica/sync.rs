@@ -25,7 +25,7 @@ use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
 
 use super::keys::{dead_key, log_key, upper_bound};
-use super::{LogEntry, Replica, Turn, decode, get_row};
+use super::{LogEntry, Replica, Turn, decode, get_row, try_scan};
 
 /// The largest number of log entries trimmed with point deletes. Beyond it, one range delete is cheaper.
 const POINT_DELETES_MAX: u64 = 16;
@@ -318,28 +318,16 @@ impl Replica {
         };
         let mut page = RowPage { seen, dead, rows: Vec::new(), next: None };
         let mut bytes = 0;
-        let mut failure = None;
-        turn.scan(Space::Rows, &from, &upper_bound(&start), &mut |key, value| {
+        try_scan(turn, Space::Rows, &from, &upper_bound(&start), |key, value| {
             if bytes > bytes_max {
                 page.next = page.rows.last().map(|(key, _): &(Bytes, Row)| key.clone());
-                return false;
+                return Ok(false);
             }
-            match decode::<Row>(value, "a row") {
-                Ok(row) => {
-                    bytes += key.len() + value.len();
-                    page.rows.push((Bytes::copy_from_slice(key), row));
-                    true
-                }
-                Err(error) => {
-                    failure = Some(error);
-                    false
-                }
-            }
+            bytes += key.len() + value.len();
+            page.rows.push((Bytes::copy_from_slice(key), decode(value, "a row")?));
+            Ok(true)
         })?;
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(page),
-        }
+        Ok(page)
     }
 
     /// Applies one page of a full sync by merge-joining the row keys after `after` and up to `next`, so that rows the

@@ -13,7 +13,7 @@ use crate::data::types::Type;
 use crate::node::coordinator::{Origin, plan};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket};
-use crate::node::replica::{Turn, corrupt, decode, upper_bound};
+use crate::node::replica::{Turn, corrupt, decode, try_scan, upper_bound};
 use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
@@ -309,15 +309,11 @@ impl Shard {
         let mut page = ScanPage { keys: Vec::new(), next: None };
         let mut found: Option<ScannedKey> = None;
         let (mut looked, mut bytes) = (0, 0);
-        let mut damaged = None;
         let end = upper_bound(&start);
         let mut next = Some(from);
         while let Some(from) = next.take() {
-            turn.scan(Space::Rows, &from, &end, &mut |at, value| {
-                let Some((_, hash, key, path)) = parse_row_key(at) else {
-                    damaged = Some(corrupt("a row key"));
-                    return false;
-                };
+            try_scan(turn, Space::Rows, &from, &end, |at, value| {
+                let (_, hash, key, path) = parse_row_key(at).ok_or_else(|| corrupt("a row key"))?;
                 looked += 1;
                 if let Some(before) = found.take_if(|found| found.key != key) {
                     let last = before.hash;
@@ -325,16 +321,10 @@ impl Shard {
                     let is_full = page.keys.len() >= limit || looked > SCAN_ROWS_MAX || bytes > PAGE_BYTES;
                     if last != hash && is_full {
                         page.next = Some(last);
-                        return false;
+                        return Ok(false);
                     }
                 }
-                let mut row = match decode::<Row>(value, "a row") {
-                    Ok(row) => row,
-                    Err(error) => {
-                        damaged = Some(error);
-                        return false;
-                    }
-                };
+                let mut row: Row = decode(value, "a row")?;
                 if as_of.is_behind() {
                     row.end_by(as_of);
                 }
@@ -347,14 +337,11 @@ impl Shard {
                     (Resume::Members, Some(prefix)) => Some([prefix, &[Component::Member as u8]].concat()),
                     _ => None,
                 };
-                next.is_none()
+                Ok(next.is_none())
             })?;
         }
         page.keys.extend(found.and_then(|found| found.end(wall_ms)).filter(|(key, _)| scan.selects(key)));
-        match damaged {
-            Some(error) => Err(error),
-            None => Ok(page),
-        }
+        Ok(page)
     }
 }
 
