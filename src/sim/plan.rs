@@ -8,187 +8,107 @@ use super::typed_load;
 /// The kinds of key in a run with transactions and scripts.
 const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
 
-/// The kinds of fault that the simulator can inject. A plan may use only some of them.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
-    Kill,
-    PowerCut,
-    Blackout,
-    Restart,
-    Wipe,
-    Pause,
-    Slow,
-    Cut,
-    CutOneWay,
-    Isolate,
-    Split,
-    Suspect,
-    ClockStep,
-    Weather,
-    LinkReset,
-    CrashLoop,
-    DiskError,
-    ReadError,
-    FullDisk,
-    OldDisk,
-    ClockLeap,
+/// Defines an enum, its `ALL` and its `name` from one list, so that they cannot disagree.
+macro_rules! named_enum {
+    ($(#[$meta:meta])* pub enum $enum:ident { $($(#[$attribute:meta])* $variant:ident = $name:literal,)+ }) => {
+        $(#[$meta])*
+        pub enum $enum { $($(#[$attribute])* $variant),+ }
+
+        impl $enum {
+            pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
+
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name),+ }
+            }
+        }
+    };
 }
 
-impl Kind {
-    pub const ALL: [Kind; 21] = [
-        Kind::Kill,
-        Kind::PowerCut,
-        Kind::Blackout,
-        Kind::Restart,
-        Kind::Wipe,
-        Kind::Pause,
-        Kind::Slow,
-        Kind::Cut,
-        Kind::CutOneWay,
-        Kind::Isolate,
-        Kind::Split,
-        Kind::Suspect,
-        Kind::ClockStep,
-        Kind::Weather,
-        Kind::LinkReset,
-        Kind::CrashLoop,
-        Kind::DiskError,
-        Kind::ReadError,
-        Kind::FullDisk,
-        Kind::OldDisk,
-        Kind::ClockLeap,
-    ];
-    /// Faults that are drawn separately from the others, and less often.
-    const RARE: [Kind; 5] = [Kind::DiskError, Kind::ReadError, Kind::FullDisk, Kind::OldDisk, Kind::ClockLeap];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::Kill => "kill",
-            Kind::PowerCut => "power_cut",
-            Kind::Blackout => "blackout",
-            Kind::Restart => "clean_restart",
-            Kind::Wipe => "wipe",
-            Kind::Pause => "pause",
-            Kind::Slow => "slow",
-            Kind::Cut => "cut",
-            Kind::CutOneWay => "cut_one_way",
-            Kind::Isolate => "isolate",
-            Kind::Split => "split",
-            Kind::Suspect => "false_suspicion",
-            Kind::ClockStep => "clock_step",
-            Kind::Weather => "bad_weather",
-            Kind::LinkReset => "link_reset",
-            Kind::CrashLoop => "crash_loop",
-            Kind::DiskError => "write_error",
-            Kind::ReadError => "read_error",
-            Kind::FullDisk => "full_disk",
-            Kind::OldDisk => "old_disk",
-            Kind::ClockLeap => "clock_leap",
-        }
+named_enum! {
+    /// The kinds of fault that the simulator can inject. A plan may use only some of them.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Kind {
+        Kill = "kill",
+        PowerCut = "power_cut",
+        Blackout = "blackout",
+        Restart = "clean_restart",
+        Wipe = "wipe",
+        Pause = "pause",
+        Slow = "slow",
+        Cut = "cut",
+        CutOneWay = "cut_one_way",
+        Isolate = "isolate",
+        Split = "split",
+        Suspect = "false_suspicion",
+        ClockStep = "clock_step",
+        Weather = "bad_weather",
+        LinkReset = "link_reset",
+        CrashLoop = "crash_loop",
+        DiskError = "write_error",
+        ReadError = "read_error",
+        FullDisk = "full_disk",
+        OldDisk = "old_disk",
+        ClockLeap = "clock_leap",
     }
 }
 
-/// A family of simulator plans. The default family covers everything, some of it rarely; each other family concentrates
-/// on one mechanism.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Aim {
-    /// Any combination of faults and operations.
-    #[default]
-    Usual,
-    /// Owners fall behind the trimmed logs and receive writes during their full syncs.
-    FullSyncs,
-    /// Fallback nodes acknowledge writes alone, get cut off and deliver their hints late.
-    Hints,
-    /// Frequent removals, with the shortest log retention and deduplication window.
-    Removals,
-    /// Disks are restored to a state before a delete whose tombstone has been collected but is still in the log.
-    OldDisks,
-    /// The source of a full sync loses its own disk during the sync.
-    LostSources,
-    /// Counters are incremented, retried, deleted and expired over a slow and lossy network.
-    Retries,
-    /// Members, one after another, stay down long enough to be excluded from the cluster (fenced).
-    Absences,
-    /// All nodes stall repeatedly at about the same time, as on one overloaded machine, and clients retry on other
-    /// nodes.
-    Stalls,
-    /// Counters are repeatedly set to 0.
-    Resets,
-    /// Strings get expiry times and overwrite sets.
-    Deadlines,
-    /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
-    Limiters,
-    /// Two-way network partitions, some with one node that reaches both sides. Requests with a sloppy quorum must keep
-    /// succeeding.
-    Partitions,
-    /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
-    LostCopies,
-    /// Chains of layout changes, with competing operators, aborts and evictions of dead members, under all other
-    /// faults.
-    Moves,
-    /// Transactions and scripts compete with plain commands for a few keys, in a healthy cluster or under faults.
-    Units,
-    /// The same workload during layout changes.
-    UnitMoves,
-    /// A backup under faults, the loss of every disk, and a restore.
-    Backups,
-    /// Sorted sets and HyperLogLogs, under the faults of the other families.
-    SortedSets,
-    /// The same workload during an upgrade and layout changes.
-    SortedSetMoves,
-    /// Nodes return, some with an empty disk, from long outages during which one partition took every write.
-    Outages,
+impl Kind {
+    /// Faults that are drawn separately from the others, and less often.
+    const RARE: [Kind; 5] = [Kind::DiskError, Kind::ReadError, Kind::FullDisk, Kind::OldDisk, Kind::ClockLeap];
 }
 
-impl Aim {
-    pub const ALL: [Aim; 21] = [
-        Aim::Usual,
-        Aim::FullSyncs,
-        Aim::Hints,
-        Aim::Removals,
-        Aim::OldDisks,
-        Aim::LostSources,
-        Aim::Retries,
-        Aim::Absences,
-        Aim::Stalls,
-        Aim::Resets,
-        Aim::Deadlines,
-        Aim::Limiters,
-        Aim::Partitions,
-        Aim::LostCopies,
-        Aim::Moves,
-        Aim::Units,
-        Aim::UnitMoves,
-        Aim::Backups,
-        Aim::SortedSets,
-        Aim::SortedSetMoves,
-        Aim::Outages,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Aim::Usual => "usual",
-            Aim::FullSyncs => "full_syncs",
-            Aim::Hints => "hints",
-            Aim::Removals => "removals",
-            Aim::OldDisks => "old_disks",
-            Aim::LostSources => "lost_sources",
-            Aim::Retries => "retries",
-            Aim::Absences => "absences",
-            Aim::Stalls => "stalls",
-            Aim::Resets => "resets",
-            Aim::Deadlines => "deadlines",
-            Aim::Limiters => "limiters",
-            Aim::Partitions => "partitions",
-            Aim::LostCopies => "lost_copies",
-            Aim::Moves => "moves",
-            Aim::Backups => "backups",
-            Aim::SortedSets => "sorted_sets",
-            Aim::SortedSetMoves => "sorted_set_moves",
-            Aim::Outages => "outages",
-            Aim::Units => "units",
-            Aim::UnitMoves => "unit_moves",
-        }
+named_enum! {
+    /// A family of simulator plans. The default family covers everything, some of it rarely; each other family
+    /// concentrates
+    /// on one mechanism.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum Aim {
+        /// Any combination of faults and operations.
+        #[default]
+        Usual = "usual",
+        /// Owners fall behind the trimmed logs and receive writes during their full syncs.
+        FullSyncs = "full_syncs",
+        /// Fallback nodes acknowledge writes alone, get cut off and deliver their hints late.
+        Hints = "hints",
+        /// Frequent removals, with the shortest log retention and deduplication window.
+        Removals = "removals",
+        /// Disks are restored to a state before a delete whose tombstone has been collected but is still in the log.
+        OldDisks = "old_disks",
+        /// The source of a full sync loses its own disk during the sync.
+        LostSources = "lost_sources",
+        /// Counters are incremented, retried, deleted and expired over a slow and lossy network.
+        Retries = "retries",
+        /// Members, one after another, stay down long enough to be excluded from the cluster (fenced).
+        Absences = "absences",
+        /// All nodes stall repeatedly at about the same time, as on one overloaded machine, and clients retry on other
+        /// nodes.
+        Stalls = "stalls",
+        /// Counters are repeatedly set to 0.
+        Resets = "resets",
+        /// Strings get expiry times and overwrite sets.
+        Deadlines = "deadlines",
+        /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
+        Limiters = "limiters",
+        /// Two-way network partitions, some with one node that reaches both sides. Requests with a sloppy quorum must
+        /// keep succeeding.
+        Partitions = "partitions",
+        /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
+        LostCopies = "lost_copies",
+        /// Chains of layout changes, with competing operators, aborts and evictions of dead members, under all other
+        /// faults.
+        Moves = "moves",
+        /// Transactions and scripts compete with plain commands for a few keys, in a healthy cluster or under faults.
+        Units = "units",
+        /// The same workload during layout changes.
+        UnitMoves = "unit_moves",
+        /// A backup under faults, the loss of every disk, and a restore.
+        Backups = "backups",
+        /// Sorted sets and HyperLogLogs, under the faults of the other families.
+        SortedSets = "sorted_sets",
+        /// The same workload during an upgrade and layout changes.
+        SortedSetMoves = "sorted_set_moves",
+        /// Nodes return, some with an empty disk, from long outages during which one partition took every write.
+        Outages = "outages",
     }
 }
 
