@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::errors::refused;
+use super::errors::{hints_full, refused};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload};
 use super::write::is_syncing;
@@ -71,8 +71,7 @@ impl Coordinator {
                 } else if !owner {
                     let away = cx.view.write_owners(running.partition);
                     if !cx.hints.keep(cx.turn, running.partition, away, &delta, cx.options.hint_bytes_max)? {
-                        let error = RequestError::Overloaded("no room for another hint".into());
-                        return self.finish(cx, running, Err(error));
+                        return self.finish(cx, running, Err(hints_full()));
                     }
                 }
                 Payload::Delta(Arc::new(delta))
@@ -92,8 +91,7 @@ impl Coordinator {
                     )?),
                 };
                 let Some(payload) = self.existing(cx, &running, object, owner, note)? else {
-                    let error = RequestError::Overloaded("no room for another hint".into());
-                    return self.finish(cx, running, Err(error));
+                    return self.finish(cx, running, Err(hints_full()));
                 };
                 payload
             }

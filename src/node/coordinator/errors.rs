@@ -44,6 +44,11 @@ pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestErr
     }
 }
 
+/// Returns the error for a write that this node, which is not an owner, has no capacity to store as a hint.
+pub(super) fn hints_full() -> RequestError {
+    RequestError::Overloaded("no room for another hint".into())
+}
+
 pub(super) fn timeout(
     cx: &CoordinatorContext,
     running: &InFlightRequest,

@@ -12,7 +12,7 @@ use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
@@ -21,7 +21,7 @@ use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
+use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
 
 impl Coordinator {
     pub(super) fn begin(
@@ -258,14 +258,7 @@ impl Coordinator {
                 reads.silent.insert(node);
                 cx.stats.add("silent_asked_total", 1);
             }
-            let body = Body::Read {
-                ticket,
-                key: running.request.key.clone(),
-                scope: reads.scope.clone(),
-                digest,
-                op_id: asked_about(&running),
-            };
-            self.send(cx, node, running.partition, body);
+            self.send_read(cx, node, ticket, &running, &reads.scope, digest);
         }
         if reads.is_enough() {
             return self.decide(cx, running, reads);
@@ -285,11 +278,27 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Asks `to` for the rows in `scope`, unless they match `digest`.
+    pub(super) fn send_read(
+        &self,
+        cx: &mut CoordinatorContext,
+        to: NodeId,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        scope: &Scope,
+        digest: Option<u128>,
+    ) {
+        // Even a write that was never sent before asks for its operation ID: its pre-read may be answered after the
+        // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
+        let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
+        let body = Body::Read { ticket, key: running.request.key.clone(), scope: scope.clone(), digest, op_id };
+        self.send(cx, to, running.partition, body);
+    }
+
     /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked.
     fn choose_owners(&self, cx: &CoordinatorContext, running: &InFlightRequest, reads: &mut ReadPhase) -> Vec<NodeId> {
         let now_us = cx.now.mono_us;
-        let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
-        let mut candidates: SmallVec<[NodeId; 8]> = cx.view.owners(running.partition).filter(is_free).collect();
+        let mut candidates = unasked_owners(cx, running.partition, reads);
         // An owner that is catching up prefers the owners that have, or may have, the writes that it lacks.
         let mine = cx.replica.loaded(running.partition).filter(|_| reads.bootstrapping.contains(cx.options.me));
         let is_no_better = |node| Some(mine?.seen.covers(cx.exchange.told_by(node, running.partition)?));
@@ -407,9 +416,7 @@ impl Coordinator {
         reads.reread = Reread::Sent { waiting: reads.same.clone() };
         let ticket = self.ticket();
         for node in reads.same.iter() {
-            let (key, scope) = (running.request.key.clone(), reads.scope.clone());
-            let body = Body::Read { ticket, key, scope, digest: None, op_id: asked_about(&running) };
-            self.send(cx, node, running.partition, body);
+            self.send_read(cx, node, ticket, &running, &reads.scope, None);
         }
         running.asked_us = cx.now.mono_us;
         // Wait longer than a hedge delay: these owners have just replied, and a removed value must not be returned.
@@ -512,12 +519,7 @@ impl Coordinator {
             return Ok(());
         }
         let open = reads.expected().next().is_some();
-        let me = cx.options.me;
-        let more = cx
-            .view
-            .owners(running.partition)
-            .any(|node| node != me && cx.view.is_up(node) && !reads.asked.contains(node));
-        if open && (reads.failed.is_empty() || !more) {
+        if open && (reads.failed.is_empty() || unasked_owners(cx, running.partition, &reads).is_empty()) {
             self.wait_on(cx, ticket, running, reads);
             return Ok(());
         }
@@ -562,9 +564,12 @@ pub(super) fn has_too_many_entries(cx: &mut CoordinatorContext, key: &Key) -> Re
         && cx.replica.has_more_entries(cx.turn, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
 }
 
-/// Returns the operation ID that a write's pre-read asks the replicas to look up; `None` for a read request. Even a
-/// write that was never sent before asks: its pre-read may be answered after the forwarding node has had the write
-/// applied elsewhere, and a removal would then see entries that it must not remove.
-pub(super) fn asked_about(running: &InFlightRequest) -> Option<OpId> {
-    running.request.op_id.filter(|_| !running.needs.is_read())
+/// Returns the other owners that are up and that the read phase has not asked yet.
+pub(super) fn unasked_owners(
+    cx: &CoordinatorContext,
+    partition: Partition,
+    reads: &ReadPhase,
+) -> SmallVec<[NodeId; 8]> {
+    let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
+    cx.view.owners(partition).filter(is_free).collect()
 }

@@ -224,6 +224,17 @@ impl Coordinator {
                 }
             }
         }
+        self.count_acks(cx, ticket, running, replicating)
+    }
+
+    /// Continues a write after an acknowledgement, a refusal or a broken link: completes it, fails it or keeps waiting.
+    pub(super) fn count_acks(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
         if replicating.quorum.met(&replicating.acks) {
             return self.acknowledged(cx, ticket, running, replicating);
         }
@@ -485,6 +496,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
+        debug_assert!(replicating.quorum.met(&replicating.acks), "a write must meet its quorum before it succeeds");
         (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
         self.finish(cx, running, Ok(replicating.reply))
     }

@@ -3,7 +3,6 @@
 use super::errors::timeout;
 use super::node_set::NodeMap;
 use super::peer_latency::SILENT_US;
-use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Stage};
 use super::restart::Restart;
 use super::{Coordinator, CoordinatorContext, HEARS_US, gather};
@@ -11,7 +10,7 @@ use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Ticket};
+use crate::wire::message::Ticket;
 
 /// A timer that fires this late shows that the node was stalled: its process was stopped, or its machine was suspended.
 const STALL_US: u64 = 100_000;
@@ -116,13 +115,10 @@ impl Coordinator {
                 if self.mark_overdue(cx, &mut reads) {
                     return self.ask(cx, ticket, running, reads);
                 }
-                let more = cx
-                    .view
-                    .owners(running.partition)
-                    .any(|node| node != cx.options.me && cx.view.is_up(node) && !reads.asked.contains(node));
-                if more {
-                    // Keep the ticket, so that replies in flight still match.
-                    self.hedge(cx, ticket, &running, &mut reads);
+                // Keep the ticket, so that replies in flight still match.
+                for node in gather::unasked_owners(cx, running.partition, &reads) {
+                    reads.asked.insert(node, None);
+                    self.send_read(cx, node, ticket, &running, &reads.scope, reads.local_digest());
                 }
                 let again_us = if looks_again { cx.now.mono_us + SILENT_US } else { u64::MAX };
                 running.wake_us = running.deadline_us.min(again_us).min(reads.next_check_us(cx.now.mono_us));
@@ -146,27 +142,6 @@ impl Coordinator {
                 self.park(ticket, running);
                 Ok(())
             }
-        }
-    }
-
-    fn hedge(&mut self, cx: &mut CoordinatorContext, ticket: Ticket, running: &InFlightRequest, reads: &mut ReadPhase) {
-        let me = cx.options.me;
-        let digest = reads.local_digest();
-        let more: Vec<NodeId> = cx
-            .view
-            .owners(running.partition)
-            .filter(|node| *node != me && cx.view.is_up(*node) && !reads.asked.contains(*node))
-            .collect();
-        for node in more {
-            reads.asked.insert(node, None);
-            let body = Body::Read {
-                ticket,
-                key: running.request.key.clone(),
-                scope: reads.scope.clone(),
-                digest,
-                op_id: gather::asked_about(running),
-            };
-            self.send(cx, node, running.partition, body);
         }
     }
 
@@ -242,14 +217,7 @@ impl Coordinator {
                         replicating.replaced.remove(owner);
                         self.ask_fallbacks(cx, ticket, &running, &mut replicating, &[owner])?;
                     }
-                    if replicating.quorum.met(&replicating.acks) {
-                        self.acknowledged(cx, ticket, running, replicating)?;
-                    } else if replicating.pending.is_empty() {
-                        self.fail_quorum(cx, running, replicating)?;
-                    } else {
-                        running.stage = Stage::Replicating(replicating);
-                        self.park(ticket, running);
-                    }
+                    self.count_acks(cx, ticket, running, replicating)?;
                 }
                 stage => {
                     running.stage = stage;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::admit::check_op_id;
-use super::errors::too_many_entries;
+use super::errors::{hints_full, too_many_entries};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
@@ -181,8 +181,7 @@ impl Coordinator {
                 effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
             })?;
             let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
-                let error = RequestError::Overloaded("no room for another hint".into());
-                return self.finish(cx, running, Err(error));
+                return self.finish(cx, running, Err(hints_full()));
             };
             running.receipt.duplicate = !running.request.fresh;
             self.release_key(cx, &mut running)?;
@@ -203,8 +202,7 @@ impl Coordinator {
             return self.finish(cx, running, Err(RequestError::CollectionTooLarge { entries: 0, bytes }));
         }
         if !self.store_locally(cx, &running, &delta, owner)? {
-            let error = RequestError::Overloaded("no room for another hint".into());
-            return self.finish(cx, running, Err(error));
+            return self.finish(cx, running, Err(hints_full()));
         }
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
@@ -259,6 +257,16 @@ impl Coordinator {
         delta: &Delta,
         owner: bool,
     ) -> Result<bool, StoreError> {
+        debug_assert!(
+            cx.replica.loaded(running.partition).is_none_or(|state| {
+                delta.mutations.iter().all(|one| one.dot.counter > state.spent && !state.seen.contains(one.dot))
+            }),
+            "invariant 2: a new mutation must get a dot that was never used"
+        );
+        debug_assert!(
+            owner == cx.view.is_owner(running.partition, cx.options.me),
+            "invariant 6: the layout alone decides whether a write is stored as rows or as a hint"
+        );
         if owner {
             cx.replica.apply_delta(cx.turn, cx.now, delta, true)?;
             return Ok(true);

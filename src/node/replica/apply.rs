@@ -87,6 +87,7 @@ impl Replica {
                 made: delta.made,
             };
             if state.seen.contains(mutation.dot) && self.planted != InjectedBug::SeenNotAsked {
+                debug_assert!(!minted || self.planted != InjectedBug::None, "invariant 2: a new dot is already in use");
                 outcome.newer = outcome.newer.max(self.newer_timestamp(turn, &prefix, mutation, except)?);
                 if delta.op_id.is_some() {
                     let entry = entry();
@@ -108,6 +109,11 @@ impl Replica {
             let entry = entry();
             let again = self.may_be_retry(now, partition, &entry);
             self.log_dot(turn, now, partition, mutation.dot, &entry)?;
+            debug_assert!(
+                self.loaded(partition).is_some_and(|state| state.seen.contains(mutation.dot))
+                    || self.planted != InjectedBug::None,
+                "invariant 3: a dot must enter the causal context in the batch that applies its effects"
+            );
             self.deduplicate_entry(turn, now, partition, mutation.dot, &entry, again)?;
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
@@ -213,7 +219,15 @@ impl Replica {
             _ => {}
         }
         let had = before.is_some();
+        let mut unobserved = Vec::new();
+        if cfg!(debug_assertions) && effect.put.is_none() && self.planted == InjectedBug::None {
+            unobserved.extend(before.iter().flat_map(Row::removable).filter(|held| !effect.removes.contains(held)));
+        }
         let applied = apply(&wanted, dot, before, dead);
+        debug_assert!(
+            unobserved.iter().all(|held| applied.row.as_ref().is_some_and(|row| row.holds(*held))),
+            "invariant 5: a removal must delete only the dots that it observed"
+        );
         let dropped = self.partitions[partition.0 as usize].as_ref().map_or(Hlc(0), |state| state.dropped);
         // A write older than a garbage-collected tombstone would lose on any replica that still has the tombstone.
         let put = effect.put.as_ref().filter(|_| effect.path.component == Component::Register);
