@@ -230,6 +230,44 @@ fn only_the_clock_modules_read_time_and_randomness() {
 }
 
 #[test]
+fn only_the_carriers_know_how_an_operation_is_carried() {
+    let may_know = |source: &Source| {
+        source.is_test() || source.name.starts_with("wire/carriers/") || source.layer() == Some("data")
+    };
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| !may_know(source)) {
+        for (at, line) in source.code() {
+            for word in ["Extended", "TypedOp", "Envelope::open"].into_iter().filter(|word| contains_word(line, word)) {
+                violations.push(format!(
+                    "src/{}:{at}: {word} is used outside wire/carriers; work with the decoded Operation",
+                    source.name
+                ));
+            }
+        }
+    }
+    check(violations);
+}
+
+#[test]
+fn the_coordinator_names_no_operation_or_data_type() {
+    let is_checked =
+        |source: &&Source| source.name.starts_with("node/coordinator/") && source.name != "node/coordinator/plan.rs";
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(is_checked) {
+        for (at, line) in source.code() {
+            // `Op::` also matches the enums of the data types, such as `SetOp::`.
+            for path in ["Op::", "Operation::", "Type::"].into_iter().filter(|path| line.contains(path)) {
+                violations.push(format!(
+                    "src/{}:{at}: the coordinator uses {path}; ask Needs, or add a method to node::types::DataType",
+                    source.name
+                ));
+            }
+        }
+    }
+    check(violations);
+}
+
+#[test]
 fn every_counter_has_a_description() {
     let all = sources();
     let table = all.iter().find(|source| source.name == "wire/counters.rs").expect("src/wire/counters.rs");
