@@ -133,3 +133,15 @@ fn distinct<T: Ord>(list: &[T]) -> impl Iterator<Item = &T> {
     let mut met = BTreeSet::new();
     list.iter().filter(move |one| met.insert(*one))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::data::extended::{Access, Extended, Tag};
+    use crate::wire::carriers::op::Decoded;
+
+    #[test]
+    fn an_unknown_carrier_that_claims_to_be_a_read_is_planned_as_a_sibling_write() {
+        let op = Extended { tag: Tag(99), access: Access::Read, payload: b"" }.into_op();
+        assert!(op.is_read() && !Decoded::new(&op).operation(&op).needs().is_read());
+    }
+}
