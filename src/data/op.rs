@@ -502,7 +502,7 @@ pub enum RequestError {
     /// The sibling context is damaged or belongs to another key.
     #[error("the context is not one that was given out for this key: read the key and use the context it returns")]
     BadContext,
-    /// The cluster can never satisfy the requested consistency, and the text says which option is at fault. This variant
+    /// The cluster can never satisfy the requested consistency. The text says which option is at fault. This variant
     /// also reports a denial, a feature that is not finalized, and invalid input: see [`RequestError::kind`].
     #[error("{0}")]
     BadConsistency(String),

@@ -37,8 +37,8 @@ pub struct Breaker {
     backoff: Backoff,
     failures: u32,
     circuit: Circuit,
-    /// The monotonic time of the next trial, unless the circuit is closed. A half-open circuit allows another trial then,
-    /// in case the outcome of the first is never reported.
+    /// The monotonic time of the next trial, unless the circuit is closed. A half-open circuit allows another trial
+    /// then, in case the outcome of the first is never reported.
     until_us: u64,
 }
 

@@ -62,7 +62,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts a failed request, which may have been refused before it was submitted. An unknown error code counts as `ERR`.
+    /// Counts a failed request, whether or not it reached a lane. An unknown error code counts as `ERR`.
     pub(super) fn count_refusal(&self, code: &str) {
         let at = WORDS.iter().position(|known| *known == code).unwrap_or(0);
         self.refused[at].fetch_add(1, Ordering::Relaxed);

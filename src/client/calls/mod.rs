@@ -193,8 +193,8 @@ impl Calls {
         }
     }
 
-    /// Sends a request to one specific node, and retries if the connection turns out to be broken, up to `tries` attempts
-    /// in total. Pass 1 for a request that is not idempotent; a missing reply then has an unknown outcome.
+    /// Sends a request to one specific node, and retries if the connection turns out to be broken, up to `tries`
+    /// attempts in total. Pass 1 if the request is not idempotent; a missing reply then has an unknown outcome.
     pub async fn ask_node(
         self: &Arc<Self>,
         node: NodeId,
