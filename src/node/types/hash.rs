@@ -6,12 +6,13 @@ use bytes::Bytes;
 
 use super::generation::generation_for_addition;
 use super::needs::{OwnRows, PreRead};
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, distinct, invalid, page};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, distinct, page};
+use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::operation::HashOp;
 use crate::data::path::{Component, Path, place_order};
-use crate::data::types::{RESERVED, RESERVED_NAME, Type};
+use crate::data::types::{RESERVED, Type};
 use crate::node::io::ShardOptions;
 use crate::wire::message::{Collection, Scope};
 
@@ -133,7 +134,8 @@ fn names(pairs: &[(Bytes, Bytes)]) -> impl Iterator<Item = &Bytes> {
 
 /// Refuses a request that names a reserved field.
 pub(super) fn check_names<'a>(fields: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RequestError> {
-    if fields.into_iter().any(|field| field.starts_with(RESERVED)) { Err(invalid(RESERVED_NAME)) } else { Ok(()) }
+    let is_reserved = fields.into_iter().any(|field| field.starts_with(RESERVED));
+    if is_reserved { Err(Failure::Invalid(Invalid::ReservedField).into()) } else { Ok(()) }
 }
 
 /// Writes the values of reserved fields. Unlike `HSET`, this starts no TTL generation if there is nothing to write.

@@ -112,12 +112,6 @@ impl<'a> Deref for Operation<'a> {
     }
 }
 
-/// Returns an error for invalid input. `BadConsistency` is the only released variant that carries free text, has the
-/// error code `ERR` and means that nothing was applied.
-fn invalid(text: &str) -> RequestError {
-    RequestError::BadConsistency(text.to_string())
-}
-
 /// Refuses a request if the largest of its values, members or fields, whose lengths are `sizes`, exceeds the limit.
 pub(crate) fn check_sizes(sizes: impl IntoIterator<Item = usize>, options: &ShardOptions) -> Result<(), RequestError> {
     let (size, limit) = (sizes.into_iter().max().unwrap_or(0) as u64, options.value_size_max);

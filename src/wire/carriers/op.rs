@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::data::extended::{Access, Extended, Tag};
+use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::op::{Op, RequestError};
 use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
@@ -66,10 +67,9 @@ impl Decoded {
             Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => 0,
         };
         if cluster_version < needed {
-            let why = "sorted sets and HyperLogLogs need cluster version 6; run `tidewater upgrade finalize`";
-            return Err(RequestError::BadConsistency(why.into()));
+            return Err(Failure::NotFinalized(Feature::NewTypes).into());
         }
-        if is_malformed { Err(RequestError::BadConsistency("the operation is malformed".into())) } else { Ok(()) }
+        if is_malformed { Err(Failure::Invalid(Invalid::Malformed).into()) } else { Ok(()) }
     }
 }
 

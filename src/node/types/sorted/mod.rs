@@ -12,8 +12,9 @@ use super::counter::add_increment;
 use super::hash::write_fields;
 use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::set::pick;
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, invalid, page};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, page};
 use crate::data::decimal::Decimal;
+use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Reply, RequestError};
 use crate::data::path::place_order;
@@ -58,9 +59,8 @@ impl DataType for SortedOp {
         let size = self.named().into_iter().flatten().map(Bytes::len).max().unwrap_or(0);
         check_sizes([size], options)?;
         if size > MEMBER_BYTES_MAX {
-            return Err(invalid(&format!(
-                "the member has {size} bytes; a sorted set allows at most {MEMBER_BYTES_MAX}"
-            )));
+            let (size, limit) = (size as u64, MEMBER_BYTES_MAX as u64);
+            return Err(Failure::Invalid(Invalid::MemberTooLarge { size, limit }).into());
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ fn increment(
     let new = counted.and_then(|(_, sum)| sorted::score_with(object, &field, Some(sum), wall_ms));
     let new = new.unwrap_or(old.unwrap_or(0.0) + by);
     if new.is_nan() && (ScoreRule { change: ScoreChange::Any, ..rule }).allows(old, new) {
-        return Err(invalid("resulting score is not a number (NaN)"));
+        return Err(Failure::Invalid(Invalid::NanScore).into());
     }
     if !rule.allows(old, new) {
         return Ok(None);
