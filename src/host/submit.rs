@@ -1,8 +1,8 @@
 //! The rules that RESP, HTTP and QUIC share between a client and the node's [`Handle`].
 //!
 //! A frontend calls [`authorize`] for each request and then [`run`], and passes each page of a scan through
-//! [`check_page`] or [`hide_unreadable`]. A frontend that receives its responses by callback submits to the handle
-//! directly, so that no request needs a task; QUIC then ends its deletes with [`answer_delete`].
+//! [`check_page`]. A frontend that receives its responses by callback submits to the handle directly,
+//! so that no request needs a task; QUIC then ends its deletes with [`answer_delete`].
 
 use super::access::Caller;
 use super::clock;
@@ -50,13 +50,9 @@ fn needs_pages(response: &Response) -> bool {
 /// page that is empty for that reason does not pass for a complete one.
 pub(crate) fn check_page(caller: &Caller, page: Result<ScanPage, RequestError>) -> Result<ScanPage, RequestError> {
     caller.authorize(Action::Scan, "scan").map_err(Failure::Denied)?;
-    Ok(hide_unreadable(caller, page?))
-}
-
-/// Removes the keys that `caller` may not read from a scanned page.
-pub(crate) fn hide_unreadable(caller: &Caller, mut page: ScanPage) -> ScanPage {
+    let mut page = page?;
     if !caller.is_unrestricted() {
         page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
     }
-    page
+    Ok(page)
 }

@@ -240,7 +240,7 @@ async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -
         match is_held {
             Ok(is_held) => kinds.extend(is_held.then_some(kind)),
             Err(error) => match error.failure() {
-                Some(Failure::Request(RequestError::WrongType) | Failure::Denied(_)) => {}
+                Some(Failure::Request(RequestError::WrongType)) => {}
                 // The cluster is not at version 6, so it has neither of the two newer types.
                 Some(Failure::NotFinalized(_) | Failure::Request(RequestError::BadContext)) => {}
                 _ => return Err(error),

@@ -16,6 +16,7 @@ use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
 use crate::api::resp::glob::Matcher;
+use crate::data::failure::Failure;
 use crate::data::id::Partition;
 use crate::data::op::{Kind, Op, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
@@ -120,15 +121,15 @@ async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestEr
     let majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
     let (partition, timeout_us) = (Partition(at.partition), call.time_left_us()?);
     let scan = ScanRequest { partition, after: at.after, limit, timeout_us, majority };
-    call.api.node.scan(scan.in_namespace(call.namespace)).await
+    let page = call.api.node.scan(scan.in_namespace(call.namespace)).await;
+    submit::check_page(call.caller().map_err(Failure::Denied)?, page)
 }
 
-/// Returns the keys of `page` that the request asks for and its user may read.
+/// Returns the keys of `page` that the request asks for.
 async fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
-    let (caller, wanted) = (call.caller()?, call.query.text(&TYPE));
+    let wanted = call.query.text(&TYPE);
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
-    let readable = submit::hide_unreadable(caller, page).keys;
-    let matching = matcher.filter(call.query.bytes(&MATCH), readable, |(key, _)| &key.bytes);
+    let matching = matcher.filter(call.query.bytes(&MATCH), page.keys, |(key, _)| &key.bytes);
     let mut matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
     if !STORED_AS_HASHES.iter().any(|stored| is_wanted(stored.name())) {
         matching.retain(|(_, kind)| *kind != Kind::Hash);
