@@ -2,6 +2,9 @@
 //! third-party library, no I/O in the pure layers, one source of time and randomness, and no undeclared files. Each
 //! failure names the file and line and says how to fix it.
 
+#[path = "architecture/imports.rs"]
+mod imports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
