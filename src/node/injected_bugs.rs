@@ -3,426 +3,160 @@
 //! Each bug breaks one rule that a guarantee depends on. Only the simulator and its tests set one; no setting or
 //! message can enable a bug on a real node.
 
-/// A deliberate bug for testing the simulator's checkers. [`InjectedBug::breaks`] describes the rule that each variant
-/// violates.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum InjectedBug {
-    #[default]
-    None,
-    IncarnationResumed,
-    RepliesBeforeCommit,
-    SeenNotAsked,
-    SeenNotJudged,
-    NewsOfSyncsLost,
-    DotsUsedTwice,
-    PeersSeenFromOneKey,
-    DeadForgotten,
-    RemovesUnseen,
-    RepairsNotSeen,
-    RemovalsUnnamed,
-    AbsenceRemoves,
-    LogDroppedEarly,
-    SyncTrustedEarly,
-    SyncTrustedLate,
-    SyncSourceTrusted,
-    WritesAmidSync,
-    DeadNotSent,
-    OperationsForgotten,
-    RetriesCountedAgain,
-    FloorsRemoveAll,
-    BlindBelowNewest,
-    StandInsCountAsOwners,
-    AnswersCountTwice,
-    HintsNotKept,
-    HintsDroppedEarly,
-    HintsDoubted,
-    FsyncClaimed,
-    DeadlinesForgotten,
-    TicketsUsedAgain,
-    SyncRowsNotSeen,
-    FloorNotAsked,
-    HintsHoldNothing,
-    OwnersNotAsked,
-    PromiseForgotten,
-    FloorOfTheFastest,
-    StraysNotTold,
-    LifeReopenedEarly,
-    FloorsCountedOn,
-    ReadErrorsHidden,
-    FencesNotAgreed,
-    DroppedRowsServed,
-    NotStampedAgain,
-    StampedAgainLate,
-    StandInsCountAnew,
-    TalliesNotAsked,
-    OldRowsHeld,
-    MixedForgotten,
-    CountsNotTold,
-    PagesOfOne,
-    ExpiredRequestsRun,
-    GenerationsUnordered,
-    BootstrappingOwnersCount,
-    EmptyFallbacksIgnored,
-    VotesNotSynced,
-    WipedNodesVote,
-    FinalizeUnchecked,
-    BarrierSkipsMember,
-    BarrierIgnoresRequests,
-    StaleEpochsHeard,
-    CoOwnersNotCounted,
-    CatchUpSkipped,
-    CopiesDeletedEarly,
-    ReleaseNotSynced,
-    OrphanHintsDropped,
-    OrphanHintsKept,
-    DepartingKeepsHints,
-    OldCopiesIgnoredByGc,
-    EvictedNodesHeard,
-    OperationsLeft,
-    FirstOwnerTrusted,
-    DiscardReusesDots,
-    UnitsNotAwaited,
-    LostHoldsUsed,
-    ExpiryInsideUnits,
-    HintLeaseIgnored,
-    RestoreResumesIncarnation,
-    RestoreOmitsContexts,
-    RestoreKeepsOrigin,
-    ScoreListsTrusted,
-    OldScoresIndexed,
-    IntervalBridgesGap,
-    SnapshotContextLate,
-    UnsureSenderServes,
-    ResumedOnNewSnapshot,
-    MarkerNotSynced,
-    AdoptedBeforeIngest,
-    RowsWrittenAmidInstall,
-    HeldWritesDropped,
-    SnapshotOmitsMeta,
-    CachesKeptAfterIngest,
-    ParkedReplyEarly,
-    FloorIgnored,
-    StepUnbounded,
+/// Defines [`InjectedBug`] from one row per bug: `Variant = discriminant, "name": "the rule that it breaks";`. The rows
+/// are in the order of [`InjectedBug::ALL`], and the discriminants give the sort order.
+macro_rules! injected_bugs {
+    ($($variant:ident = $discriminant:literal, $name:literal: $rule:literal;)+) => {
+        /// A deliberate bug for testing the simulator's checkers. [`InjectedBug::breaks`] describes the rule that each
+        /// variant violates.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+        pub enum InjectedBug {
+            #[default]
+            None = 0,
+            $($variant = $discriminant,)+
+        }
+
+        impl InjectedBug {
+            /// Every bug, excluding `None`.
+            pub const ALL: [InjectedBug; [$($name),+].len()] = [$(Self::$variant),+];
+
+            /// Returns the name that selects this bug in `tidewater sim --plant`.
+            pub fn name(self) -> &'static str {
+                match self {
+                    Self::None => "none",
+                    $(Self::$variant => $name,)+
+                }
+            }
+
+            /// Returns a description of the correctness rule that this bug violates.
+            pub fn breaks(self) -> &'static str {
+                match self {
+                    Self::None => "nothing",
+                    $(Self::$variant => $rule,)+
+                }
+            }
+        }
+    };
 }
 
-impl InjectedBug {
-    /// Every bug, excluding `None`.
-    pub const ALL: [InjectedBug; 94] = [
-        InjectedBug::ExpiredRequestsRun,
-        InjectedBug::GenerationsUnordered,
-        InjectedBug::BootstrappingOwnersCount,
-        InjectedBug::EmptyFallbacksIgnored,
-        InjectedBug::VotesNotSynced,
-        InjectedBug::WipedNodesVote,
-        InjectedBug::FinalizeUnchecked,
-        InjectedBug::BarrierSkipsMember,
-        InjectedBug::BarrierIgnoresRequests,
-        InjectedBug::StaleEpochsHeard,
-        InjectedBug::CoOwnersNotCounted,
-        InjectedBug::CatchUpSkipped,
-        InjectedBug::CopiesDeletedEarly,
-        InjectedBug::ReleaseNotSynced,
-        InjectedBug::OrphanHintsDropped,
-        InjectedBug::OrphanHintsKept,
-        InjectedBug::DepartingKeepsHints,
-        InjectedBug::OldCopiesIgnoredByGc,
-        InjectedBug::EvictedNodesHeard,
-        InjectedBug::OperationsLeft,
-        InjectedBug::FirstOwnerTrusted,
-        InjectedBug::DiscardReusesDots,
-        InjectedBug::PagesOfOne,
-        InjectedBug::CountsNotTold,
-        InjectedBug::MixedForgotten,
-        InjectedBug::OldRowsHeld,
-        InjectedBug::TalliesNotAsked,
-        InjectedBug::StandInsCountAnew,
-        InjectedBug::IncarnationResumed,
-        InjectedBug::RepliesBeforeCommit,
-        InjectedBug::SeenNotAsked,
-        InjectedBug::PeersSeenFromOneKey,
-        InjectedBug::DeadForgotten,
-        InjectedBug::RemovesUnseen,
-        InjectedBug::RepairsNotSeen,
-        InjectedBug::RemovalsUnnamed,
-        InjectedBug::AbsenceRemoves,
-        InjectedBug::LogDroppedEarly,
-        InjectedBug::SyncTrustedEarly,
-        InjectedBug::SyncTrustedLate,
-        InjectedBug::OperationsForgotten,
-        InjectedBug::RetriesCountedAgain,
-        InjectedBug::FloorsRemoveAll,
-        InjectedBug::BlindBelowNewest,
-        InjectedBug::StandInsCountAsOwners,
-        InjectedBug::AnswersCountTwice,
-        InjectedBug::HintsNotKept,
-        InjectedBug::HintsDroppedEarly,
-        InjectedBug::HintsDoubted,
-        InjectedBug::FsyncClaimed,
-        InjectedBug::DeadlinesForgotten,
-        InjectedBug::FloorNotAsked,
-        InjectedBug::ReadErrorsHidden,
-        InjectedBug::NotStampedAgain,
-        InjectedBug::StampedAgainLate,
-        InjectedBug::FloorsCountedOn,
-        InjectedBug::SyncRowsNotSeen,
-        InjectedBug::WritesAmidSync,
-        InjectedBug::DeadNotSent,
-        InjectedBug::DotsUsedTwice,
-        InjectedBug::SyncSourceTrusted,
-        InjectedBug::HintsHoldNothing,
-        InjectedBug::LifeReopenedEarly,
-        InjectedBug::FencesNotAgreed,
-        InjectedBug::DroppedRowsServed,
-        InjectedBug::OwnersNotAsked,
-        InjectedBug::PromiseForgotten,
-        InjectedBug::TicketsUsedAgain,
-        InjectedBug::SeenNotJudged,
-        InjectedBug::NewsOfSyncsLost,
-        InjectedBug::FloorOfTheFastest,
-        InjectedBug::StraysNotTold,
-        InjectedBug::ScoreListsTrusted,
-        InjectedBug::OldScoresIndexed,
-        InjectedBug::UnitsNotAwaited,
-        InjectedBug::LostHoldsUsed,
-        InjectedBug::ExpiryInsideUnits,
-        InjectedBug::HintLeaseIgnored,
-        InjectedBug::RestoreResumesIncarnation,
-        InjectedBug::RestoreOmitsContexts,
-        InjectedBug::RestoreKeepsOrigin,
-        InjectedBug::IntervalBridgesGap,
-        InjectedBug::SnapshotContextLate,
-        InjectedBug::UnsureSenderServes,
-        InjectedBug::ResumedOnNewSnapshot,
-        InjectedBug::MarkerNotSynced,
-        InjectedBug::AdoptedBeforeIngest,
-        InjectedBug::RowsWrittenAmidInstall,
-        InjectedBug::HeldWritesDropped,
-        InjectedBug::SnapshotOmitsMeta,
-        InjectedBug::CachesKeptAfterIngest,
-        InjectedBug::ParkedReplyEarly,
-        InjectedBug::FloorIgnored,
-        InjectedBug::StepUnbounded,
-    ];
-
-    /// Returns the name that selects this bug in `tidewater sim --plant`.
-    pub fn name(self) -> &'static str {
-        match self {
-            InjectedBug::None => "none",
-            InjectedBug::IntervalBridgesGap => "interval_bridges_gap",
-            InjectedBug::SnapshotContextLate => "snapshot_context_late",
-            InjectedBug::UnsureSenderServes => "unsure_sender_serves",
-            InjectedBug::ResumedOnNewSnapshot => "resumed_on_new_snapshot",
-            InjectedBug::MarkerNotSynced => "marker_not_synced",
-            InjectedBug::AdoptedBeforeIngest => "adopted_before_ingest",
-            InjectedBug::RowsWrittenAmidInstall => "rows_written_amid_install",
-            InjectedBug::HeldWritesDropped => "held_writes_dropped",
-            InjectedBug::SnapshotOmitsMeta => "snapshot_omits_meta",
-            InjectedBug::CachesKeptAfterIngest => "caches_kept_after_ingest",
-            InjectedBug::ParkedReplyEarly => "parked_reply_early",
-            InjectedBug::FloorIgnored => "floor_ignored",
-            InjectedBug::StepUnbounded => "step_unbounded",
-            InjectedBug::HintLeaseIgnored => "hint_lease_ignored",
-            InjectedBug::RestoreResumesIncarnation => "restore_resumes_incarnation",
-            InjectedBug::RestoreOmitsContexts => "restore_omits_contexts",
-            InjectedBug::RestoreKeepsOrigin => "restore_keeps_origin",
-            InjectedBug::ScoreListsTrusted => "score_lists_trusted",
-            InjectedBug::OldScoresIndexed => "old_scores_indexed",
-            InjectedBug::UnitsNotAwaited => "units_not_awaited",
-            InjectedBug::LostHoldsUsed => "lost_holds_used",
-            InjectedBug::ExpiryInsideUnits => "expiry_inside_units",
-            InjectedBug::ExpiredRequestsRun => "expired_requests_run",
-            InjectedBug::GenerationsUnordered => "generations_unordered",
-            InjectedBug::BootstrappingOwnersCount => "bootstrapping_owners_count",
-            InjectedBug::EmptyFallbacksIgnored => "empty_fallbacks_ignored",
-            InjectedBug::VotesNotSynced => "votes_not_synced",
-            InjectedBug::WipedNodesVote => "wiped_nodes_vote",
-            InjectedBug::FinalizeUnchecked => "finalize_unchecked",
-            InjectedBug::BarrierSkipsMember => "barrier_skips_member",
-            InjectedBug::BarrierIgnoresRequests => "barrier_ignores_requests",
-            InjectedBug::StaleEpochsHeard => "stale_epochs_heard",
-            InjectedBug::CoOwnersNotCounted => "co_owners_not_counted",
-            InjectedBug::CatchUpSkipped => "catch_up_skipped",
-            InjectedBug::CopiesDeletedEarly => "copies_deleted_early",
-            InjectedBug::ReleaseNotSynced => "release_not_synced",
-            InjectedBug::OrphanHintsDropped => "orphan_hints_dropped",
-            InjectedBug::OrphanHintsKept => "orphan_hints_kept",
-            InjectedBug::DepartingKeepsHints => "departing_keeps_hints",
-            InjectedBug::OldCopiesIgnoredByGc => "old_copies_ignored_by_gc",
-            InjectedBug::EvictedNodesHeard => "evicted_nodes_heard",
-            InjectedBug::OperationsLeft => "operations_left",
-            InjectedBug::FirstOwnerTrusted => "first_owner_trusted",
-            InjectedBug::DiscardReusesDots => "discard_reuses_dots",
-            InjectedBug::PagesOfOne => "pages_of_one",
-            InjectedBug::CountsNotTold => "counts_not_told",
-            InjectedBug::OldRowsHeld => "old_rows_held",
-            InjectedBug::MixedForgotten => "mixed_forgotten",
-            InjectedBug::IncarnationResumed => "incarnation_resumed",
-            InjectedBug::RepliesBeforeCommit => "replies_before_commit",
-            InjectedBug::SeenNotAsked => "seen_not_asked",
-            InjectedBug::SeenNotJudged => "seen_not_judged",
-            InjectedBug::NewsOfSyncsLost => "news_of_syncs_lost",
-            InjectedBug::DotsUsedTwice => "dots_used_twice",
-            InjectedBug::PeersSeenFromOneKey => "peers_seen_from_one_key",
-            InjectedBug::DeadForgotten => "dead_forgotten",
-            InjectedBug::RemovesUnseen => "removes_unseen",
-            InjectedBug::RepairsNotSeen => "repairs_not_seen",
-            InjectedBug::RemovalsUnnamed => "removals_unnamed",
-            InjectedBug::AbsenceRemoves => "absence_removes",
-            InjectedBug::LogDroppedEarly => "log_dropped_early",
-            InjectedBug::SyncTrustedEarly => "sync_trusted_early",
-            InjectedBug::SyncTrustedLate => "sync_trusted_late",
-            InjectedBug::SyncSourceTrusted => "sync_source_trusted",
-            InjectedBug::WritesAmidSync => "writes_amid_sync",
-            InjectedBug::DeadNotSent => "dead_not_sent",
-            InjectedBug::OperationsForgotten => "operations_forgotten",
-            InjectedBug::RetriesCountedAgain => "retries_counted_again",
-            InjectedBug::FloorsRemoveAll => "floors_remove_all",
-            InjectedBug::BlindBelowNewest => "blind_below_newest",
-            InjectedBug::StandInsCountAsOwners => "stand_ins_count_as_owners",
-            InjectedBug::AnswersCountTwice => "answers_count_twice",
-            InjectedBug::HintsNotKept => "hints_not_kept",
-            InjectedBug::HintsDroppedEarly => "hints_dropped_early",
-            InjectedBug::HintsDoubted => "hints_doubted",
-            InjectedBug::FsyncClaimed => "fsync_claimed",
-            InjectedBug::DeadlinesForgotten => "deadlines_forgotten",
-            InjectedBug::TicketsUsedAgain => "tickets_used_again",
-            InjectedBug::SyncRowsNotSeen => "sync_rows_not_seen",
-            InjectedBug::FloorNotAsked => "floor_not_asked",
-            InjectedBug::HintsHoldNothing => "hints_hold_nothing",
-            InjectedBug::OwnersNotAsked => "owners_not_asked",
-            InjectedBug::PromiseForgotten => "promise_forgotten",
-            InjectedBug::FloorOfTheFastest => "floor_of_the_fastest",
-            InjectedBug::StraysNotTold => "strays_not_told",
-            InjectedBug::LifeReopenedEarly => "life_reopened_early",
-            InjectedBug::FloorsCountedOn => "floors_counted_on",
-            InjectedBug::ReadErrorsHidden => "read_errors_hidden",
-            InjectedBug::FencesNotAgreed => "fences_not_agreed",
-            InjectedBug::DroppedRowsServed => "dropped_rows_served",
-            InjectedBug::NotStampedAgain => "not_stamped_again",
-            InjectedBug::StampedAgainLate => "stamped_again_late",
-            InjectedBug::StandInsCountAnew => "stand_ins_count_anew",
-            InjectedBug::TalliesNotAsked => "tallies_not_asked",
-        }
-    }
-
-    /// Returns a description of the correctness rule that this bug violates.
-    pub fn breaks(self) -> &'static str {
-        match self {
-            InjectedBug::None => "nothing",
-            InjectedBug::IntervalBridgesGap => "an interval of a causal context never spans a missing dot",
-            InjectedBug::SnapshotContextLate => "a snapshot's causal context is read from the same state as its rows",
-            InjectedBug::UnsureSenderServes => "a replica with rows outside its causal context serves no snapshot",
-            InjectedBug::ResumedOnNewSnapshot => "all chunks of a transfer come from one snapshot",
-            InjectedBug::MarkerNotSynced => "an installation's marker is fsynced before any table is ingested",
-            InjectedBug::AdoptedBeforeIngest => {
-                "a snapshot's causal context is adopted only after its tables are ingested"
-            }
-            InjectedBug::RowsWrittenAmidInstall => "a replica's own rows are set aside before a snapshot is ingested",
-            InjectedBug::HeldWritesDropped => "a replica's own writes are applied again after a snapshot is ingested",
-            InjectedBug::SnapshotOmitsMeta => "indexes and operation IDs move with the rows of a snapshot",
-            InjectedBug::CachesKeptAfterIngest => "the caches forget a partition whose rows were ingested",
-            InjectedBug::ParkedReplyEarly => "a parked reply follows an fsync that began after its commit",
-            InjectedBug::FloorIgnored => "every kind of background work progresses under any load",
-            InjectedBug::StepUnbounded => "a request waits for at most one short slice of background work",
-            InjectedBug::HintLeaseIgnored => {
-                "a member deletes no hint between the start of a backup and its checkpoint"
-            }
-            InjectedBug::RestoreResumesIncarnation => "a restored node uses a new incarnation",
-            InjectedBug::RestoreOmitsContexts => "causal contexts are restored together with the rows",
-            InjectedBug::RestoreKeepsOrigin => "a restored cluster refuses the nodes of the old one",
-            InjectedBug::ScoreListsTrusted => "a range is read again by name if the owners list different members",
-            InjectedBug::OldScoresIndexed => "the score index holds exactly the scores of the rows",
-            InjectedBug::UnitsNotAwaited => "a command waits for the transaction or script that holds its key",
-            InjectedBug::LostHoldsUsed => "a transaction or script that lost its key runs no further command",
-            InjectedBug::ExpiryInsideUnits => "a transaction or script lets an imminent expiry pass first",
-            InjectedBug::ExpiredRequestsRun => "a request creates no write after its deadline",
-            InjectedBug::GenerationsUnordered => "a TTL reaches every generation that a client started",
-            InjectedBug::BootstrappingOwnersCount => "an owner that has not caught up does not count as an owner",
-            InjectedBug::EmptyFallbacksIgnored => "a fallback node without hints completes a sloppy quorum",
-            InjectedBug::VotesNotSynced => "a vote is fsynced before it is sent",
-            InjectedBug::WipedNodesVote => "an emptied node votes only after copying the votes of all members",
-            InjectedBug::FinalizeUnchecked => "an upgrade is finalized only if every member supports the new version",
-            InjectedBug::BarrierSkipsMember => "a phase ends only when every member has finished it",
-            InjectedBug::BarrierIgnoresRequests => "a node finishes a phase only after its earlier requests have ended",
-            InjectedBug::StaleEpochsHeard => "the requests of a node that lost its record are ignored",
-            InjectedBug::CoOwnersNotCounted => {
-                "a write during a change meets its level among the old and the new owners"
-            }
-            InjectedBug::CatchUpSkipped => "reads move only after the new owners have every acknowledged write",
-            InjectedBug::CopiesDeletedEarly => "an old copy is deleted only after the holders have its writes",
-            InjectedBug::ReleaseNotSynced => "the holders fsync before an old copy is deleted",
-            InjectedBug::OrphanHintsDropped => "a hint for a former owner goes to the current owners",
-            InjectedBug::OrphanHintsKept => "a hint for a former owner does not stay forever",
-            InjectedBug::DepartingKeepsHints => "a member leaves only after it has delivered its hints",
-            InjectedBug::OldCopiesIgnoredByGc => "a node with an old copy of a partition promises no GC watermark",
-            InjectedBug::EvictedNodesHeard => "the messages of an evicted node are ignored",
-            InjectedBug::OperationsLeft => "new owners receive the stored operation IDs",
-            InjectedBug::FirstOwnerTrusted => {
-                "a new first owner does not count an earlier operation ID in its running total"
-            }
-            InjectedBug::DiscardReusesDots => "a node that deletes a copy remembers the dots that it allocated",
-            InjectedBug::PagesOfOne => "a key scan asks a majority of the owners",
-            InjectedBug::CountsNotTold => "overwriting a counter discards the increments made before the write",
-            InjectedBug::IncarnationResumed => "a node uses a new incarnation after a crash",
-            InjectedBug::RepliesBeforeCommit => "a batch is committed before its messages and replies are sent",
-            InjectedBug::DotsUsedTwice => "a mutation created while a delta is being applied gets its own dot",
-            InjectedBug::NewsOfSyncsLost => {
-                "dots that a full sync brings beyond its initial context are added to the context"
-            }
-            InjectedBug::SeenNotJudged => "a write that first arrived by anti-entropy still reports a newer timestamp",
-            InjectedBug::SeenNotAsked => "a dot in the causal context is not applied again",
-            InjectedBug::PeersSeenFromOneKey => "a message about one key adds only its own dots to the causal context",
-            InjectedBug::DeadForgotten => "a write whose removal arrived first is not applied",
-            InjectedBug::RemovesUnseen => "a removal deletes only the dots that it observed",
-            InjectedBug::RepairsNotSeen => "a dot received by read repair enters the causal context and the log",
-            InjectedBug::RemovalsUnnamed => "a log entry lists the dots that its mutation removed",
-            InjectedBug::AbsenceRemoves => "a row is not deleted because a peer lacks it",
-            InjectedBug::LogDroppedEarly => "a log entry is kept until every owner has applied it",
-            InjectedBug::SyncTrustedEarly => "a full sync adopts the sender's context only after the last page",
-            InjectedBug::SyncTrustedLate => "a full sync adopts the context that came with its first page",
-            InjectedBug::SyncSourceTrusted => "a full sync restarts if the sender loses its disk",
-            InjectedBug::WritesAmidSync => "a write that a running full sync will deliver is refused",
-            InjectedBug::DeadNotSent => "a full sync transfers the sender's pre-removed dots",
-            InjectedBug::OperationsForgotten => "operation IDs are remembered",
-            InjectedBug::RetriesCountedAgain => "an increment that may be a retry is stored under its operation ID",
-            InjectedBug::FloorsRemoveAll => "a counter reset removes only the increments that it observed",
-            InjectedBug::BlindBelowNewest => {
-                "a write skips reading its row only if its timestamp is the partition's newest"
-            }
-            InjectedBug::StandInsCountAsOwners => "a fallback node's acknowledgement does not count as an owner's",
-            InjectedBug::AnswersCountTwice => "each node's acknowledgement counts once",
-            InjectedBug::HintsNotKept => "a fallback node stores a hint before acknowledging it",
-            InjectedBug::HintsDroppedEarly => "a hint is kept until its owner has acknowledged it",
-            InjectedBug::HintsDoubted => "a delivered hint is not refused for a timestamp in the future",
-            InjectedBug::FsyncClaimed => "an acknowledgement claims an fsync only if one happened",
-            InjectedBug::DeadlinesForgotten => "a request is answered by its deadline",
-            InjectedBug::TicketsUsedAgain => "a reply to an earlier process matches no request of the current one",
-            InjectedBug::SyncRowsNotSeen => "the dots of rows left by an unfinished full sync are added to the context",
-            InjectedBug::FloorNotAsked => "a tombstone is kept until the GC watermark has passed it",
-            InjectedBug::HintsHoldNothing => "a member that stores hints promises no GC watermark",
-            InjectedBug::OwnersNotAsked => "a row is garbage-collected only after every owner has applied it",
-            InjectedBug::PromiseForgotten => "no write is timestamped below a promised GC watermark",
-            InjectedBug::FloorOfTheFastest => "the GC watermark is the lowest of the members' promises",
-            InjectedBug::StraysNotTold => "a write in the wrong TTL generation is relocated",
-            InjectedBug::LifeReopenedEarly => {
-                "TTL generation 0 is reused only after every owner knows that it is empty"
-            }
-            InjectedBug::FencesNotAgreed => "a GC round excludes a member only after all other members have fenced it",
-            InjectedBug::DroppedRowsServed => "a replica that lacks a garbage-collected row gets a full sync",
-            InjectedBug::NotStampedAgain => "a write that loses to a newer timestamp is re-timestamped",
-            InjectedBug::StampedAgainLate => {
-                "a write is not re-timestamped if its client may have issued a later write"
-            }
-            InjectedBug::StandInsCountAnew => "a fallback node does not restart a counter total that it has handed off",
-            InjectedBug::TalliesNotAsked => {
-                "an increment that one owner holds in a total and another as a retry counts once"
-            }
-            InjectedBug::OldRowsHeld => "the object cache never returns an outdated row",
-            InjectedBug::MixedForgotten => "the type check is skipped only where only strings were ever written",
-            InjectedBug::ReadErrorsHidden => "a read error is not treated as a missing row",
-            InjectedBug::FloorsCountedOn => "an increment does not continue a counter total that was fully reset",
-        }
-    }
+injected_bugs! {
+    ExpiredRequestsRun = 51, "expired_requests_run": "a request creates no write after its deadline";
+    GenerationsUnordered = 52, "generations_unordered": "a TTL reaches every generation that a client started";
+    BootstrappingOwnersCount = 53, "bootstrapping_owners_count":
+        "an owner that has not caught up does not count as an owner";
+    EmptyFallbacksIgnored = 54, "empty_fallbacks_ignored": "a fallback node without hints completes a sloppy quorum";
+    VotesNotSynced = 55, "votes_not_synced": "a vote is fsynced before it is sent";
+    WipedNodesVote = 56, "wiped_nodes_vote": "an emptied node votes only after copying the votes of all members";
+    FinalizeUnchecked = 57, "finalize_unchecked":
+        "an upgrade is finalized only if every member supports the new version";
+    BarrierSkipsMember = 58, "barrier_skips_member": "a phase ends only when every member has finished it";
+    BarrierIgnoresRequests = 59, "barrier_ignores_requests":
+        "a node finishes a phase only after its earlier requests have ended";
+    StaleEpochsHeard = 60, "stale_epochs_heard": "the requests of a node that lost its record are ignored";
+    CoOwnersNotCounted = 61, "co_owners_not_counted":
+        "a write during a change meets its level among the old and the new owners";
+    CatchUpSkipped = 62, "catch_up_skipped": "reads move only after the new owners have every acknowledged write";
+    CopiesDeletedEarly = 63, "copies_deleted_early": "an old copy is deleted only after the holders have its writes";
+    ReleaseNotSynced = 64, "release_not_synced": "the holders fsync before an old copy is deleted";
+    OrphanHintsDropped = 65, "orphan_hints_dropped": "a hint for a former owner goes to the current owners";
+    OrphanHintsKept = 66, "orphan_hints_kept": "a hint for a former owner does not stay forever";
+    DepartingKeepsHints = 67, "departing_keeps_hints": "a member leaves only after it has delivered its hints";
+    OldCopiesIgnoredByGc = 68, "old_copies_ignored_by_gc":
+        "a node with an old copy of a partition promises no GC watermark";
+    EvictedNodesHeard = 69, "evicted_nodes_heard": "the messages of an evicted node are ignored";
+    OperationsLeft = 70, "operations_left": "new owners receive the stored operation IDs";
+    FirstOwnerTrusted = 71, "first_owner_trusted":
+        "a new first owner does not count an earlier operation ID in its running total";
+    DiscardReusesDots = 72, "discard_reuses_dots": "a node that deletes a copy remembers the dots that it allocated";
+    PagesOfOne = 50, "pages_of_one": "a key scan asks a majority of the owners";
+    CountsNotTold = 49, "counts_not_told": "overwriting a counter discards the increments made before the write";
+    MixedForgotten = 48, "mixed_forgotten": "the type check is skipped only where only strings were ever written";
+    OldRowsHeld = 47, "old_rows_held": "the object cache never returns an outdated row";
+    TalliesNotAsked = 46, "tallies_not_asked":
+        "an increment that one owner holds in a total and another as a retry counts once";
+    StandInsCountAnew = 45, "stand_ins_count_anew":
+        "a fallback node does not restart a counter total that it has handed off";
+    IncarnationResumed = 1, "incarnation_resumed": "a node uses a new incarnation after a crash";
+    RepliesBeforeCommit = 2, "replies_before_commit": "a batch is committed before its messages and replies are sent";
+    SeenNotAsked = 3, "seen_not_asked": "a dot in the causal context is not applied again";
+    PeersSeenFromOneKey = 7, "peers_seen_from_one_key":
+        "a message about one key adds only its own dots to the causal context";
+    DeadForgotten = 8, "dead_forgotten": "a write whose removal arrived first is not applied";
+    RemovesUnseen = 9, "removes_unseen": "a removal deletes only the dots that it observed";
+    RepairsNotSeen = 10, "repairs_not_seen": "a dot received by read repair enters the causal context and the log";
+    RemovalsUnnamed = 11, "removals_unnamed": "a log entry lists the dots that its mutation removed";
+    AbsenceRemoves = 12, "absence_removes": "a row is not deleted because a peer lacks it";
+    LogDroppedEarly = 13, "log_dropped_early": "a log entry is kept until every owner has applied it";
+    SyncTrustedEarly = 14, "sync_trusted_early": "a full sync adopts the sender's context only after the last page";
+    SyncTrustedLate = 15, "sync_trusted_late": "a full sync adopts the context that came with its first page";
+    OperationsForgotten = 19, "operations_forgotten": "operation IDs are remembered";
+    RetriesCountedAgain = 20, "retries_counted_again":
+        "an increment that may be a retry is stored under its operation ID";
+    FloorsRemoveAll = 21, "floors_remove_all": "a counter reset removes only the increments that it observed";
+    BlindBelowNewest = 22, "blind_below_newest":
+        "a write skips reading its row only if its timestamp is the partition's newest";
+    StandInsCountAsOwners = 23, "stand_ins_count_as_owners":
+        "a fallback node's acknowledgement does not count as an owner's";
+    AnswersCountTwice = 24, "answers_count_twice": "each node's acknowledgement counts once";
+    HintsNotKept = 25, "hints_not_kept": "a fallback node stores a hint before acknowledging it";
+    HintsDroppedEarly = 26, "hints_dropped_early": "a hint is kept until its owner has acknowledged it";
+    HintsDoubted = 27, "hints_doubted": "a delivered hint is not refused for a timestamp in the future";
+    FsyncClaimed = 28, "fsync_claimed": "an acknowledgement claims an fsync only if one happened";
+    DeadlinesForgotten = 29, "deadlines_forgotten": "a request is answered by its deadline";
+    FloorNotAsked = 32, "floor_not_asked": "a tombstone is kept until the GC watermark has passed it";
+    ReadErrorsHidden = 40, "read_errors_hidden": "a read error is not treated as a missing row";
+    NotStampedAgain = 43, "not_stamped_again": "a write that loses to a newer timestamp is re-timestamped";
+    StampedAgainLate = 44, "stamped_again_late":
+        "a write is not re-timestamped if its client may have issued a later write";
+    FloorsCountedOn = 39, "floors_counted_on": "an increment does not continue a counter total that was fully reset";
+    SyncRowsNotSeen = 31, "sync_rows_not_seen":
+        "the dots of rows left by an unfinished full sync are added to the context";
+    WritesAmidSync = 17, "writes_amid_sync": "a write that a running full sync will deliver is refused";
+    DeadNotSent = 18, "dead_not_sent": "a full sync transfers the sender's pre-removed dots";
+    DotsUsedTwice = 6, "dots_used_twice": "a mutation created while a delta is being applied gets its own dot";
+    SyncSourceTrusted = 16, "sync_source_trusted": "a full sync restarts if the sender loses its disk";
+    HintsHoldNothing = 33, "hints_hold_nothing": "a member that stores hints promises no GC watermark";
+    LifeReopenedEarly = 38, "life_reopened_early":
+        "TTL generation 0 is reused only after every owner knows that it is empty";
+    FencesNotAgreed = 41, "fences_not_agreed":
+        "a GC round excludes a member only after all other members have fenced it";
+    DroppedRowsServed = 42, "dropped_rows_served": "a replica that lacks a garbage-collected row gets a full sync";
+    OwnersNotAsked = 34, "owners_not_asked": "a row is garbage-collected only after every owner has applied it";
+    PromiseForgotten = 35, "promise_forgotten": "no write is timestamped below a promised GC watermark";
+    TicketsUsedAgain = 30, "tickets_used_again": "a reply to an earlier process matches no request of the current one";
+    SeenNotJudged = 4, "seen_not_judged": "a write that first arrived by anti-entropy still reports a newer timestamp";
+    NewsOfSyncsLost = 5, "news_of_syncs_lost":
+        "dots that a full sync brings beyond its initial context are added to the context";
+    FloorOfTheFastest = 36, "floor_of_the_fastest": "the GC watermark is the lowest of the members' promises";
+    StraysNotTold = 37, "strays_not_told": "a write in the wrong TTL generation is relocated";
+    ScoreListsTrusted = 80, "score_lists_trusted": "a range is read again by name if the owners list different members";
+    OldScoresIndexed = 81, "old_scores_indexed": "the score index holds exactly the scores of the rows";
+    UnitsNotAwaited = 73, "units_not_awaited": "a command waits for the transaction or script that holds its key";
+    LostHoldsUsed = 74, "lost_holds_used": "a transaction or script that lost its key runs no further command";
+    ExpiryInsideUnits = 75, "expiry_inside_units": "a transaction or script lets an imminent expiry pass first";
+    HintLeaseIgnored = 76, "hint_lease_ignored":
+        "a member deletes no hint between the start of a backup and its checkpoint";
+    RestoreResumesIncarnation = 77, "restore_resumes_incarnation": "a restored node uses a new incarnation";
+    RestoreOmitsContexts = 78, "restore_omits_contexts": "causal contexts are restored together with the rows";
+    RestoreKeepsOrigin = 79, "restore_keeps_origin": "a restored cluster refuses the nodes of the old one";
+    IntervalBridgesGap = 82, "interval_bridges_gap": "an interval of a causal context never spans a missing dot";
+    SnapshotContextLate = 83, "snapshot_context_late":
+        "a snapshot's causal context is read from the same state as its rows";
+    UnsureSenderServes = 84, "unsure_sender_serves":
+        "a replica with rows outside its causal context serves no snapshot";
+    ResumedOnNewSnapshot = 85, "resumed_on_new_snapshot": "all chunks of a transfer come from one snapshot";
+    MarkerNotSynced = 86, "marker_not_synced": "an installation's marker is fsynced before any table is ingested";
+    AdoptedBeforeIngest = 87, "adopted_before_ingest":
+        "a snapshot's causal context is adopted only after its tables are ingested";
+    RowsWrittenAmidInstall = 88, "rows_written_amid_install":
+        "a replica's own rows are set aside before a snapshot is ingested";
+    HeldWritesDropped = 89, "held_writes_dropped":
+        "a replica's own writes are applied again after a snapshot is ingested";
+    SnapshotOmitsMeta = 90, "snapshot_omits_meta": "indexes and operation IDs move with the rows of a snapshot";
+    CachesKeptAfterIngest = 91, "caches_kept_after_ingest": "the caches forget a partition whose rows were ingested";
+    ParkedReplyEarly = 92, "parked_reply_early": "a parked reply follows an fsync that began after its commit";
+    FloorIgnored = 93, "floor_ignored": "every kind of background work progresses under any load";
+    StepUnbounded = 94, "step_unbounded": "a request waits for at most one short slice of background work";
 }
 
 // The former name, kept so that existing programs still compile.
