@@ -5,21 +5,17 @@
 //! thread-safe.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::storage::{Batch, Op, SharedStorage, Space, Storage, StoreError, Tables};
-
-type Spaces = [BTreeMap<Bytes, Bytes>; Space::ALL.len()];
+use crate::storage::{Batch, Contents, Op, SharedStorage, Space, Storage, StoreError, Tables, Visitor};
 
 /// An in-memory store that can simulate power cuts, I/O errors, corruption and restores from a backup.
 #[derive(Default)]
 pub struct SimDisk {
-    live: RefCell<Spaces>,
-    durable: RefCell<Spaces>,
+    live: RefCell<Contents>,
+    durable: RefCell<Contents>,
     unsynced: RefCell<Vec<Batch>>,
     broken: Cell<Broken>,
     /// The latest injected error that [`SimDisk::take_error`] has not returned.
@@ -27,7 +23,7 @@ pub struct SimDisk {
     /// An injected bug: if true, a failed read returns "not found" instead of an error.
     pub hides_errors: Cell<bool>,
     /// A copy of the durable state at an earlier time, with the number of commits that it contains.
-    backup: RefCell<Option<(Box<Spaces>, u64)>>,
+    backup: RefCell<Option<(Box<Contents>, u64)>>,
     commits: Cell<u64>,
 }
 
@@ -55,7 +51,7 @@ impl SimDisk {
     pub fn cut_power(&self, keep: usize) {
         let mut durable = self.durable.borrow_mut();
         for batch in self.unsynced.borrow_mut().drain(..).take(keep) {
-            apply(&mut durable, &batch);
+            durable.commit(&batch);
         }
         *self.live.borrow_mut() = durable.clone();
     }
@@ -72,8 +68,8 @@ impl SimDisk {
 
     /// Erases the disk, as if it had been replaced.
     pub fn wipe(&self) {
-        *self.live.borrow_mut() = Spaces::default();
-        *self.durable.borrow_mut() = Spaces::default();
+        *self.live.borrow_mut() = Contents::default();
+        *self.durable.borrow_mut() = Contents::default();
         self.unsynced.borrow_mut().clear();
     }
 
@@ -89,13 +85,12 @@ impl SimDisk {
 
     /// Silently corrupts a row: overwrites it, or deletes it if `value` is `None`.
     pub fn damage(&self, key: Bytes, value: Option<Bytes>) {
-        for spaces in [&self.live, &self.durable] {
-            let rows = &mut spaces.borrow_mut()[Space::Rows.index()];
-            match &value {
-                Some(value) => rows.insert(key.clone(), value.clone()),
-                None => rows.remove(&key),
-            };
-        }
+        let op = match value {
+            Some(value) => Op::Put { space: Space::Rows, key, value },
+            None => Op::Delete { space: Space::Rows, key },
+        };
+        self.live.borrow_mut().apply(&op);
+        self.durable.borrow_mut().apply(&op);
     }
 
     /// Saves a copy of the durable state for [`SimDisk::restore`].
@@ -110,8 +105,7 @@ impl SimDisk {
         *self.live.borrow_mut() = (*spaces).clone();
         *self.durable.borrow_mut() = *spaces;
         self.unsynced.borrow_mut().clear();
-        let lost = self.commits.get() - commits;
-        Some(lost)
+        Some(self.commits.get() - commits)
     }
 
     fn is_hidden(&self) -> bool {
@@ -134,28 +128,22 @@ impl Storage for SimDisk {
             return Ok(None);
         }
         self.check_broken("reading", true)?;
-        Ok(self.live.borrow()[space.index()].get(key).cloned())
+        Ok(self.live.borrow().get(space, key))
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         if self.is_hidden() {
             return Ok(());
         }
         self.check_broken("scanning", true)?;
-        scan(&self.live.borrow(), space, (from, to), visit);
+        self.live.borrow().scan(space, from, to, visit);
         Ok(())
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
         self.check_broken("committing", false)?;
         self.commits.set(self.commits.get() + 1);
-        apply(&mut self.live.borrow_mut(), batch);
+        self.live.borrow_mut().commit(batch);
         self.unsynced.borrow_mut().push(batch.clone());
         if sync { self.sync() } else { Ok(()) }
     }
@@ -164,7 +152,7 @@ impl Storage for SimDisk {
         self.check_broken("syncing", false)?;
         let mut durable = self.durable.borrow_mut();
         for batch in self.unsynced.borrow_mut().drain(..) {
-            apply(&mut durable, &batch);
+            durable.commit(&batch);
         }
         Ok(())
     }
@@ -177,33 +165,26 @@ impl Storage for SimDisk {
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
         self.check_broken("ingesting", false)?;
         self.commits.set(self.commits.get() + 1);
-        apply(&mut self.live.borrow_mut(), &tables.batch);
-        apply(&mut self.durable.borrow_mut(), &tables.batch);
+        self.live.borrow_mut().commit(&tables.batch);
+        self.durable.borrow_mut().commit(&tables.batch);
         Ok(())
     }
 
     fn size_bytes(&self) -> u64 {
-        let live = self.live.borrow();
-        live.iter().flat_map(|space| space.iter()).map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        self.live.borrow().bytes
     }
 }
 
 /// A read-only copy of a disk's contents.
-struct Snapshot(Spaces);
+struct Snapshot(Contents);
 
 impl Storage for Snapshot {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.0[space.index()].get(key).cloned())
+        Ok(self.0.get(space, key))
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        scan(&self.0, space, (from, to), visit);
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.0.scan(space, from, to, visit);
         Ok(())
     }
 
@@ -218,36 +199,6 @@ impl Storage for Snapshot {
     fn size_bytes(&self) -> u64 {
         0
     }
-}
-
-fn scan(spaces: &Spaces, space: Space, (from, to): (&[u8], &[u8]), visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-    if from < to {
-        spaces[space.index()].range::<[u8], _>(within(from, to)).all(|(key, value)| visit(key, value));
-    }
-}
-
-fn apply(spaces: &mut Spaces, batch: &Batch) {
-    for op in batch {
-        match op {
-            Op::Put { space, key, value } => {
-                spaces[space.index()].insert(key.clone(), value.clone());
-            }
-            Op::Delete { space, key } => {
-                spaces[space.index()].remove(key);
-            }
-            Op::DeleteRange { space, from, to } => {
-                let space = &mut spaces[space.index()];
-                let doomed: Vec<Bytes> = space.range::<[u8], _>(within(from, to)).map(|(key, _)| key.clone()).collect();
-                for key in doomed {
-                    space.remove(&key);
-                }
-            }
-        }
-    }
-}
-
-fn within<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    (Bound::Included(from), Bound::Excluded(to))
 }
 
 #[cfg(test)]

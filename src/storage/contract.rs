@@ -27,6 +27,9 @@ pub const MAX_BATCH_BYTES: usize = 1 << 30;
 /// A storage engine shared by all lanes of a node.
 pub type SharedStorage = Arc<dyn Storage + Send + Sync>;
 
+/// Receives the key and value of each entry in a scan, and returns false to end the scan.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// One of the store's four key spaces. One batch can write to all of them atomically.
 ///
 /// They are separate because their access patterns differ: rows are long-lived and read by key or prefix, log entries
@@ -203,13 +206,7 @@ pub trait Storage {
     ///
     /// The scan buffers no results, so the visitor sets any limit. The visitor must not call the store, because the
     /// engine may hold a lock. After an error, the entries already visited are valid but incomplete.
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError>;
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
 
     /// Applies a batch atomically. With `sync`, it and all earlier batches are durable on return. Without, it survives
     /// a process crash but may be lost in a power cut until the next [`Storage::sync`].
@@ -315,13 +312,7 @@ macro_rules! forward_storage {
             fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
                 (**self).get(space, key)
             }
-            fn scan(
-                &self,
-                space: Space,
-                from: &[u8],
-                to: &[u8],
-                visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-            ) -> Result<(), StoreError> {
+            fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
                 (**self).scan(space, from, to, visit)
             }
             fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -421,8 +412,19 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// Returns the first `limit` entries that `scan` visits.
+    pub(crate) fn page(limit: usize, scan: impl FnOnce(Visitor) -> Result<(), StoreError>) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut entries = Vec::new();
+        scan(&mut |key, value| {
+            entries.push((key.to_vec(), value.to_vec()));
+            entries.len() < limit
+        })
+        .unwrap();
+        entries
+    }
 
     #[test]
     fn prefix_end_is_just_above_all_keys_with_the_prefix() {

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::bulk::{Staging, Tables};
-use super::contract::{Batch, SharedStorage, Space, Storage, StoreError};
+use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, Visitor};
 use super::damage::{DamageMarker, survives_restart};
 
 /// Wraps a storage engine and refuses all calls after its first error, other than [`StoreError::Invalid`].
@@ -90,13 +90,7 @@ impl<S: Storage> Storage for FailStop<S> {
         self.guard(|storage| storage.get(space, key))
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.guard(|storage| storage.scan(space, from, to, visit))
     }
 

@@ -8,7 +8,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::contract::{Batch, Op, Space, Storage, StoreError};
+use super::contract::{Batch, Op, Space, Storage, StoreError, Visitor};
 
 /// A [`Storage`] engine that keeps everything in memory and loses it when dropped.
 #[derive(Default)]
@@ -16,10 +16,12 @@ pub struct MemoryStore {
     contents: RwLock<Contents>,
 }
 
-#[derive(Default)]
-struct Contents {
+/// The entries of all spaces, without a lock. The simulated disk stores its entries this way too.
+#[derive(Clone, Default)]
+pub(crate) struct Contents {
     spaces: [BTreeMap<Bytes, Bytes>; Space::ALL.len()],
-    bytes: u64,
+    /// The total size of the keys and values.
+    pub(crate) bytes: u64,
 }
 
 impl MemoryStore {
@@ -40,34 +42,20 @@ impl MemoryStore {
 
 impl Storage for MemoryStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.read()?.spaces[space.index()].get(key).cloned())
+        Ok(self.read()?.get(space, key))
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
-        let contents = self.read()?;
-        for (key, value) in contents.spaces[space.index()].range::<[u8], _>(within(from, to)) {
-            if !visit(key, value) {
-                break;
-            }
-        }
+        self.read()?.scan(space, from, to, visit);
         Ok(())
     }
 
     fn commit(&self, batch: &Batch, _sync: bool) -> Result<(), StoreError> {
         batch.check()?;
-        let mut contents = self.write()?;
-        for op in batch {
-            contents.apply(op);
-        }
+        self.write()?.commit(batch);
         Ok(())
     }
 
@@ -82,7 +70,21 @@ impl Storage for MemoryStore {
 }
 
 impl Contents {
-    fn apply(&mut self, op: &Op) {
+    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+        self.spaces[space.index()].get(key).cloned()
+    }
+
+    pub(crate) fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) {
+        if from < to {
+            self.spaces[space.index()].range::<[u8], _>(within(from, to)).all(|(key, value)| visit(key, value));
+        }
+    }
+
+    pub(crate) fn commit(&mut self, batch: &Batch) {
+        batch.ops().for_each(|op| self.apply(op));
+    }
+
+    pub(crate) fn apply(&mut self, op: &Op) {
         match op {
             Op::Put { space, key, value } => {
                 self.bytes += (key.len() + value.len()) as u64;

@@ -42,6 +42,7 @@ pub mod wipe;
 pub(crate) use bulk::Pairs;
 #[doc(hidden)]
 pub use bulk::{Staging, Tables};
+pub(crate) use contract::Visitor;
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, survives_restart};
 #[doc(hidden)]
@@ -50,6 +51,7 @@ pub use fail_stop::FailStop;
 #[doc(hidden)]
 pub use fail_stop::FailStop as Fenced;
 pub use folder::{DataFolder, FolderError, Start};
+pub(crate) use memory::Contents;
 pub use memory::MemoryStore;
 pub use overlay::Overlay;
 #[cfg(feature = "rocks")]

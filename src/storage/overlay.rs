@@ -14,7 +14,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::contract::{Batch, Space, Storage, StoreError};
+use super::contract::{Batch, Space, Storage, StoreError, Visitor};
 use super::memory::within;
 
 /// Uncommitted writes layered over a store. It has no size limit of its own: the caller checks [`Overlay::bytes`] and
@@ -55,13 +55,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
     }
 
     /// Works like [`Storage::scan`], but merges the buffered writes into the store's entries as it goes.
-    pub fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    pub fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
@@ -88,13 +82,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
             keep_going
         })?;
         if keep_going {
-            for (key, value) in written {
-                if let Some(value) = value
-                    && !visit(key, value)
-                {
-                    break;
-                }
-            }
+            written.all(|(key, value)| value.as_ref().is_none_or(|value| visit(key, value)));
         }
         Ok(())
     }
@@ -208,6 +196,7 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::super::MemoryStore;
+    use super::super::contract::tests::page;
     use super::*;
     use proptest::prelude::*;
 
@@ -234,21 +223,6 @@ mod tests {
             2 => (space(), key(), key()).prop_map(|(space, from, to)| Step::DeleteRange(space, from, to)),
             1 => Just(Step::Commit),
         ]
-    }
-
-    type Entries = Vec<(Vec<u8>, Vec<u8>)>;
-
-    fn page(
-        limit: usize,
-        scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError>,
-    ) -> Entries {
-        let mut entries = Entries::new();
-        scan(&mut |key, value| {
-            entries.push((key.to_vec(), value.to_vec()));
-            entries.len() < limit
-        })
-        .unwrap();
-        entries
     }
 
     proptest! {

@@ -22,7 +22,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::contract::{Batch, Op, Space, StoreError, prefix_end};
+use super::contract::{Batch, Op, Space, StoreError, Visitor, prefix_end};
 use super::memory::within;
 
 /// A key range is sparse, and so is cached, if scanning it steps over more than this many RocksDB entries (live or
@@ -48,7 +48,7 @@ const SLOTS: usize = 16_384;
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError>;
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
 
     /// Returns a running count of the entries, live or dead, that scans on this thread have stepped over.
     fn steps(&self) -> u64;
@@ -100,13 +100,7 @@ impl SparseCache {
 
     /// Scans rows like [`Storage::scan`](super::Storage::scan), reading cached ranges from memory and the rest from
     /// `engine`. A scan that spans partitions bypasses the cache.
-    pub(super) fn scan(
-        &self,
-        engine: &impl Rows,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    pub(super) fn scan(&self, engine: &impl Rows, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         if !is_within_partition(from, to) {
             return engine.scan(from, to, visit);
         }
@@ -161,7 +155,7 @@ impl SparseCache {
         engine: &impl Rows,
         from: Vec<u8>,
         to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+        visit: Visitor,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let next_range = slot.as_deref().and_then(|cached| cached.next_start(&from, to)).map(<[u8]>::to_vec);
         let end = next_range.as_deref().unwrap_or(to);
@@ -256,13 +250,7 @@ impl Cached {
     }
 
     /// Visits the rows in `from..to`, which lies within one cached range. Returns `to`, or `None` if the visitor stopped.
-    fn scan(
-        &self,
-        engine: &impl Rows,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<Option<Vec<u8>>, StoreError> {
+    fn scan(&self, engine: &impl Rows, from: &[u8], to: &[u8], visit: Visitor) -> Result<Option<Vec<u8>>, StoreError> {
         for (key, value) in self.rows.range::<[u8], _>(within(from, to)) {
             let keep_going = match value {
                 Some(value) => visit(key, value),
@@ -377,6 +365,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::storage::contract::tests::page;
     use crate::storage::{MemoryStore, Storage};
 
     /// An engine that claims `steps_per_scan` steps for each scan and `steps_per_row` for each row visited.
@@ -393,7 +382,7 @@ mod tests {
             self.store.get(Space::Rows, key)
         }
 
-        fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError> {
+        fn scan(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
             self.steps.set(self.steps.get() + self.steps_per_scan.get());
             self.store.scan(Space::Rows, from, to, &mut |key, value| {
                 self.steps.set(self.steps.get() + self.steps_per_row.get());
@@ -440,21 +429,6 @@ mod tests {
         ]
     }
 
-    type Entries = Vec<(Vec<u8>, Vec<u8>)>;
-
-    fn collect(
-        limit: usize,
-        scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError>,
-    ) -> Entries {
-        let mut entries = Entries::new();
-        scan(&mut |key, value| {
-            entries.push((key.to_vec(), value.to_vec()));
-            entries.len() < limit
-        })
-        .unwrap();
-        entries
-    }
-
     /// Recomputes the cache's size from its contents.
     fn actual_bytes(cache: &SparseCache) -> usize {
         let bytes = |cached: &Cached| {
@@ -490,8 +464,8 @@ mod tests {
                     }
                     Step::Scan(from, to, limit, is_sparse) => {
                         engine.steps_per_scan.set(if is_sparse { 1_000 } else { 0 });
-                        let expected = collect(limit, |visit| engine.store.scan(Space::Rows, &from, &to, visit));
-                        prop_assert_eq!(collect(limit, |visit| cache.scan(&engine, &from, &to, visit)), expected);
+                        let expected = page(limit, |visit| engine.store.scan(Space::Rows, &from, &to, visit));
+                        prop_assert_eq!(page(limit, |visit| cache.scan(&engine, &from, &to, visit)), expected);
                     }
                 }
                 prop_assert!(!cache.is_over_limit());
@@ -508,7 +482,7 @@ mod tests {
             batch.put(Space::Rows, number.to_be_bytes().to_vec(), "value");
         }
         engine.store.commit(&batch, false).unwrap();
-        let scan = || collect(usize::MAX, |visit| cache.scan(&engine, &[0, 0], &[0, 1], visit));
+        let scan = || page(usize::MAX, |visit| cache.scan(&engine, &[0, 0], &[0, 1], visit));
 
         engine.steps_per_row.set(STEPS_PER_ROW);
         let expected = scan();

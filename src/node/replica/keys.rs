@@ -1,6 +1,7 @@
 //! Storage keys and key ranges for a partition's log entries, checkpoint, pre-removed dots and operation IDs.
 
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
+use crate::storage::prefix_end;
 
 pub(super) fn component_start(prefix: &[u8], component: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(prefix.len() + 1);
@@ -15,14 +16,7 @@ pub(super) fn after_components(prefix: &[u8]) -> Vec<u8> {
 
 /// Returns an exclusive upper bound for a scan over all keys that start with `prefix`.
 pub fn upper_bound(prefix: &[u8]) -> Vec<u8> {
-    let mut bound = prefix.to_vec();
-    while let Some(last) = bound.pop() {
-        if last < u8::MAX {
-            bound.push(last + 1);
-            return bound;
-        }
-    }
-    vec![u8::MAX; prefix.len() + 1]
+    prefix_end(prefix).unwrap_or_else(|| vec![u8::MAX; prefix.len() + 1])
 }
 
 pub(super) fn tagged(tag: u8, partition: Partition) -> Vec<u8> {

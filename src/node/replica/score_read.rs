@@ -181,7 +181,7 @@ mod tests {
     use crate::data::object::Object;
     use crate::data::path::{Component, row_key};
     use crate::data::row::Put;
-    use crate::storage::{Batch, MemoryStore, Storage};
+    use crate::storage::{Batch, MemoryStore, Storage, Visitor};
     use crate::wire::codec;
 
     /// A store that counts the entries that are read from it.
@@ -196,13 +196,7 @@ mod tests {
             self.store.get(space, key)
         }
 
-        fn scan(
-            &self,
-            space: Space,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-        ) -> Result<(), StoreError> {
+        fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
             self.store.scan(space, from, to, &mut |key, value| {
                 self.read.set(self.read.get() + 1);
                 visit(key, value)
