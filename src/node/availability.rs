@@ -91,12 +91,7 @@ mod tests {
     fn cover(zones: &str, up: &str, consistency: Consistency) -> Coverage {
         let member = |(at, zone): (usize, char)| Member {
             id: NodeId(at as u64),
-            name: format!("n{at}"),
-            zone: zone.to_string(),
-            weight: 1,
-            quic: String::new(),
-            resp: String::new(),
-            http: String::new(),
+            ..Member::named(&format!("n{at}"), &zone.to_string(), Default::default())
         };
         let members: Vec<Member> = zones.chars().enumerate().map(member).collect();
         let count = members.len();

@@ -357,11 +357,7 @@ impl Fences {
 
     /// Returns every fenced store.
     pub fn all(&self) -> Vec<Fence> {
-        let of = |(node, stores): (&NodeId, &BTreeSet<StoreId>)| {
-            let node = *node;
-            stores.iter().map(move |store| Fence { node, store: *store }).collect::<Vec<_>>()
-        };
-        self.fenced.iter().flat_map(of).collect()
+        self.fenced.iter().flat_map(|(&node, stores)| stores.iter().map(move |&store| Fence { node, store })).collect()
     }
 
     /// Returns the downtime and fencing state of each peer that is down or fenced.
@@ -390,11 +386,7 @@ impl Fences {
 /// Reads the fenced (member, store ID) pairs from a store. For tools and tests that inspect a store.
 pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, StoreError> {
     let fences = Fences::load(&Turn::new(store), 0, 0, 1)?;
-    Ok(fences
-        .fenced
-        .into_iter()
-        .flat_map(|(node, stores)| stores.into_iter().map(move |store| (node, store)))
-        .collect())
+    Ok(fences.all().into_iter().map(|fence| (fence.node, fence.store)).collect())
 }
 
 /// Adds the deletion of all fences, known store IDs and catch-up marks to `batch`.
@@ -427,31 +419,24 @@ mod tests {
     const HORIZON_US: u64 = 1_000;
     const SETTLE_US: u64 = 100;
 
-    fn view(up: [bool; 3]) -> View {
-        view_of(up)
+    fn view<const MEMBERS: usize>(up: [bool; MEMBERS]) -> View {
+        view_with(3, |_| "z".into(), &up)
     }
 
-    fn view_of<const MEMBERS: usize>(up: [bool; MEMBERS]) -> View {
-        let members = (0..MEMBERS).map(|number| {
-            let name = format!("n{number}");
-            let id = NodeId::from_name(&name);
-            let address = String::from("sim:1");
-            Member {
-                id,
-                zone: "z".into(),
-                weight: 1,
-                quic: address.clone(),
-                resp: address.clone(),
-                http: address,
-                name,
-            }
-        });
-        let layout = Layout { version: 1, parent: 0, replicas: 3, partitions: 32, members: members.collect() };
-        let mut view = View::new(Arc::new(layout));
-        for number in 0..MEMBERS as u64 {
-            view = view.with_store(node(number), StoreId(number + 10));
-        }
-        view.with_flags(&up)
+    /// Returns a view in which member `n` is in `zone(n)`, has store `n + 10`, and is up if `up[n]` is true.
+    fn view_with(replicas: u8, zone: impl Fn(u64) -> String, up: &[bool]) -> View {
+        let numbers = 0..up.len() as u64;
+        let member = |number| Member::named(&format!("n{number}"), &zone(number), ["sim:1"; 3].map(String::from));
+        let members = numbers.clone().map(member).collect();
+        let view = View::new(Arc::new(Layout { version: 1, parent: 0, replicas, partitions: 32, members }));
+        numbers.fold(view, |view, number| view.with_store(node(number), StoreId(number + 10))).with_flags(up)
+    }
+
+    /// Begins a batch on `store` and loads the fences of a node with one lane.
+    fn load(store: &MemoryStore) -> (Turn<'_>, Fences) {
+        let turn = Turn::new(store as &dyn Storage);
+        let fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        (turn, fences)
     }
 
     fn node(number: u64) -> NodeId {
@@ -461,8 +446,7 @@ mod tests {
     #[test]
     fn a_member_down_beyond_the_maximum_downtime_is_fenced_until_it_is_wiped() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         let away = view([true, true, false]);
         let fence = Fence { node: node(2), store: StoreId(12) };
         fences.observe(&away, node(0), 5);
@@ -477,8 +461,7 @@ mod tests {
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(false));
         store.commit(&turn.into_batch(), true).unwrap();
-        let turn = Turn::new(&store as &dyn Storage);
-        let fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (turn, fences) = load(&store);
         let back = view([true, true, true]);
         assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "the fence is persisted");
         assert!(fences.is_fenced(&back.with_store(node(2), StoreId(0)), node(2)), "its store is unknown");
@@ -489,15 +472,13 @@ mod tests {
     #[test]
     fn a_rejoined_member_gets_the_full_maximum_downtime_again() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         let before = Fence { node: node(2), store: StoreId(7) };
         assert!(fences.adopt(&mut turn, before) && !fences.adopt(&mut turn, before));
         fences.learn(&mut turn, &view([true, true, true]), node(0), |_| true);
         store.commit(&turn.into_batch(), true).unwrap();
 
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         let unheard = view([true, true, false]).with_store(node(2), StoreId::default());
         fences.observe(&unheard, node(0), 0);
         assert!(fences.refuses(&unheard, node(2)) && !fences.is_fenced(&unheard, node(2)));
@@ -524,9 +505,8 @@ mod tests {
     #[test]
     fn a_quorum_of_members_is_never_fenced() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
-        let away = view_of([true, true, true, false, false]);
+        let (mut turn, mut fences) = load(&store);
+        let away = view([true, true, true, false, false]);
         fences.observe(&away, node(0), 0);
         let first = Fence { node: node(3), store: StoreId(13) };
         let second = Fence { node: node(4), store: StoreId(14) };
@@ -540,19 +520,18 @@ mod tests {
         assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
         assert_eq!(fences.agree(&mut turn, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
         // Replacing the first member with an empty one does not restore the writes that only those two held.
-        let replaced = view_of([true, true, true, true, false]).with_store(node(3), StoreId(99));
+        let replaced = view([true, true, true, true, false]).with_store(node(3), StoreId(99));
         fences.observe(&replaced, node(0), HORIZON_US);
         fences.learn(&mut turn, &replaced, node(0), |_| true);
         assert!(fences.without(&turn, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty());
         store.commit(&turn.into_batch(), true).unwrap();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         fences.observe(&replaced, node(0), 0);
         assert!(
             fences.without(&turn, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty(),
             "the record survives a restart"
         );
-        let back = view_of([true; 5]).with_store(node(3), StoreId(99));
+        let back = view([true; 5]).with_store(node(3), StoreId(99));
         fences.observe(&back, node(0), 10 * HORIZON_US);
         fences.learn(&mut turn, &back, node(0), |_| true);
         fences.observe(&replaced, node(0), 10 * HORIZON_US);
@@ -567,8 +546,7 @@ mod tests {
     #[test]
     fn a_member_that_was_down_when_another_was_wiped_is_not_fenced() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         fences.learn(&mut turn, &view([true; 3]), node(0), |_| true);
         let away = view([true, true, false]).with_store(node(1), StoreId(99));
         fences.observe(&away, node(0), 0);
@@ -588,8 +566,7 @@ mod tests {
     #[test]
     fn after_a_wipe_a_member_is_fenced_only_once_its_writes_are_copied() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         assert!(!fences.learn(&mut turn, &view([true; 3]), node(0), |_| true));
         let emptied = view([true; 3]).with_store(node(1), StoreId(99));
         assert!(fences.learn(&mut turn, &emptied, node(0), |_| true), "earlier reports are stale");
@@ -642,18 +619,8 @@ mod tests {
     #[test]
     fn the_limit_also_covers_members_that_share_no_partition() {
         let store = MemoryStore::default();
-        let turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
-        let up = view_of([true, true, true, true, false, false]);
-        let mut layout = (*up.layout).clone();
-        for (number, member) in layout.members.iter_mut().enumerate() {
-            member.zone = format!("z{}", number / 2);
-        }
-        let mut away = View::new(Arc::new(layout));
-        for number in 0..6 {
-            away = away.with_store(node(number), StoreId(number + 10));
-        }
-        let away = away.with_flags(&[true, true, true, true, false, false]);
+        let (turn, mut fences) = load(&store);
+        let away = view_with(3, |number| format!("z{}", number / 2), &[true, true, true, true, false, false]);
         fences.observe(&away, node(0), 0);
         let gone = [node(4), node(5)];
         let mut partitions = (0..32).map(crate::data::id::Partition);
@@ -667,14 +634,7 @@ mod tests {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         for (zones, fenced) in [(1, 2), (2, 1)] {
-            let mut layout = (*view_of([true; 5]).layout).clone();
-            layout.replicas = 5;
-            for (number, member) in layout.members.iter_mut().enumerate() {
-                member.zone = format!("z{}", number / 3 % zones);
-            }
-            let stores = (0..5)
-                .fold(View::new(Arc::new(layout)), |view, number| view.with_store(node(number), StoreId(number + 10)));
-            let away = stores.with_flags(&[true, true, true, false, false]);
+            let away = view_with(5, |number| format!("z{}", number / 3 % zones), &[true, true, true, false, false]);
             let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
             assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), fenced);
@@ -686,8 +646,7 @@ mod tests {
     #[test]
     fn a_node_that_saw_the_member_up_waits_the_full_maximum_downtime() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (mut turn, mut fences) = load(&store);
         fences.observe(&view([true; 3]), node(0), 0);
         let away = view([true, true, false]);
         fences.observe(&away, node(0), 5);
@@ -702,11 +661,7 @@ mod tests {
         let store = MemoryStore::default();
         let turn = Turn::new(&store as &dyn Storage);
         for (replicas, fenced) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
-            let mut layout = (*view_of([true; 7]).layout).clone();
-            layout.replicas = replicas;
-            let stores = (0..7)
-                .fold(View::new(Arc::new(layout)), |view, number| view.with_store(node(number), StoreId(number + 10)));
-            let away = stores.with_flags(&[true, true, true, true, false, false, false]);
+            let away = view_with(replicas, |_| "z".into(), &[true, true, true, true, false, false, false]);
             let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
             assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), fenced, "{replicas}");
@@ -716,8 +671,7 @@ mod tests {
     #[test]
     fn a_minority_fences_no_member() {
         let store = MemoryStore::default();
-        let turn = Turn::new(&store as &dyn Storage);
-        let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+        let (turn, mut fences) = load(&store);
         let alone = view([true, false, false]);
         fences.observe(&alone, node(0), 0);
         assert!(fences.without(&turn, &alone, node(0), 9 * HORIZON_US).unwrap().is_empty());

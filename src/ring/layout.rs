@@ -207,6 +207,11 @@ impl Layout {
 }
 
 impl Member {
+    /// Creates a member of weight 1, with the ID that its name determines.
+    pub(crate) fn named(name: &str, zone: &str, [quic, resp, http]: [String; 3]) -> Self {
+        Self { id: NodeId::from_name(name), name: name.into(), zone: zone.into(), weight: 1, quic, resp, http }
+    }
+
     fn validate(&self) -> Result<(), LayoutError> {
         name_allowed("node name", &self.name)?;
         name_allowed("zone name", &self.zone)?;
@@ -257,16 +262,7 @@ mod tests {
     use super::*;
 
     fn member(name: &str, port: u16) -> Member {
-        let at = |door: u16| format!("127.0.0.1:{}", port + door);
-        Member {
-            id: NodeId::from_name(name),
-            name: name.into(),
-            zone: "default".into(),
-            weight: 1,
-            quic: at(0),
-            resp: at(1_000),
-            http: at(2_000),
-        }
+        Member::named(name, "default", [0, 1_000, 2_000].map(|offset| format!("127.0.0.1:{}", port + offset)))
     }
 
     fn three() -> Vec<Member> {

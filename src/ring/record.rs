@@ -364,15 +364,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn layout(replicas: u8, names: &[&str]) -> Layout {
-        let member = |name: &&str| Member {
-            id: NodeId::from_name(name),
-            name: name.to_string(),
-            zone: "z".into(),
-            weight: 1,
-            quic: format!("{name}:1"),
-            resp: format!("{name}:2"),
-            http: format!("{name}:3"),
-        };
+        let member = |name: &&str| Member::named(name, "z", [1, 2, 3].map(|port| format!("{name}:{port}")));
         Layout::first(replicas, 8, names.iter().map(member).collect()).expect("a valid layout")
     }
 

@@ -240,11 +240,7 @@ mod tests {
 
     fn layout(replicas: u8, partitions: u16, zones: &[&str]) -> Layout {
         let member = |(at, zone): (usize, &&str)| {
-            let name = format!("n{at}");
-            let address = |base: usize| format!("127.0.0.1:{}", base + at);
-            let id = NodeId::from_name(&name);
-            let zone = zone.to_string();
-            Member { id, name, zone, weight: 1, quic: address(9_000), resp: address(7_000), http: address(8_000) }
+            Member::named(&format!("n{at}"), zone, [9_000, 7_000, 8_000].map(|base| format!("127.0.0.1:{}", base + at)))
         };
         Layout::first(replicas, partitions, zones.iter().enumerate().map(member).collect()).unwrap()
     }

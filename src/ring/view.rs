@@ -233,11 +233,8 @@ mod tests {
 
     fn view() -> View {
         let member = |at: u16| {
-            let name = format!("n{at}");
-            let address = |base: u16| format!("127.0.0.1:{}", base + at);
-            let zone = ["east", "west"][usize::from(at % 2)].to_owned();
-            let id = NodeId::from_name(&name);
-            Member { id, name, zone, weight: 1, quic: address(9_000), resp: address(7_000), http: address(8_000) }
+            let addresses = [9_000, 7_000, 8_000].map(|base| format!("127.0.0.1:{}", base + at));
+            Member::named(&format!("n{at}"), ["east", "west"][usize::from(at % 2)], addresses)
         };
         View::new(Arc::new(Layout::first(3, 64, (1..=5).map(member).collect()).unwrap()))
     }
