@@ -364,25 +364,20 @@ impl Plan {
 
     fn of_old_disks(self, draw: &mut Random) -> Self {
         let aimed = Self { hurt_us: self.hurt_us.max(16_000_000), ..self }.aimed(draw, 1_000, &[Kind::OldDisk]);
-        let mut faults = aimed.faults;
         // Space the faults out, because a newer backup overwrites an older one.
-        faults.retain(|_| draw.chance(400_000));
-        for fault in &mut faults {
-            fault.for_us = draw.between(3_000_000, 6_000_000);
+        let spaced = aimed.with_few_long_faults(draw, 400_000, (3_000_000, 6_000_000));
+        Self { kinds: b"rrx", keys: 20, rest_us: 300_000, log_keep_us: 10_000_000, horizon_us: 0, ..spaced }
+    }
+
+    /// Keeps `kept_ppm` of the faults and gives each a duration in the range `for_us`. No message is delayed for long,
+    /// so garbage collection is quick.
+    fn with_few_long_faults(mut self, draw: &mut Random, kept_ppm: u32, for_us: (u64, u64)) -> Self {
+        self.faults.retain(|_| draw.chance(kept_ppm));
+        for fault in &mut self.faults {
+            fault.for_us = draw.between(for_us.0, for_us.1);
         }
-        Self {
-            faults,
-            weather: NetworkConditions { tail_ppm: 0, ..aimed.weather },
-            settle_us: 1_001_000,
-            partitions: *draw.pick(&[1, 2]),
-            kinds: b"rrx",
-            keys: 20,
-            clients: 3,
-            rest_us: 300_000,
-            log_keep_us: 10_000_000,
-            horizon_us: 0,
-            ..aimed
-        }
+        self.weather.tail_ppm = 0;
+        Self { settle_us: 1_001_000, partitions: *draw.pick(&[1, 2]), clients: 3, ..self }
     }
 
     fn of_lost_sources(self, draw: &mut Random) -> Self {
@@ -594,23 +589,9 @@ impl Plan {
     fn of_absences(self, draw: &mut Random) -> Self {
         let kinds = [Kind::Kill, Kind::Pause, Kind::Isolate];
         let aimed = Self { hurt_us: self.hurt_us.max(24_000_000), ..self }.aimed(draw, 1_000, &kinds);
-        let mut faults = aimed.faults;
         // Space the faults out, so that a majority stays up.
-        faults.retain(|_| draw.chance(200_000));
-        for fault in &mut faults {
-            fault.for_us = draw.between(8_000_000, 16_000_000);
-        }
-        Self {
-            faults,
-            weather: NetworkConditions { tail_ppm: 0, ..aimed.weather },
-            settle_us: 1_001_000,
-            partitions: *draw.pick(&[1, 2]),
-            kinds: b"rdx",
-            clients: 3,
-            rest_us: 100_000,
-            horizon_us: 1_000_000,
-            ..aimed
-        }
+        let spaced = aimed.with_few_long_faults(draw, 200_000, (8_000_000, 16_000_000));
+        Self { kinds: b"rdx", rest_us: 100_000, horizon_us: 1_000_000, ..spaced }
     }
 
     fn of_outages(self, draw: &mut Random) -> Self {

@@ -55,18 +55,13 @@ pub fn shrink(
 /// Tries to shorten the fault phase to a fraction of the time at which the failure occurred.
 fn cut_short(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bool) -> bool {
     let failed_us = best.verdict.violation.as_ref().map_or(0, |violation| violation.at_us);
-    let mut any = false;
-    for share in [1, 2, 3] {
+    [1, 2, 3].into_iter().any(|share| {
         let hurt_us = failed_us.min(best.plan.hurt_us) * share / 4;
         let mut plan = best.plan.clone();
         plan.hurt_us = hurt_us.max(100_000);
         plan.faults.retain(|fault| fault.at_us < plan.hurt_us);
-        if plan.hurt_us < best.plan.hurt_us && attempt(best, plan) {
-            any = true;
-            break;
-        }
-    }
-    any
+        plan.hurt_us < best.plan.hurt_us && attempt(best, plan)
+    })
 }
 
 fn drop_faults(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bool) -> bool {

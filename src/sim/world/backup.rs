@@ -47,7 +47,7 @@ impl World {
     pub(crate) fn run_with_restore(&mut self, seed: u64) -> Option<RestoreChecker> {
         let mut random = Random::new(seed).fork("backup");
         // The layout stays as it is until the restore.
-        self.heap.retain(|item| !matches!(item.event, Event::Operate));
+        self.queue.retain(|_, event| !matches!(event, Event::Operate));
         self.run_until(random.between(self.plan.hurt_us / 10, self.plan.hurt_us / 2));
         let backup = (0..ATTEMPTS_MAX).find_map(|_| self.back_up(&mut random));
         self.run_until(self.now_us + random.below(1_500_000));
@@ -125,7 +125,7 @@ impl World {
         let is_accepted = record.origin == old.origin;
         let survivor = Some(*random.pick(&members)).filter(|_| is_accepted);
         if !is_accepted {
-            self.heap.retain(|item| !matches!(item.event, Event::Deliver { .. } | Event::DeliverNew { .. }));
+            self.queue.retain(|_, event| !matches!(event, Event::Deliver { .. } | Event::DeliverNew { .. }));
         }
         let mut restored = Vec::new();
         for at in all.clone() {

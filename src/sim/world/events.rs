@@ -1,7 +1,7 @@
 //! Simulator events and their order: by time, with ties broken randomly so that different seeds explore different
 //! orders.
 
-use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use super::background::Background;
 use super::control::NewMessage;
@@ -113,35 +113,5 @@ pub(super) enum Event {
     },
 }
 
-pub(super) struct Item {
-    pub at_us: u64,
-    pub tie: u64,
-    pub number: u64,
-    pub event: Event,
-}
-
-impl Item {
-    fn order(&self) -> (u64, u64, u64) {
-        (self.at_us, self.tie, self.number)
-    }
-}
-
-impl PartialEq for Item {
-    fn eq(&self, other: &Self) -> bool {
-        self.order() == other.order()
-    }
-}
-
-impl Eq for Item {}
-
-impl PartialOrd for Item {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Item {
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.order().cmp(&self.order())
-    }
-}
+/// The pending events, ordered by their time, then by a random number, then by a unique serial number.
+pub(super) type Queue = BTreeMap<(u64, u64, u64), Event>;

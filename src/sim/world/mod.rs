@@ -18,7 +18,7 @@ mod promises;
 mod scans;
 pub(crate) mod units;
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::check::answers::Tickets;
@@ -48,7 +48,7 @@ use crate::wire::message::{Body, Ticket};
 pub(crate) use backup::resizes;
 use clients::Attempt;
 pub(crate) use control::Moves;
-use events::{Event, Item};
+use events::{Event, Queue};
 use lanes::Lane;
 pub use scans::{Scan, Scans};
 
@@ -130,7 +130,7 @@ pub struct World {
     gc_rounds: BTreeMap<(usize, Partition), (Ticket, u64)>,
     /// When the replicas of each partition were last compared.
     compared_us: BTreeMap<Partition, u64>,
-    heap: BinaryHeap<Item>,
+    queue: Queue,
     number: u64,
     weather: NetworkConditions,
     /// `cut[from][to]` is the simulated time until which messages in that direction are dropped.
@@ -179,7 +179,7 @@ impl World {
         let moves = has_moves.then(|| Moves::new(first, random.fork("moves")));
         let ids: Vec<NodeId> = layout(&plan).members.iter().map(|member| member.id).collect();
         let count = ids.len();
-        let nodes = ids
+        let nodes: Vec<Node> = ids
             .into_iter()
             .map(|id| Node {
                 id,
@@ -210,7 +210,6 @@ impl World {
                 pending_requests: BTreeMap::new(),
             })
             .collect();
-        let nodes: Vec<Node> = nodes;
         for node in &nodes {
             node.disk.hides_errors.set(planted == InjectedBug::ReadErrorsHidden);
         }
@@ -231,7 +230,7 @@ impl World {
             snapshots: Snapshots::default(),
             gc_rounds: BTreeMap::new(),
             compared_us: BTreeMap::new(),
-            heap: BinaryHeap::new(),
+            queue: Queue::new(),
             number: 0,
             weather: plan.weather,
             cut: vec![vec![0; count]; count],
@@ -268,10 +267,11 @@ impl World {
 
     /// Processes events until simulated time `until_us` or the first violation.
     pub fn run_until(&mut self, until_us: u64) {
-        while self.violation.is_none() && self.heap.peek().is_some_and(|item| item.at_us <= until_us) {
-            let item = self.heap.pop().expect("peeked just above");
-            self.now_us = item.at_us;
-            self.handle(item.event);
+        while self.violation.is_none() {
+            let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= until_us) else { break };
+            let ((at_us, ..), event) = next.remove_entry();
+            self.now_us = at_us;
+            self.handle(event);
         }
         self.now_us = self.now_us.max(until_us);
     }
@@ -406,8 +406,7 @@ impl World {
 
     fn after(&mut self, wait_us: u64, event: Event) {
         self.number += 1;
-        let item = Item { at_us: self.now_us + wait_us, tie: self.ties.draw(), number: self.number, event };
-        self.heap.push(item);
+        self.queue.insert((self.now_us + wait_us, self.ties.draw(), self.number), event);
     }
 
     fn handle(&mut self, event: Event) {
@@ -553,20 +552,10 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
 }
 
 fn layout(plan: &Plan) -> Layout {
-    let members = (0..plan.nodes)
-        .map(|number| {
-            let name = format!("n{number}");
-            let address = |port: usize| format!("sim:{}", port + number);
-            Member {
-                id: NodeId::from_name(&name),
-                zone: format!("z{}", number % plan.zones),
-                weight: 1,
-                quic: address(9000),
-                resp: address(7000),
-                http: address(8000),
-                name,
-            }
-        })
-        .collect();
+    let member = |number: usize| {
+        let addresses = [9000, 7000, 8000].map(|port| format!("sim:{}", port + number));
+        Member::named(&format!("n{number}"), &format!("z{}", number % plan.zones), addresses)
+    };
+    let members = (0..plan.nodes).map(member).collect();
     Layout { version: 1, parent: 0, replicas: plan.replicas, partitions: plan.partitions, members }
 }
