@@ -55,11 +55,12 @@ pub struct GcBounds {
 }
 
 /// The steps of a GC round, in order. The module documentation explains each.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Step {
     /// Every member confirms that the members to be excluded from the GC round are down from its view too, before any
     /// member fences them (refuses them until their disk is wiped).
     ConfirmDown,
+    #[default]
     Watermark,
     Settling,
     Hints,
@@ -69,6 +70,7 @@ enum Step {
 }
 
 /// The state of one partition's GC round.
+#[derive(Default)]
 struct Round {
     number: Ticket,
     step: Step,
@@ -93,11 +95,11 @@ struct Round {
 }
 
 impl Round {
-    fn start_over(&mut self, members: &[NodeId]) {
+    fn start_over(&mut self, members: impl Iterator<Item = NodeId>) {
         self.step = if self.without.is_empty() { Step::Watermark } else { Step::ConfirmDown };
         self.bounds = GcBounds { floor: Hlc(u64::MAX), began: self.bounds.began, target: Context::default() };
         self.confirmed = Context::default();
-        self.waiting = members.iter().copied().filter(|node| !is_excluded(&self.without, *node)).collect();
+        self.waiting = members.filter(|node| !is_excluded(&self.without, *node)).collect();
         self.not_ready.clear();
         self.retry_at_us.clear();
     }
@@ -168,20 +170,9 @@ impl GcRounds {
         members: impl Iterator<Item = NodeId>,
         without: Vec<Fence>,
     ) {
-        let bounds = GcBounds { floor: Hlc(u64::MAX), began, target: Context::default() };
-        let round = Round {
-            number,
-            step: if without.is_empty() { Step::Watermark } else { Step::ConfirmDown },
-            since_us: now_us,
-            waiting: members.filter(|node| !is_excluded(&without, *node)).collect(),
-            without,
-            not_ready: BTreeSet::new(),
-            retry_at_us: BTreeMap::new(),
-            settled_us: 0,
-            frontier_at_us: 0,
-            bounds,
-            confirmed: Context::default(),
-        };
+        let mut round = Round { number, since_us: now_us, without, ..Round::default() };
+        round.bounds.began = began;
+        round.start_over(members);
         self.rounds.insert(partition, round);
     }
 
@@ -243,7 +234,7 @@ impl GcRounds {
             if matches!(round.step, Step::Confirmation | Step::Done)
                 && round.frontier_at_us + CONFIRMATION_TIMEOUT_US <= now_us
             {
-                round.start_over(members);
+                round.start_over(members.iter().copied());
             }
             if round.waiting.is_empty() {
                 let next: Vec<NodeId> = match round.step {
@@ -309,7 +300,7 @@ impl GcRounds {
                 without.iter().any(|fence| round.waiting.contains(&fence.node) && !round.without.contains(fence));
             if back || waits {
                 round.without = without.to_vec();
-                round.start_over(members);
+                round.start_over(members.iter().copied());
             }
         }
     }
@@ -380,6 +371,10 @@ mod tests {
         questions.into_iter().map(|(_, node, _, question)| (node, question)).collect()
     }
 
+    fn answer(gc: &mut GcRounds, nodes: &[u64], answer: Answer) {
+        nodes.iter().for_each(|node| gc.take(AT_US, NodeId(*node), P, 7, answer.clone()));
+    }
+
     #[test]
     fn a_round_completes_only_after_every_member_has_answered() {
         let mut gc = GcRounds::new(ME, SETTLE_US, 1);
@@ -402,9 +397,7 @@ mod tests {
         assert!(asked(&mut gc, begun_us).is_empty(), "the round is in its settling step");
         assert!(asked(&mut gc, begun_us + SETTLE_US - 1).is_empty());
         assert_eq!(asked(&mut gc, begun_us + SETTLE_US).len(), 3);
-        for node in [1, 2, 3] {
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Hints(false));
-        }
+        answer(&mut gc, &[1, 2, 3], Answer::Hints(false));
         let now_us = begun_us + SETTLE_US + 1;
         assert_eq!(asked(&mut gc, now_us), [(NodeId(1), Question::Seen), (NodeId(2), Question::Seen)]);
         gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(4)));
@@ -431,17 +424,13 @@ mod tests {
         let mut gc = GcRounds::new(NodeId(1), 0, 1);
         let members = [NodeId(1), NodeId(2), NodeId(3)];
         gc.begin(P, 7, Hlc(5), 0, members.into_iter(), Vec::new());
-        let ask = |gc: &mut GcRounds, now_us| -> Vec<(NodeId, Question)> {
-            let questions = gc.poll(None, now_us, WALL, &members, |_| members.to_vec(), |_| true);
-            questions.into_iter().map(|(_, node, _, question)| (node, question)).collect()
-        };
         let floor = |upto| Question::Floor { without: Vec::new(), upto: Hlc(upto) };
-        assert_eq!(ask(&mut gc, 0), [(NodeId(2), floor(85)), (NodeId(3), floor(85))]);
+        assert_eq!(asked(&mut gc, 0), [(NodeId(2), floor(85)), (NodeId(3), floor(85))]);
         gc.take(1, NodeId(2), P, 7, Answer::Floor(Some(Hlc(70))));
-        assert!(ask(&mut gc, 1).is_empty());
+        assert!(asked(&mut gc, 1).is_empty());
         assert_eq!(gc.held(P, 1).expect("a round is in progress").by, [NodeId(3)], "the initiator is not a blocker");
         gc.take(1, NodeId(3), P, 7, Answer::Floor(Some(Hlc(60))));
-        assert_eq!(ask(&mut gc, 1), [(NodeId(1), floor(60))]);
+        assert_eq!(asked(&mut gc, 1), [(NodeId(1), floor(60))]);
     }
 
     #[test]
@@ -449,23 +438,15 @@ mod tests {
         let mut gc = GcRounds::new(ME, 0, 1);
         gc.begin(P, 7, Hlc(5), 0, [NodeId(1), NodeId(2), NodeId(3)].into_iter(), Vec::new());
         asked(&mut gc, 0);
-        for node in [1, 2, 3] {
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Floor(Some(Hlc(9))));
-        }
+        answer(&mut gc, &[1, 2, 3], Answer::Floor(Some(Hlc(9))));
         asked(&mut gc, AT_US);
         asked(&mut gc, AT_US);
-        for node in [1, 2, 3] {
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Hints(false));
-        }
+        answer(&mut gc, &[1, 2, 3], Answer::Hints(false));
         asked(&mut gc, AT_US);
-        for node in [1, 2] {
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Seen(seen(4)));
-        }
+        answer(&mut gc, &[1, 2], Answer::Seen(seen(4)));
         assert_eq!(asked(&mut gc, AT_US).len(), 2);
-        for node in [1, 2] {
-            // The only disk that held dot 4 has been lost.
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Seen(seen(3)));
-        }
+        // The only disk that held dot 4 has been lost.
+        answer(&mut gc, &[1, 2], Answer::Seen(seen(3)));
         assert_eq!(asked(&mut gc, AT_US + CONFIRMATION_TIMEOUT_US).len(), 3, "the watermark step is repeated");
         gc.take(AT_US, NodeId(1), P, 7, Answer::Seen(seen(4)));
         assert_eq!(gc.oldest(AT_US).expect("a round is in progress").by.len(), 3, "a stale answer is ignored");
@@ -476,9 +457,7 @@ mod tests {
         let mut gc = GcRounds::new(ME, 0, 1);
         gc.begin(P, 7, Hlc(5), 0, [NodeId(1), NodeId(2), NodeId(3)].into_iter(), Vec::new());
         asked(&mut gc, 0);
-        for node in [1, 2, 3] {
-            gc.take(AT_US, NodeId(node), P, 7, Answer::Floor(Some(Hlc(9))));
-        }
+        answer(&mut gc, &[1, 2, 3], Answer::Floor(Some(Hlc(9))));
         asked(&mut gc, 1);
         asked(&mut gc, 2);
         gc.take(AT_US, NodeId(1), P, 7, Answer::Hints(true));

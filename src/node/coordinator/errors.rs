@@ -17,14 +17,14 @@ impl Coordinator {
         needed: u8,
         expected_acks: &NodeMap<Ack>,
     ) -> RequestError {
-        let missing = cx
-            .view
-            .owners(partition)
-            .filter(|owner| !expected_acks.contains(*owner))
-            .map(|owner| cx.view.name_of(owner).to_string())
-            .collect();
+        let missing = owners_outside(cx.view, partition, expected_acks);
         RequestError::Unavailable { needed, reachable: expected_acks.len() as u8, missing }
     }
+}
+
+/// Returns the names of the partition's owners that have no entry in `acks`.
+fn owners_outside(view: &View, partition: Partition, acks: &NodeMap<Ack>) -> Vec<String> {
+    view.owners(partition).filter(|owner| !acks.contains(*owner)).map(|owner| view.name_of(owner).to_string()).collect()
 }
 
 /// Returns the error of a node that has not joined the layout yet, or has left it.
@@ -56,54 +56,26 @@ pub(super) fn timeout(
     acks: &NodeMap<Ack>,
     mutation: bool,
 ) -> RequestError {
-    let missing = cx
-        .view
-        .owners(running.partition)
-        .filter(|owner| !acks.contains(*owner))
-        .map(|owner| cx.view.name_of(owner).to_string())
-        .collect();
+    let missing = owners_outside(cx.view, running.partition, acks);
     RequestError::Timeout { needed, got: acks.len() as u8, missing, mutation }
 }
 
 pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -> RequestError {
+    let name = cx.view.name_of(from);
+    let missing_because = |reason: &str| {
+        let missing = vec![format!("{name} ({reason})")];
+        RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+    };
     match refusal {
         Refusal::ClockAhead { bound_ms } => RequestError::ClockAhead { bound_ms },
-        Refusal::HintsFull => RequestError::Timeout {
-            needed: 0,
-            got: 0,
-            missing: vec![format!("{} (no room for hints)", cx.view.name_of(from))],
-            mutation: true,
-        },
-        Refusal::Syncing => RequestError::Timeout {
-            needed: 0,
-            got: 0,
-            missing: vec![format!("{} (full sync in progress)", cx.view.name_of(from))],
-            mutation: true,
-        },
-        Refusal::Ended(_) => RequestError::Timeout {
-            needed: 0,
-            got: 0,
-            missing: vec![format!("{} (the key had already expired there)", cx.view.name_of(from))],
-            mutation: true,
-        },
-        Refusal::StoreFailed { cause } => {
-            RequestError::StoreFailed { node: cx.view.name_of(from).to_string(), cause, mutation: true }
-        }
-        Refusal::Busy { cause } => RequestError::Timeout {
-            needed: 0,
-            got: 0,
-            missing: vec![format!("{} ({cause})", cx.view.name_of(from))],
-            mutation: true,
-        },
-        Refusal::TooLarge { bytes_max } => RequestError::Timeout {
-            needed: 0,
-            got: 0,
-            missing: vec![format!("{} (over {bytes_max} bytes at once)", cx.view.name_of(from))],
-            mutation: true,
-        },
+        Refusal::HintsFull => missing_because("no room for hints"),
+        Refusal::Syncing => missing_because("full sync in progress"),
+        Refusal::Ended(_) => missing_because("the key had already expired there"),
+        Refusal::StoreFailed { cause } => RequestError::StoreFailed { node: name.to_string(), cause, mutation: true },
+        Refusal::Busy { cause } => missing_because(&cause),
+        Refusal::TooLarge { bytes_max } => missing_because(&format!("over {bytes_max} bytes at once")),
         Refusal::NotOwner { layout } => RequestError::Protocol(format!(
-            "{} runs layout {layout} and does not own the key; this node runs {}",
-            cx.view.name_of(from),
+            "{name} runs layout {layout} and does not own the key; this node runs {}",
             cx.view.layout.version
         )),
     }
