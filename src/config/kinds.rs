@@ -34,6 +34,13 @@ pub struct Kind<T> {
     pub(super) secret: bool,
 }
 
+impl<T> Kind<T> {
+    /// Creates a kind whose values may appear in error messages.
+    fn new(read: impl Fn(Raw) -> Option<T> + 'static, show: impl Fn(&T) -> String + 'static, allowed: &str) -> Self {
+        Self { read: Box::new(read), show: Box::new(show), allowed: allowed.to_owned(), secret: false }
+    }
+}
+
 impl Raw<'_> {
     fn text(&self) -> Option<&str> {
         match self {
@@ -65,12 +72,8 @@ impl Raw<'_> {
 
 /// An integer in the range `least..=most`.
 pub fn whole<T: TryFrom<u64> + fmt::Display + 'static>(least: u64, most: u64) -> Kind<T> {
-    Kind {
-        read: Box::new(move |raw| T::try_from(raw.whole().filter(|number| (least..=most).contains(number))?).ok()),
-        show: Box::new(T::to_string),
-        allowed: format!("a whole number from {least} to {most}"),
-        secret: false,
-    }
+    let read = move |raw: Raw| T::try_from(raw.whole().filter(|number| (least..=most).contains(number))?).ok();
+    Kind::new(read, T::to_string, &format!("a whole number from {least} to {most}"))
 }
 
 /// A size in bytes, written as `"8MiB"` or as an integer.
@@ -87,7 +90,7 @@ pub fn size(least: u64, most: u64) -> Kind<u64> {
         show_size(&least),
         show_size(&most)
     );
-    Kind { read: Box::new(read), show: Box::new(show_size), allowed, secret: false }
+    Kind::new(read, show_size, &allowed)
 }
 
 /// A duration in whole milliseconds, written as `"250ms"`, `"2s"` or `"10m"`.
@@ -99,7 +102,7 @@ pub fn time_ms(least: u64, most: u64) -> Kind<u64> {
         (is_whole && (least..=most).contains(&time_ms)).then_some(time_ms)
     };
     let allowed = format!("a time from {} to {}, as \"250ms\", \"2s\" or \"10m\"", show_time(&least), show_time(&most));
-    Kind { read: Box::new(read), show: Box::new(show_time), allowed, secret: false }
+    Kind::new(read, show_time, &allowed)
 }
 
 /// `true` or `false`.
@@ -108,7 +111,7 @@ pub fn switch() -> Kind<bool> {
         Raw::Typed(text) => text.parse().ok(),
         Raw::Toml(value) => value.as_bool(),
     };
-    Kind { read: Box::new(read), show: Box::new(bool::to_string), allowed: "true or false".into(), secret: false }
+    Kind::new(read, bool::to_string, "true or false")
 }
 
 /// A name that can appear in a certificate: 1 to 63 letters, digits, `-` and `_`, starting and ending with a letter or
@@ -141,12 +144,8 @@ pub(super) fn addresses() -> Kind<Vec<String>> {
         let list = raw.texts().or_else(|| Some(vec![raw.text()?.to_owned()]))?;
         (list.len() <= SEEDS_MAX && list.iter().all(|text| syntax::host_port(text).is_ok())).then_some(list)
     };
-    Kind {
-        read: Box::new(read),
-        show: Box::new(|list: &Vec<String>| if list.is_empty() { "(0 given)".to_owned() } else { list.join(",") }),
-        allowed: format!("host:port, as \"n1.example.net:9001\", or a list of at most {SEEDS_MAX} such addresses"),
-        secret: false,
-    }
+    let allowed = format!("host:port, as \"n1.example.net:9001\", or a list of at most {SEEDS_MAX} such addresses");
+    Kind::new(read, |list| show_list(list), &allowed)
 }
 
 /// A list of DNS names.
@@ -155,46 +154,28 @@ pub(super) fn host_names() -> Kind<Vec<String>> {
         (1..=253).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };
-    Kind {
-        read: Box::new(move |raw| raw.texts().filter(|list| list.len() <= 64 && list.iter().all(is_name))),
-        show: Box::new(|list: &Vec<String>| if list.is_empty() { "(0 given)".to_owned() } else { list.join(",") }),
-        allowed: "a list of at most 64 host names without ports, as [\"kv.example.net\"]".into(),
-        secret: false,
-    }
+    let read = move |raw: Raw| raw.texts().filter(|list| list.len() <= 64 && list.iter().all(is_name));
+    Kind::new(read, |list| show_list(list), "a list of at most 64 host names without ports, as [\"kv.example.net\"]")
 }
 
 /// A local IP address and port to listen on.
 pub fn listen() -> Kind<SocketAddr> {
-    Kind {
-        read: Box::new(|raw| raw.text()?.parse().ok().filter(|address: &SocketAddr| address.port() != 0)),
-        show: Box::new(SocketAddr::to_string),
-        allowed: "an address of this machine and a port, as \"0.0.0.0:9001\", \"127.0.0.1:9001\" or \"[::]:9001\""
-            .into(),
-        secret: false,
-    }
+    let allowed = "an address of this machine and a port, as \"0.0.0.0:9001\", \"127.0.0.1:9001\" or \"[::]:9001\"";
+    let read = |raw: Raw| raw.text()?.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
+    Kind::new(read, SocketAddr::to_string, allowed)
 }
 
 /// A consistency level.
 pub fn level() -> Kind<Level> {
-    Kind {
-        read: Box::new(|raw| level_of(&raw)),
-        show: Box::new(Level::to_string),
-        allowed: "one, two, three, quorum, all, local-quorum, each-quorum, any (to write) or a number".into(),
-        secret: false,
-    }
+    let allowed = "one, two, three, quorum, all, local-quorum, each-quorum, any (to write) or a number";
+    Kind::new(|raw| level_of(&raw), Level::to_string, allowed)
 }
 
 /// A consistency level, or `none`.
 pub fn level_or_none() -> Kind<Option<Level>> {
-    Kind {
-        read: Box::new(|raw| match raw.text() {
-            Some("none") => Some(None),
-            _ => level_of(&raw).map(Some),
-        }),
-        show: Box::new(|level| level.map_or("none".into(), |level| level.to_string())),
-        allowed: "none, one, two, three, quorum, all or a number".into(),
-        secret: false,
-    }
+    let read = |raw: Raw| if raw.text() == Some("none") { Some(None) } else { level_of(&raw).map(Some) };
+    let show = |level: &Option<Level>| level.map_or("none".into(), |level| level.to_string());
+    Kind::new(read, show, "none, one, two, three, quorum, all or a number")
 }
 
 fn level_of(raw: &Raw) -> Option<Level> {
@@ -215,12 +196,7 @@ pub fn path(base: &Path) -> Kind<PathBuf> {
             Raw::Typed(_) => PathBuf::from(text),
         })
     };
-    Kind {
-        read: Box::new(read),
-        show: Box::new(|path: &PathBuf| path.display().to_string()),
-        allowed: "a path".into(),
-        secret: false,
-    }
+    Kind::new(read, |path| path.display().to_string(), "a path")
 }
 
 /// A list of passwords.
@@ -254,12 +230,7 @@ pub fn fingerprints() -> Kind<Vec<Fingerprint>> {
 
 /// A string for which `fine` returns true. `allowed` describes such strings in errors.
 pub fn text_kind(fine: impl Fn(&str) -> bool + 'static, allowed: &str) -> Kind<String> {
-    Kind {
-        read: Box::new(move |raw| raw.text().filter(|text| fine(text)).map(str::to_owned)),
-        show: Box::new(|text: &String| text.clone()),
-        allowed: allowed.to_owned(),
-        secret: false,
-    }
+    Kind::new(move |raw| raw.text().filter(|text| fine(text)).map(str::to_owned), String::clone, allowed)
 }
 
 const UNITS: [(&str, u64); 5] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -268,6 +239,10 @@ fn parse_size(text: &str) -> Option<u64> {
     let (unit, factor) = UNITS.iter().find(|(unit, _)| text.ends_with(unit))?;
     let number: u64 = text[..text.len() - unit.len()].trim_end().parse().ok()?;
     number.checked_mul(*factor)
+}
+
+fn show_list(list: &[String]) -> String {
+    if list.is_empty() { "(0 given)".to_owned() } else { list.join(",") }
 }
 
 fn show_size(bytes: &u64) -> String {

@@ -23,8 +23,8 @@ use crate::ring::layout::{Layout, Member};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 use kinds::{
-    Kind, address, addresses, advertised, fingerprints, level, level_or_none, listen, name, passwords, path, size,
-    switch, text_kind, time_ms, whole,
+    address, addresses, advertised, fingerprints, level, level_or_none, listen, name, passwords, path, size, switch,
+    text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
@@ -330,17 +330,13 @@ fn read_swim<'a>(reader: &mut Reader<'a>, root: &Section<'a>) -> SwimOptions {
         probe_period_ms: reader.or(&section, "probe_period", time_ms(20, 60_000), default.probe_period_ms),
         probe_rtt_ms: reader.or(&section, "probe_rtt", time_ms(5, 30_000), default.probe_rtt_ms),
         suspect_ms: reader.or(&section, "suspect", time_ms(20, 600_000), default.suspect_ms),
-        indirect_probes: reader.or(&section, "indirect_probes", count(1, 32), default.indirect_probes as u64) as usize,
+        indirect_probes: reader.or(&section, "indirect_probes", whole(1, 32), default.indirect_probes),
         gossip_period_ms: reader.or(&section, "gossip_period", time_ms(10, 60_000), default.gossip_period_ms),
-        gossip_fanout: reader.or(&section, "gossip_fanout", count(1, 32), default.gossip_fanout as u64) as usize,
+        gossip_fanout: reader.or(&section, "gossip_fanout", whole(1, 32), default.gossip_fanout),
         transmissions: reader.or(&section, "transmissions", whole(1, 100), default.transmissions),
         announce_period_ms: reader.or(&section, "announce_period", time_ms(50, 600_000), default.announce_period_ms),
         packet_bytes: default.packet_bytes,
     }
-}
-
-fn count(least: u64, most: u64) -> Kind<u64> {
-    whole(least, most)
 }
 
 /// Returns warnings about settings that are allowed but risky.

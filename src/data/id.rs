@@ -122,64 +122,29 @@ impl fmt::Display for OpId {
     }
 }
 
-impl fmt::Debug for OpId {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{self}")
-    }
+/// Implements a formatting trait for each `Trait for Type: |value| (arguments of write!);`.
+macro_rules! text_forms {
+    ($($trait:ident for $type:ty: |$value:ident| ($($format:tt)+);)+) => {$(
+        impl fmt::$trait for $type {
+            fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+                let $value = self;
+                write!(out, $($format)+)
+            }
+        }
+    )+};
 }
 
-impl fmt::Debug for NodeId {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "node-{:016x}", self.0)
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for Incarnation {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{:08x}", self.0 >> 32)
-    }
-}
-
-impl fmt::Display for Incarnation {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for Dot {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{:?}.{}", self.incarnation, self.counter)
-    }
-}
-
-impl fmt::Display for Dot {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{:?}", self)
-    }
-}
-
-impl fmt::Debug for Partition {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "p{}", self.0)
-    }
-}
-
-impl fmt::Display for Partition {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{}", self.0)
-    }
-}
-
-impl fmt::Debug for Namespace {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "ns{}", self.0)
-    }
+text_forms! {
+    Debug for OpId: |id| ("{}", id);
+    Debug for NodeId: |id| ("node-{:016x}", id.0);
+    Display for NodeId: |id| ("{:016x}", id.0);
+    Debug for Incarnation: |id| ("{:08x}", id.0 >> 32);
+    Display for Incarnation: |id| ("{:016x}", id.0);
+    Debug for Dot: |dot| ("{:?}.{}", dot.incarnation, dot.counter);
+    Display for Dot: |dot| ("{:?}", dot);
+    Debug for Partition: |partition| ("p{}", partition.0);
+    Display for Partition: |partition| ("{}", partition.0);
+    Debug for Namespace: |namespace| ("ns{}", namespace.0);
 }
 
 /// Hashes with FNV-1a followed by [`mix64`]. The result must never change, because placement, on-disk key order and

@@ -40,6 +40,21 @@ fn bind_as(identity: Identity, options: NetOptions) -> (Endpoint, String) {
     (endpoint, addr)
 }
 
+/// Binds a node whose packets are subject to the rules of `control`.
+fn bind_faulty(authority: &ClusterAuthority, name: &str, control: Arc<FaultControl>) -> (Endpoint, String) {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let addr = socket.local_addr().unwrap().to_string();
+    let faulty = FaultSocket::wrap(socket, 1 << 20, control).unwrap();
+    (Endpoint::bind_with_socket(faulty, identity(authority, name, Role::Node), NetOptions::default()).unwrap(), addr)
+}
+
+/// Binds the nodes `a` and `b` of one cluster, and returns them with the address of `b`.
+fn two_nodes() -> (Endpoint, Endpoint, String) {
+    let authority = authority("shop");
+    let [(a, _), (b, addr)] = ["a", "b"].map(|name| bind(&authority, name, NetOptions::default()));
+    (a, b, addr)
+}
+
 async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(20), future).await.expect("within twenty seconds")
 }
@@ -141,9 +156,7 @@ async fn exchange_frames(link: &Link, events: &mut mpsc::UnboundedReceiver<Event
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_of_each_class_arrive_whole_and_in_order_both_ways() {
-    let authority = authority("shop");
-    let (a, _) = bind(&authority, "a", NetOptions::default());
-    let (b, addr) = bind(&authority, "b", NetOptions::default());
+    let (a, b, addr) = two_nodes();
     let mut pair = pair(&a, &b, &addr, "b").await;
     assert_eq!(pair.dialled.peer(), &PeerIdentity::Node("b".into()));
     assert_eq!(pair.accepted.peer(), &PeerIdentity::Node("a".into()));
@@ -163,9 +176,7 @@ async fn frames_of_each_class_arrive_whole_and_in_order_both_ways() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_big_frame_does_not_hold_up_small_ones_of_another_class() {
-    let authority = authority("shop");
-    let (a, _) = bind(&authority, "a", NetOptions::default());
-    let (b, addr) = bind(&authority, "b", NetOptions::default());
+    let (a, b, addr) = two_nodes();
     let mut pair = pair(&a, &b, &addr, "b").await;
     let big = numbered(7, 8 << 20);
     for _ in 0..3 {
@@ -375,19 +386,15 @@ async fn a_client_certificate_cannot_act_as_a_node() {
     assert_eq!(link.accepted.peer(), &PeerIdentity::Client("n1".into()), "even if a node has the same name");
 
     // A client certificate cannot be used by a server: neither its name nor its key usage fits.
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let poser = Endpoint::bind(any, identity(&authority, "n1", Role::Client), NetOptions::default()).unwrap();
+    let (_poser, at) = bind_as(identity(&authority, "n1", Role::Client), NetOptions::default());
     let (sink, _events) = Recorder::new();
-    let at = poser.local_addr().unwrap().to_string();
     let error = soon(b.dial(&at, "n1", sink)).await.unwrap_err();
     assert!(matches!(&error, NetError::NotTrusted { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_refused_dialler_receives_the_reason() {
-    let authority = authority("shop");
-    let (a, _) = bind(&authority, "a", NetOptions::default());
-    let (b, addr) = bind(&authority, "b", NetOptions::default());
+    let (a, b, addr) = two_nodes();
     let (sink, _events) = Recorder::new();
     let refuse = async {
         let arrival: Arrival = b.accept().await.unwrap();
@@ -402,11 +409,8 @@ async fn a_refused_dialler_receives_the_reason() {
 #[tokio::test]
 async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
     let authority = authority("shop");
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let placed = |name: &str, layout: u64| {
-        let identity = identity(&authority, name, Role::Node).with_layout(layout);
-        Endpoint::bind(any, identity, NetOptions::default()).unwrap()
-    };
+    let placed =
+        |name, layout| bind_as(identity(&authority, name, Role::Node).with_layout(layout), NetOptions::default()).0;
     let (a, b, stray) = (placed("a", 7), placed("b", 7), placed("c", 8));
     // This endpoint has no layout hash, like a client or a node of an older version.
     let (old, old_addr) = bind(&authority, "old", NetOptions::default());
@@ -480,9 +484,7 @@ async fn abandoned_handshakes_do_not_block_other_peers() {
         // This dialler receives no replies, as if it had spoofed its source address.
         let control = FaultControl::new(1);
         control.set_default_rule(Rule { cut_in: true, ..Rule::default() });
-        let socket = FaultSocket::wrap(UdpSocket::bind("127.0.0.1:0").unwrap(), 1 << 20, control).unwrap();
-        let identity = identity(&authority, name, Role::Node);
-        let endpoint = Endpoint::bind_with_socket(socket, identity, NetOptions::default()).unwrap();
+        let (endpoint, _) = bind_faulty(&authority, name, control);
         let (addr, sink) = (addr.clone(), sink.clone());
         deaf.spawn(async move { endpoint.dial(&addr, "b", sink).await });
     }
@@ -623,11 +625,7 @@ async fn frames_get_through_loss_duplication_and_disorder() {
     let authority = authority("shop");
     let (a, _) = bind(&authority, "a", NetOptions::default());
     let control = FaultControl::new(42);
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let addr = socket.local_addr().unwrap().to_string();
-    let faulty = FaultSocket::wrap(socket, 1 << 20, control.clone()).unwrap();
-    let b_identity = identity(&authority, "b", Role::Node);
-    let b = Endpoint::bind_with_socket(faulty, b_identity, NetOptions::default()).unwrap();
+    let (b, addr) = bind_faulty(&authority, "b", control.clone());
     let mut pair = pair(&a, &b, &addr, "b").await;
     control.set_default_rule(Rule { loss_ppm: 50_000, duplicate_ppm: 50_000, jitter_us: 1_000, ..Rule::default() });
     tokio::join!(
@@ -647,10 +645,7 @@ async fn a_fault_rule_affects_only_its_peer() {
     let (a, a_addr) = bind(&authority, "a", NetOptions::default());
     let (c, _) = bind(&authority, "c", NetOptions::default());
     let control = FaultControl::new(7);
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let addr = socket.local_addr().unwrap().to_string();
-    let faulty = FaultSocket::wrap(socket, 1 << 20, control.clone()).unwrap();
-    let b = Endpoint::bind_with_socket(faulty, identity(&authority, "b", Role::Node), NetOptions::default()).unwrap();
+    let (b, addr) = bind_faulty(&authority, "b", control.clone());
     let mut cut = pair(&a, &b, &addr, "b").await;
     let mut other = pair(&c, &b, &addr, "b").await;
     let rule = Rule { cut_out: true, cut_in: true, ..Rule::default() };
@@ -668,9 +663,7 @@ async fn a_fault_rule_affects_only_its_peer() {
 
 #[tokio::test]
 async fn closing_an_endpoint_ends_its_links_at_both_ends() {
-    let authority = authority("shop");
-    let (a, _) = bind(&authority, "a", NetOptions::default());
-    let (b, addr) = bind(&authority, "b", NetOptions::default());
+    let (a, b, addr) = two_nodes();
     let mut pair = pair(&a, &b, &addr, "b").await;
     soon(b.close(CloseCode::Shutdown, "going home", 1_000)).await;
     let end = next_end(&mut pair.dialler_events).await;
