@@ -461,7 +461,7 @@ mod tests {
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
         assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(false));
         store.commit(&turn.into_batch(), true).unwrap();
-        let (turn, fences) = load(&store);
+        let (_, fences) = load(&store);
         let back = view([true, true, true]);
         assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "the fence is persisted");
         assert!(fences.is_fenced(&back.with_store(node(2), StoreId(0)), node(2)), "its store is unknown");
