@@ -60,8 +60,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Returns the error with which this node rejects all requests until it is restarted, if its store has failed.
     fn failure(&self) -> Option<RequestError>;
 
-    /// Returns the cause if the store has failed and stopped. Unlike [`Backend::status`], this does not wait for the shard
-    /// tasks.
+    /// Returns the cause if the store has fail-stopped. Unlike [`Backend::status`], this does not wait for shard tasks.
     fn fenced(&self) -> Option<String>;
 
     /// Returns the configuration error, if any, that makes this node reject requests, such as a layout that differs

@@ -22,7 +22,7 @@ const BACKLOG_DRAINED_US: u64 = 100_000;
 pub(super) struct Connection {
     pub peer: SocketAddr,
     pub is_tls: bool,
-    /// The socket. It stays open while a request runs, because the connection's task owns both.
+    /// The socket's descriptor. It is valid during a request: the connection's task owns both socket and request.
     socket: RawFd,
     accepted_us: u64,
     /// The start of the latest outage after which this connection has waited for a FIN.
@@ -64,7 +64,7 @@ impl Connection {
         self.is_closed_by_peer()
     }
 
-    /// Asks the kernel, because hyper does not notice the end of a stream while it holds a further request.
+    /// Polls the socket directly, because hyper does not notice the end of a stream while it buffers another request.
     fn is_closed_by_peer(&self) -> bool {
         let mut socket = libc::pollfd { fd: self.socket, events: libc::POLLRDHUP, revents: 0 };
         // SAFETY: the pointer is to one live `pollfd`, and a timeout of 0 never blocks.

@@ -264,7 +264,7 @@ impl Answer {
     }
 }
 
-/// Fails instead of hanging.
+/// Awaits a future, and panics if it takes more than 20 seconds.
 async fn within<F: Future>(what: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(20), what).await.expect("an answer in time")
 }

@@ -36,7 +36,7 @@ pub struct Budget {
     /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
     /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
     pub hung_up: Arc<HungUp>,
-    /// The keys that the command may list. A key scan's plan has no field for its namespace.
+    /// The keys that the command may list. Kept here because a key scan's plan has no field for its namespace.
     pub(super) key_scope: Scope,
     /// The user whose rights limit the command's requests and scans.
     caller: Option<Caller>,

@@ -46,7 +46,7 @@ pub struct ClientTexts {
 #[derive(Default)]
 pub(super) struct ClientState {
     namespace: AtomicU16,
-    /// True if the client is known to ask every master, so that scans must cover only this node's slots.
+    /// True if the client is known to scan every master separately, so its scans must cover only this node's slots.
     asks_every_master: AtomicBool,
     /// The number of subscriptions, indexed by [`Topic`](crate::api::resp::pubsub::Topic).
     pub subscriptions: [AtomicUsize; 3],

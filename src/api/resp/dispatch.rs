@@ -99,7 +99,7 @@ pub fn prepare(
     plan(&resolved, session, server, facts)
 }
 
-/// Like [`prepare`], but leaves the command with the caller.
+/// Like [`prepare`], but borrows the command instead of consuming it.
 pub(super) fn plan(
     resolved: &Resolved,
     session: &mut Session,

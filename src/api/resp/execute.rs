@@ -176,8 +176,9 @@ fn derived(id: OpId, number: u64) -> OpId {
     OpId::new(id.wall_ms(), random)
 }
 
-/// Stores in `kept` whichever of its receipt and `new` is degraded, or else has fewer acknowledgements, and
-/// increments the request count in `kept`. `WAIT` relies on the count, so a read at a higher level must not hide a write.
+/// Keeps the weaker of `new` and the receipt in `kept` (the degraded one, or else the one with fewer acknowledgements),
+/// and increments the request count in `kept`. `WAIT` reports the acknowledgements, so a read at a higher consistency
+/// level must not hide a write that has fewer.
 pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     let strength = |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len());
     *kept = Some(match kept.take() {
@@ -186,7 +187,7 @@ pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
     });
 }
 
-/// Submits an action of a transaction or script that carries no operation.
+/// Submits a control request of a transaction or script, such as locking its key, that carries no data operation.
 pub(super) async fn send_action<B: Backend>(
     backend: &B,
     key: &Key,

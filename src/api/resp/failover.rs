@@ -53,8 +53,8 @@ fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
 
 /// Returns one flag per member, true if the slot map should offer it to clients at level `consistency`.
 ///
-/// A cut-off node offers the other side of the partition. An error would also make clients ask another node, but only
-/// if they know one.
+/// A cut-off node offers the members on the other side of the partition. Replying with an error instead would also make
+/// clients ask another node, but only if they already know another node.
 pub(super) fn advertised_liveness(node: &dyn NodeInfo, consistency: &Consistency) -> Vec<bool> {
     if is_cut_off(node, consistency) { other_side(node) } else { node.layout().1 }
 }
@@ -110,7 +110,7 @@ pub(super) struct ClusterClient {
     slots: Vec<u16>,
     /// Time at which the connection was opened or last answered a write that may have been applied.
     quiet_since_ms: u64,
-    /// Time of the first rejection since then.
+    /// Time of the first rejected command since `quiet_since_ms`.
     rejected_since_ms: Option<u64>,
 }
 

@@ -24,7 +24,7 @@ const PARTITIONS_AT_ONCE: usize = 16;
 /// The number of concurrent deletes in each partition.
 const DELETES_AT_ONCE: usize = 8;
 const PAGE_KEYS: u32 = 256;
-/// How often a request is repeated if a node is overloaded.
+/// The maximum number of retries of a request that fails because a node is overloaded.
 const RETRIES_MAX: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 

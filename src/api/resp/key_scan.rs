@@ -113,8 +113,8 @@ pub(super) async fn run<B: Backend>(
     }
 }
 
-/// Encodes a `SCAN` cursor from a partition and the high bits of the next key hash to return. The cursor has 53 bits, so
-/// clients that store numbers as doubles do not round it. Cursor 0 both starts and ends a scan.
+/// Encodes a `SCAN` cursor from a partition and the high bits of the next key hash to return. The cursor has 53 bits,
+/// so clients that store numbers as doubles do not round it. Cursor 0 both starts and ends a scan.
 fn cursor_of(partition: u16, hash: u64) -> u64 {
     u64::from(partition) << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
 }
@@ -125,8 +125,8 @@ fn resume(cursor: u64) -> (u64, Option<u64>) {
     (cursor >> CURSOR_HASH_BITS, (prefix << (64 - CURSOR_HASH_BITS)).checked_sub(1))
 }
 
-/// Implements `SCAN`. A cursor cannot point between two keys whose hashes share their high bits, so a page leaves the
-/// keys with its last such prefix to the next page. No key is returned twice.
+/// Implements `SCAN`. A cursor stores only the high bits of a hash, so it cannot point between keys that share those
+/// bits. A page that ends within a partition leaves its last such group to the next page, so no key is returned twice.
 async fn page<B: Backend>(
     scanner: &Scanner<'_, B>,
     key_scan: &KeyScan,

@@ -1,7 +1,8 @@
 //! The key counts of `INFO keyspace`.
 //!
-//! Nodes keep no running count, because it would cost every write a read. A count scans the keys instead. Keys are stored
-//! in hash order, so the first page of a partition gives an estimate of its size, and a large store is only sampled.
+//! Nodes keep no running count, because it would cost every write a read. A count scans the keys instead. Keys are
+//! stored in hash order, so the first page of a partition gives an estimate of its size, and a large store is only
+//! sampled.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::host::handle::Handle;
 use crate::host::locks::lock_anyway as lock;
 use crate::net::task;
 
-/// The number of keys that the first pages of all partitions hold together.
+/// The size of the sample for a key count. It is split evenly among the first pages of all partitions.
 const SAMPLED_KEYS: u32 = 32_768;
 /// The keys are counted exactly if the first pages suggest that there are at most this many.
 const EXACT_KEYS_MAX: f64 = 100_000.0;
@@ -48,7 +49,7 @@ pub(super) struct KeyCount {
 #[derive(Default)]
 struct Latest {
     counts: Vec<KeyCount>,
-    /// The monotonic times at which the latest attempt began, and until which a plain `INFO` makes no new one.
+    /// The monotonic time at which the latest count began. A plain `INFO` starts no new count before `reused_until_us`.
     began_us: Option<u64>,
     reused_until_us: u64,
 }
@@ -113,7 +114,7 @@ struct Tally {
     sample: Vec<Key>,
 }
 
-/// Adds the keys of a page to their namespaces' tallies. Each key represents `weight` keys.
+/// Adds each key of `page` to its namespace's count and sample. Each key represents `weight` keys.
 fn add(tallies: &mut [Tally], page: ScanPage, weight: f64) {
     for (key, _) in page.keys {
         if let Some(tally) = tallies.get_mut(usize::from(key.namespace.0)) {
@@ -125,7 +126,7 @@ fn add(tallies: &mut [Tally], page: ScanPage, weight: f64) {
     }
 }
 
-/// Returns the number of keys in a partition that each key of its first page represents.
+/// Returns the factor by which to multiply the number of keys in a partition's `first` page to estimate its total.
 fn weight(first: &ScanPage) -> f64 {
     first.next.map_or(1.0, |hash| u64::MAX as f64 / hash.max(1) as f64)
 }

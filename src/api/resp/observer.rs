@@ -1,7 +1,7 @@
 //! Reports the commands of one connection to the node's telemetry: metrics, the slow log and traces.
 //!
 //! A command is timed from its dispatch to its result, so its time includes waiting for earlier commands on the same
-//! key. The commands of one read, and the results of one wake-up, share a reading of the clock.
+//! key. The commands from one socket read share one reading of the clock, as do the results of one task wake-up.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
@@ -91,7 +91,7 @@ impl Observer {
         self.current = Some(Running { place, arguments, offset, consistency, began_us, span, scope: None });
     }
 
-    /// Records a reply that needed no request: to the current command, or else to input that was rejected.
+    /// Records a reply that needed no request. If no command is being dispatched, the reply counts as rejected input.
     pub(super) fn answer(&mut self, frame: &Frame) {
         if let Some(running) = self.current.take() {
             let ended_us = running.began_us;
@@ -113,8 +113,8 @@ impl Observer {
         telemetry.record(completed, || self.details(vec![Bytes::from_static(b"(rejected)")], None));
     }
 
-    /// Notes that the current command is queued under `ticket`. Returns the scope in which the command must run, if it
-    /// is sampled or if it `runs_as_future`.
+    /// Records that the current command is queued under `ticket`. Returns the telemetry scope in which the command must
+    /// run if it is sampled for tracing or `runs_as_future` is true, and otherwise `None`.
     #[inline]
     pub(super) fn enqueue(&mut self, ticket: u64, runs_as_future: bool) -> Option<Arc<Scope>> {
         let mut running = self.current.take()?;

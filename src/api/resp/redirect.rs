@@ -31,7 +31,8 @@ pub(super) fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame>
     Some(Frame::error(format!("MOVED {slot} {host}:{port}")))
 }
 
-/// Replaces the reply to a command that was refused, with nothing applied, because this node left after accepting it.
+/// Replaces an `OUTOFSERVICE` reply with `MOVED` if nothing was applied and this node takes no requests. That happens
+/// when the node leaves the layout after accepting the command.
 pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, reply: Frame) -> Frame {
     match &reply {
         Frame::Error(text) if code_if_not_applied(text) == Some("OUTOFSERVICE") => {

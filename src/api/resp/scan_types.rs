@@ -14,7 +14,7 @@ use crate::wire::carriers::scan::unpack_count;
 /// The maximum number of keys whose types are requested concurrently.
 const LOOKUPS_AT_ONCE: usize = 64;
 
-/// Returns the type as which Redis clients know `exact`. Redis stores a HyperLogLog in a string.
+/// Returns the type that Redis would report for a key of type `exact`. Redis stores a HyperLogLog in a string.
 pub(super) fn in_redis(exact: Type) -> Type {
     if exact == Type::HyperLogLog { Type::String } else { exact }
 }

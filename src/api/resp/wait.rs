@@ -1,4 +1,4 @@
-//! `WAIT`: waits until more owners have a connection's writes than had acknowledged them.
+//! `WAIT`: waits until enough owners have a connection's writes, if too few had acknowledged them at reply time.
 //!
 //! A coordinator forgets a write once it has replied, so `WAIT` compares causal contexts instead. If the owners that
 //! answer include one that acknowledged a write, the join of their contexts contains the write. Every owner whose
@@ -19,14 +19,14 @@ use crate::ring::slot;
 
 /// The most slots that are remembered for a connection. After writes to more, `WAIT` checks every partition.
 const SLOTS_MAX: usize = 256;
-/// The longest wait, also for a timeout of 0.
+/// The longest time that a `WAIT` blocks, even with a timeout of 0 (unlimited in Redis).
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The pause between two rounds of asking the owners doubles from `FIRST_PAUSE` up to `PAUSE_MAX`.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The writes of one connection that the next `WAIT` covers: those since the previous `WAIT`, or that command's own if
-/// there are none.
+/// The writes of one connection that the next `WAIT` covers: those since the previous `WAIT`. If there are none, it
+/// covers the same writes as the previous `WAIT`.
 #[derive(Clone, Default)]
 pub(super) struct RecentWrites {
     /// The written slots, sorted. Empty if any slot may have been written.
@@ -70,7 +70,7 @@ pub(super) struct Wait {
     /// The number of replicas that are known to have all the writes.
     pub known: usize,
     pub wanted: usize,
-    /// Zero means no timeout.
+    /// The client's timeout, capped at [`WAIT_MAX`] when the command runs. Zero means [`WAIT_MAX`].
     pub timeout: Duration,
 }
 
@@ -143,7 +143,7 @@ impl Copies {
     }
 }
 
-/// Returns the causal contexts of the live owners of each open partition, except those known to have the writes.
+/// Fetches the causal contexts of the `open` partitions from their live owners, except owners known to have the writes.
 async fn ask_owners(
     node: &Handle,
     open: &BTreeMap<Partition, Copies>,

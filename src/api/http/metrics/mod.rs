@@ -104,7 +104,7 @@ fn status_page(status: &NodeStatus) -> Page {
     page
 }
 
-/// Repeats in seconds the released gauges that use other units, as Prometheus's naming rules ask.
+/// Writes a copy in seconds of the gauges that count milliseconds or days, as Prometheus's naming rules ask.
 fn base_units(page: &mut Page, status: &NodeStatus) {
     let from_ms: fn(f64) -> f64 = |ms| ms / 1e3;
     for (released, name, help, convert) in [
@@ -208,7 +208,7 @@ impl Family<'_> {
         self.part("", labels, value);
     }
 
-    /// Writes a latency histogram. `counts` has a non-cumulative count for each bound in [`TOOK_US`], then the rest.
+    /// Writes a latency histogram. `counts` is not cumulative: one count per bound in [`TOOK_US`], then one for `+Inf`.
     fn histogram(&mut self, labels: &[(&str, &str)], counts: &[u64], sum_us: u64) {
         let mut total = 0;
         let bounds = TOOK_US.iter().map(|bound_us| seconds(*bound_us).to_string()).chain(["+Inf".to_owned()]);

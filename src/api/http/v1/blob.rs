@@ -26,8 +26,8 @@ impl Blob {
         items.into_iter().map(|item| item.0).collect()
     }
 
-    /// Returns the bytes as text, unless JSON would need six bytes to escape one of them. The JSON form is therefore at
-    /// most twice as long as the bytes.
+    /// Returns the bytes as text if they are UTF-8 without control characters that JSON escapes as `\u00XX`. The JSON
+    /// form of such text is at most twice as long as the bytes.
     fn text(&self) -> Option<&str> {
         let is_plain = self.0.iter().all(|byte| *byte >= b' ' || b"\t\n\r".contains(byte));
         std::str::from_utf8(&self.0).ok().filter(|_| is_plain)

@@ -190,7 +190,7 @@ impl Call {
     }
 }
 
-/// Tells the node that the client has left. hyper drops a request's future when its connection ends.
+/// When dropped, reports the client's disconnect to the node. hyper drops a request's future when its connection ends.
 struct CancelOnDrop<'a>(&'a Call);
 
 impl Drop for CancelOnDrop<'_> {
@@ -222,8 +222,8 @@ async fn authenticate(
     login::log_in(api, &head.headers, connection).await.map(Some)
 }
 
-/// Returns the right without which a request to `route` is refused before its body is read. Each operation is checked
-/// again when it runs.
+/// Returns the minimum right that a request to `route` needs. It is checked before the body is read, and each operation
+/// is checked again when it runs.
 fn least_right<'a>(route: &Route, key: &'a [u8], caller: &Caller) -> Action<'a> {
     match route.handler {
         Handler::Action(_) if route.verb.is_write() => Action::Write(key),

@@ -30,7 +30,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 const STATUS_BYTES_MAX: usize = 1 << 20;
 /// Only this many members are asked for their status.
 const ASKED_MAX: usize = 64;
-/// A survey is reused for this long, so that many clients cause no more traffic between nodes than one.
+/// How long the members' status reports are cached, so that many clients cause no more traffic between nodes than one.
 const REUSE_US: u64 = 300_000;
 
 /// The cluster as this node knows it.

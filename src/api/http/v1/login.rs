@@ -27,7 +27,7 @@ pub(super) async fn log_in(api: &Api, headers: &HeaderMap, connection: &Connecti
     })
 }
 
-/// Middleware for the released routes that report status. With `http.protect_status`, they need a login.
+/// Middleware that requires a login for `/status`, `/metrics` and `/where` if `http.protect_status` is set.
 pub(in crate::api::http) async fn protect_status(
     State(api): State<Arc<Api>>,
     request: Request,

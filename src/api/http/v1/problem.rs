@@ -82,7 +82,7 @@ impl Problem {
         Self::new(StatusCode::FORBIDDEN, code, detail)
     }
 
-    /// Attaches the receipt of the request that the node ran, and therefore counted.
+    /// Attaches the receipt of a request that the node ran, and marks the error as already in the request metrics.
     pub fn with_receipt(self, receipt: Receipt) -> Self {
         Self { receipt: Some(Box::new(receipt)), is_counted: true, ..self }
     }

@@ -7,9 +7,9 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 
 use super::query::{DB, DURABLE, OWNERS, Parameter, READ, TIMEOUT, VIA, WRITE, ZONES};
 
-/// The named schemas of the document.
+/// The named schemas of the OpenAPI document.
 pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
-/// Adds a type's schema, and those that it refers to, to the document. Returns a reference to it.
+/// Adds a type's schema and its nested schemas to the OpenAPI document. Returns a reference to the type's schema.
 pub(super) type SchemaOf = fn(&mut Schemas) -> Ref;
 
 pub(super) fn schema<T: ToSchema>(schemas: &mut Schemas) -> Ref {

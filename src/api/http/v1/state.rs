@@ -12,8 +12,8 @@ use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::net::tls::Identity;
 
-/// The most connections that may use the API. The rest of the listener's 256 remain for probes and metrics, so that load
-/// or an outage does not fail a liveness probe.
+/// The most connections that may use the API. The rest of the listener's 256 remain for probes and metrics, so that
+/// load or an outage does not fail a liveness probe.
 pub(super) const CONNECTIONS_MAX: usize = 192;
 /// The most reads that all batches of a node have in flight.
 const BATCH_READS_IN_FLIGHT_MAX: usize = 64;
@@ -38,10 +38,10 @@ pub(crate) struct Api {
     pub(super) settings: ApiSettings,
     pub(super) identity: Identity,
     pub(super) memory: Arc<Memory>,
-    /// Limits the reads that all batches have in flight, because a reply is charged only once it has arrived.
+    /// Limits the reads that all batches have in flight, because the memory budget counts a reply only once it arrives.
     pub(super) batch_reads: Semaphore,
     pub(super) connections: Arc<Semaphore>,
-    /// The latest survey of the members.
+    /// The cached status reports of the members, for `GET /v1/cluster`.
     pub(super) survey: Mutex<Option<Survey>>,
 }
 
@@ -65,7 +65,7 @@ impl Api {
     }
 }
 
-/// The members' reports at one time.
+/// The status reports that one round of requests collected from the members.
 pub(super) struct Survey {
     pub finished_us: u64,
     /// The revision of the cluster record that listed the members.

@@ -31,14 +31,14 @@ impl From<Denial> for Refusal {
     }
 }
 
-/// Connects `server` to its node's rules, if this is its first connection, and logs the session in as `default` if that
-/// user needs no password.
+/// Gives `server` its node's access rules when the first connection starts. Logs every new session in as `default` if
+/// that user needs no password.
 pub(super) fn start(session: &mut Session, server: &Server, access: impl FnOnce() -> Access) {
     server.access.get_or_init(|| access().with_passwords(&server.options.passwords));
     reset(session, server);
 }
 
-/// Returns the session to the login of a new connection.
+/// Resets the session's user to that of a new connection: `default` if it needs no password, otherwise none.
 pub(super) fn reset(session: &mut Session, server: &Server) {
     if let Some(access) = server.access.get() {
         let caller = access.anonymous(session.client.origin()).ok();
@@ -51,7 +51,8 @@ fn set_caller(session: &mut Session, caller: Option<Caller>) {
     *lock(&session.client.login.caller) = caller;
 }
 
-/// Ends a handler whose reply comes from `work`. The work does not start unless the connection takes it.
+/// Stores `work`, which will produce the command's reply, and returns the [`DEFERRED`] error for the handler to return.
+/// The work starts only if the connection fetches it with [`take_deferred`].
 pub(super) fn defer(call: &Call<'_>, work: impl Future<Output = Finish> + Send + 'static) -> Result<Plan, Refusal> {
     *lock(&call.session.client.login.deferred) = Some(Box::pin(work));
     Err(DEFERRED.into())
@@ -62,7 +63,7 @@ pub(super) fn take_deferred(client: &Client, refusal: &Refusal) -> Option<Deferr
     lock(&client.login.deferred).take().filter(|_| refusal == DEFERRED)
 }
 
-/// Ends a handler that logs in, and then builds its reply with `then`. A failed login leaves the session unchanged.
+/// Defers a login (see [`defer`]); on success, `then` builds the reply. A failed login leaves the session unchanged.
 pub(super) fn log_in(call: &Call<'_>, user: Bytes, password: Bytes, then: Finish) -> Result<Plan, Refusal> {
     let access =
         call.server.access.get().cloned().unwrap_or_else(|| Access::standalone(&call.server.options.passwords));

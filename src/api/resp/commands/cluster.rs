@@ -173,8 +173,8 @@ fn shards(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
     Frame::Array(shards.collect())
 }
 
-/// Builds the `CLUSTER NODES` reply, which lists every node as a master with its slots. The slots follow
-/// `advertised`; the flags show this node's own view.
+/// Builds the `CLUSTER NODES` reply, which lists every node as a master. Slots are assigned as if the members marked in
+/// `advertised` were up, but the `fail` flags show which members this node really considers down.
 fn nodes(facts: &dyn NodeInfo, advertised: &[bool]) -> String {
     let (layout, up) = facts.layout();
     let ranges = ranges(facts, advertised);

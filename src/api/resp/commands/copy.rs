@@ -4,8 +4,8 @@
 //! the destination completely before it removes anything from the source. An interrupted command can therefore leave
 //! the value under both keys, but never under neither.
 //!
-//! A command that removes its source holds that key as a unit. The hold does not stop plain writes through another owner,
-//! so the removal also checks for such writes where it can.
+//! `RENAME`, `RENAMENX` and `MOVE` lock their source key as a transaction does (see `unit`). The lock does not stop
+//! plain writes through another owner, so the removal also checks for such writes where it can.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -31,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
 /// The most members or fields that one request writes or removes. `STEP_BYTES_MAX` limits their total size.
 const STEP_ENTRIES_MAX: usize = 1_000;
 const STEP_BYTES_MAX: usize = 1 << 20;
-/// The bytes that a member or field is assumed to add to a message besides its own.
+/// The assumed overhead of one member or field in a message, in bytes.
 const ENTRY_BYTES: usize = 64;
 
 const SAME_KEY: &str = "ERR source and destination objects are the same";
@@ -58,8 +58,8 @@ struct Transfer {
     step_bytes_max: usize,
 }
 
-/// Refuses `TW.ID` for a command that removes its source. A retry would skip the writes to the destination as duplicates,
-/// and then remove whatever had been written to the source in the meantime.
+/// Refuses `TW.ID` for a command that removes its source. A retry would skip the writes to the destination as
+/// duplicates, and then remove whatever had been written to the source in the meantime.
 fn check_no_op_id(call: &Call<'_>) -> Result<(), Refusal> {
     if call.is_named {
         let name = call.name.to_ascii_uppercase();
@@ -322,7 +322,8 @@ struct SortedDrain {
 }
 
 impl SortedDrain {
-    /// Records removed members, and returns those whose scores the destination lacks.
+    /// Records members removed from the source. Returns those that are new or have a new score since the copy, except
+    /// members removed for the second time, which go to `recreated`.
     fn record(&mut self, members: Vec<Scored>) -> Vec<Scored> {
         let mut changed = Vec::new();
         for (member, score) in members {
@@ -341,8 +342,8 @@ fn restore((member, by): Scored) -> Op {
     SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS }.into_op()
 }
 
-/// Returns the reply to a failed removal of the source. Repeating the command would replace the destination with the
-/// remainder of the source.
+/// Returns the error reply for a failed removal of the source. It warns against repeating the command, which would
+/// replace the destination with the remainder of the source.
 fn source_remains(error: &RequestError) -> Frame {
     let text = error::of(error);
     let (code, cause) = text.split_once(' ').unwrap_or(("ERR", ""));

@@ -28,7 +28,7 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
-/// Checks a flush, which the connection then runs as a job (see `flush`). The plan runs only in a transaction.
+/// Validates a flush, which the connection then runs (see `flush`). The plan is the error for use in a transaction.
 fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match &call.arguments[1..] {
         [] => {}

@@ -49,7 +49,8 @@ pub(super) const fn barrier(command: Command) -> Command {
     Command { barrier: true, ..command }
 }
 
-/// Returns the plan of a command that the connection runs itself, outside transactions (see `connection::jobs`).
+/// Returns a plan that refuses the command in a transaction or script. Elsewhere the connection ignores this plan and
+/// runs the command itself (see `connection::jobs`).
 pub(super) fn outside_transactions(call: &Call<'_>) -> Plan {
     let name = call.name.to_ascii_uppercase();
     Plan::Now(Frame::error(format!("ERR {name} is not allowed in a transaction or script: send it on its own")))

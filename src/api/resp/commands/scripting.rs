@@ -1,5 +1,5 @@
-//! `EVAL`, `EVALSHA` and `SCRIPT`. The handlers check the arguments; a plan cannot express a script, so the connection
-//! then runs the command as a unit (see `api::resp::unit`).
+//! `EVAL`, `EVALSHA` and `SCRIPT`. The handlers only check the arguments, because a plan cannot express a script. The
+//! connection then runs the command through `api::resp::unit`.
 
 use bytes::Bytes;
 
@@ -83,7 +83,7 @@ fn check_size(source: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns the plan of a valid command. It runs only if a program calls the handler without a connection.
+/// Returns a placeholder plan for a valid command: an error, seen only if the handler is called without a connection.
 fn needs_connection() -> Plan {
     Plan::Now(Frame::error("ERR scripting commands run only on a connection"))
 }

@@ -18,7 +18,7 @@ pub const COMMANDS: &[Command] = &[
     plain("discard", 1, CONTROLS | FAST | ENDS_MULTI, "transactions", "Discard the transaction", discard),
 ];
 
-/// Returns the error for a command that runs inside a `MULTI` block. A connection queues every such command but `MULTI`.
+/// Returns the error for a nested `MULTI`. Other commands in a `MULTI` block are queued, or end the block.
 pub fn refused() -> Refusal {
     "ERR MULTI calls can not be nested".into()
 }
@@ -28,7 +28,7 @@ fn multi(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
-/// Closes the transaction. The plan is that of a transaction without commands.
+/// Closes the transaction. The plan replies with an empty array; the connection runs the queued commands instead.
 fn exec(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     end(call, "ERR EXEC without MULTI")?;
     if call.is_named {

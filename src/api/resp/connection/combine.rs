@@ -1,9 +1,9 @@
 //! Combines a connection's consecutive writes to one key into a single request.
 //!
-//! Writes to one key run in order, so a pipeline of them would otherwise take one replication round trip each. When such
-//! a write starts, the writes that wait directly behind it join its request. They stay in the queue, and each gets the
-//! reply that it would have had alone. After an overflow the first command runs again alone; any other error of the
-//! request is the reply to all of them.
+//! Writes to one key run in order, so a pipeline of them would otherwise take one replication round trip each. When
+//! such a write starts, the writes that wait directly behind it join its request. They stay in the queue, and each gets
+//! the reply that it would have had alone. If a combined increment overflows, the first command runs again alone; any
+//! other error of the request is the reply to all the commands.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -21,7 +21,7 @@ fn amount(op: &Op) -> i64 {
     }
 }
 
-/// Returns one operation that has the effect of `first` followed by `second`, if both replies follow from its reply.
+/// Combines `first` and then `second` into one operation, if both replies can be derived from that operation's reply.
 ///
 /// Increments must have the same sign. Every intermediate value then lies between the old value and the new one, so it
 /// cannot overflow unless the sum does.
@@ -46,8 +46,8 @@ fn combined(first: &Op, second: &Op) -> Option<Op> {
 }
 
 impl Work {
-    /// Returns the command's request, unless the command needs a request of its own because it is traced, has an
-    /// operation ID from the client or is more than one request.
+    /// Returns the command's key and operation if it may share a request with other commands. Returns `None` if it is
+    /// traced, has an operation ID from the client, or is not a single request.
     fn sharable(&self) -> Option<(&Key, &Op)> {
         let is_plain = self.job.is_none() && self.scope.is_none() && self.terms.op_id.is_none();
         match &self.plan {

@@ -194,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Returns `Ready` when the awaited command has finished and its reply is queued.
+    /// Polls the pending login or change to users. Returns `Ready` once it has finished and its reply is queued.
     pub(super) fn poll_awaited(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some((work, _)) = &mut self.awaited else { return Poll::Pending };
         let finish = ready!(work.as_mut().poll(context));

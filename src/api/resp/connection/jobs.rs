@@ -1,7 +1,7 @@
 //! Commands whose work a [`Plan`] cannot express: `WAIT`, flushes, the key counts of `INFO`, and subscriptions.
 //!
 //! Their handlers check the arguments like any other, and return the plan that applies inside a transaction. Outside a
-//! transaction, the connection adds a job or changes its subscriptions once the handler has accepted the command.
+//! transaction, once the handler has accepted the command, the connection changes its subscriptions or adds a [`Job`].
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The part of a connection that serves its subscriptions: it changes them and writes their messages.
 //!
-//! Waiting messages are written before waiting replies. Commands that change subscriptions are barriers, so their
-//! confirmations, which travel with the messages, keep their place among the replies.
+//! Waiting messages are written before waiting replies. The confirmation of a subscription change is queued as a
+//! message, but keeps its place among the replies because such a command runs alone on its connection.
 
 use std::task::{Context, Poll};
 
@@ -78,7 +78,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Returns false once a closing connection has encoded its last reply. A busy channel would keep it open otherwise.
+    /// Returns false once a closing connection has encoded its last reply, so that a busy channel cannot keep it open.
     fn takes_pushes(&self) -> bool {
         !self.session.closing || !self.queue.is_empty()
     }

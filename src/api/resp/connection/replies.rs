@@ -52,7 +52,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.finish(Finished { done, style }, phases, started);
     }
 
-    /// Returns a deferred read if its reply is the next to send and the client has read the earlier ones.
+    /// Returns a read to run again because its large result was dropped for lack of memory. The read is returned only
+    /// once its reply is the next to send and the unsent output is below its limit.
     pub(super) fn next_deferred(&mut self) -> Option<(u64, Work)> {
         if self.out.len() >= self.out_bytes_high() {
             return None;
@@ -120,7 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.out_peak = self.out_peak.max(self.out.len());
     }
 
-    /// Appends a reply to the output buffer, with a retry prefix if that is enabled and applies.
+    /// Appends a reply to the output buffer. With `resp.retry_prefixes`, errors may get `TRYAGAIN` or `CLUSTERDOWN`.
     fn encode<B: Backend>(&mut self, mut frame: Frame, version: Version, backend: &B) {
         if let Frame::Error(text) = &mut frame
             && self.server.settings.retry_prefixes
@@ -133,8 +134,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
     ///
-    /// Other commands must not be in flight, because they might be applied. The session must have the default options,
-    /// because a client that reconnects automatically would silently lose its own.
+    /// Other commands must not be in flight, because they might be applied. The session must have the default
+    /// consistency and timeout, because a client that reconnects automatically would silently lose any other setting.
     fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
         let defaults = &self.server.options;
         !self.server.settings.retry_prefixes

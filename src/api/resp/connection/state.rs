@@ -84,7 +84,7 @@ pub(super) struct Finished {
 
 /// The commands that share one request.
 pub(super) struct Group {
-    /// The first command's own request.
+    /// The request that the first command would have made alone.
     pub first: (Key, Op, RequestOptions),
     /// The number of further commands, and the sum of their increments.
     pub followers: usize,
@@ -103,9 +103,9 @@ pub(super) struct Connection<S> {
     pub queue: Queue<Work, QueuedReply>,
     /// Sum of `ReplyStyle::queue_bytes` over all queued commands.
     pub queue_bytes: usize,
-    /// A barrier command that is waiting for all earlier commands to be answered.
+    /// A parsed command that cannot start yet: it must run alone after all earlier ones, or it just waited for memory.
     pub held: Option<(Resolved, ReplyStyle)>,
-    /// True while a barrier command is in flight; later commands wait for it.
+    /// True while a command that must run alone (a barrier) is in flight; later commands wait for it.
     pub exclusive: bool,
     /// True if dispatching stopped at a limit and not for lack of input.
     pub blocked: bool,
@@ -121,9 +121,9 @@ pub(super) struct Connection<S> {
     pub auth_deadline: Option<Pin<Box<Sleep>>>,
     /// True if input has arrived since the last check for commands abandoned during an outage.
     pub has_new_input: bool,
-    /// Start time of the last node outage for which that check was made.
+    /// Start time of the last node outage after which the connection was checked for abandoned commands.
     pub checked_outage_us: Option<u64>,
-    /// True if the held command waited for memory, so its client may have given up in the meantime.
+    /// True if the command in `held` waited for memory, so its client may have given up in the meantime.
     pub was_delayed: bool,
     pub backpressure: Backpressure,
     pub pacing: Pacing,
@@ -131,7 +131,7 @@ pub(super) struct Connection<S> {
     pub reply_bytes: usize,
     /// Largest length of `out` since it was allocated, which is the memory that it occupies.
     pub out_peak: usize,
-    /// Reads whose large result arrived out of order and was dropped, by ticket. Each runs again when its reply is next.
+    /// Reads whose large result arrived out of order and was dropped, by ticket. Each reruns when its reply is next.
     pub deferred: BTreeMap<u64, Work>,
     /// The combined requests in flight, by the ticket of their first command.
     pub groups: BTreeMap<u64, Group>,

@@ -15,7 +15,7 @@ use crate::api::resp::unit::Unit;
 use crate::api::resp::unit::transaction::Dispatched;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Queues a command of `bytes` bytes in the open transaction, or prepares a unit.
+    /// Queues a command of `bytes` bytes in the open transaction, or prepares a transaction, script or key move to run.
     pub(super) fn prepare_unit<B: Backend>(
         &mut self,
         resolved: Resolved,
@@ -35,7 +35,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Adds a unit to the queue, behind the earlier commands on its keys.
+    /// Adds a transaction, script or key move to the queue, behind the earlier commands on its keys.
     pub(super) fn queue_unit<B: Backend>(
         &mut self,
         unit: Box<Unit>,

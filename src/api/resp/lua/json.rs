@@ -106,7 +106,8 @@ impl Encoder<'_> {
     }
 }
 
-/// Returns the highest key of a table that is not empty and whose keys are all positive integers.
+/// Returns a table's highest key, or `None` if it is empty or has a key that is not a positive integer. Fails if the
+/// array is too sparse (see [`SPARSE_LENGTH_MAX`]).
 fn array_length(table: &Table) -> mlua::Result<Option<i64>> {
     let (mut length, mut count) = (0_i64, 0_i64);
     for entry in table.pairs::<Value, Value>() {

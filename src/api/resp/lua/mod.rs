@@ -1,7 +1,7 @@
 //! Runs one Lua 5.1 script in a sandbox. This module is the only user of `mlua`, and knows nothing of keys or nodes.
 //!
-//! Every run gets a new interpreter, so no script can leave state for another. The functions here block, and must run on
-//! a thread of their own.
+//! Every run gets a new interpreter, so no script can leave state for another. The functions here block, and must run
+//! on a thread of their own.
 //!
 //! The caller ends a run by setting a flag, which an instruction hook checks. `sandbox.lua` removes or replaces every
 //! library function that could ignore the hook's error or run for long without executing an instruction.

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 32 << 20;
 
 /// A message or the confirmation of a subscription. All its recipients share one copy.
 pub(in crate::api::resp) struct Push {
-    /// An array of the words.
+    /// The elements of the message or confirmation, as a RESP array.
     frame: Frame,
     bytes: usize,
     /// The channel of a message; `None` for a confirmation.

@@ -65,8 +65,8 @@ impl Subscriber {
         self.inbox.register(waker);
     }
 
-    /// Returns true if a periodic check has found that the connection's user was deleted or disabled. Registers the task
-    /// for the next check.
+    /// Returns true if a periodic check has found that the connection's user was deleted or disabled. Registers the
+    /// task for the next check.
     pub fn is_revoked(&mut self, context: &mut Context<'_>) -> bool {
         let mut is_due = false;
         while self.user_check.poll_tick(context).is_ready() {

@@ -1,4 +1,4 @@
-//! Takes a key for a unit, keeps it while the unit runs, and releases it.
+//! Locks the key of a transaction or script (a unit), renews the lock while the unit runs, and releases it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use crate::wire::unit::{Action, Envelope, Hold};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
 
-/// A unit's hold on its key. Dropping it releases the key.
+/// The lock of a transaction or script on its key. Dropping it releases the key.
 pub(super) struct Lease<B> {
     held: Held<B>,
-    /// Closing this channel ends the task that renews the hold.
+    /// Closing this channel ends the task that renews the lock.
     _renewing: oneshot::Sender<()>,
 }
 
 impl<B: Backend> Lease<B> {
-    /// Waits until the key is free, for at most the request timeout.
+    /// Locks `key`, waiting at most the request timeout for it to become free.
     pub async fn take(backend: &B, key: &Key, terms: RequestOptions) -> Result<Self, RequestError> {
         let unit = backend.random_u64();
         let Response { result, receipt } = send_action(backend, key, Action::Begin { unit }, terms).await;
@@ -40,7 +40,7 @@ impl<B: Backend> Lease<B> {
         Ok(Self { held, _renewing: renewing })
     }
 
-    /// Returns a backend whose requests run under the hold.
+    /// Returns a backend whose requests run under this lock.
     pub fn backend(&self) -> Held<B> {
         self.held.clone()
     }
@@ -51,7 +51,7 @@ impl<B: Backend> Lease<B> {
     }
 }
 
-/// A backend that sends every request to the held key, as a command of the unit.
+/// A backend that sends every request to the locked key, as a command of the transaction or script (the unit).
 ///
 /// The caller checks that its commands name only that key. The key's namespace is the one in which the unit began, even
 /// if the connection has selected another since.
@@ -64,8 +64,8 @@ pub(super) struct Held<B> {
 }
 
 impl<B: Backend> Held<B> {
-    /// Renews the hold until `released` closes, and then ends it. The replies need no check: a unit that has lost its
-    /// key is refused its next command, and a hold that was not ended lapses.
+    /// Renews the lock until `released` closes, and then releases it. The replies need no check: if the lock was lost,
+    /// the next command under it is refused, and a lock that was not released expires.
     async fn keep(self, terms: RequestOptions, released: oneshot::Receiver<()>) {
         let renew = async {
             loop {

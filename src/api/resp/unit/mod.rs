@@ -1,6 +1,6 @@
 //! Transactions and scripts, together called *units*.
 //!
-//! The node that receives a unit drives it: it takes the unit's key at the key's first reachable owner (`lease`), sends
+//! The node that receives a unit drives it: it locks the unit's key at the key's first reachable owner (`lease`), sends
 //! the commands there one by one as ordinary requests, and releases the key. `node::coordinator::unit_lock` decides the
 //! order of units. Nothing is rolled back, and no command is sent twice.
 //!
@@ -38,7 +38,7 @@ enum Step {
     Plan(Plan, RequestOptions),
     /// A key scan, and the keys that it covers.
     Scan(Plan, RequestOptions, Scope),
-    /// A command that moves a value away from this key, which it holds meanwhile.
+    /// A `RENAME`, `RENAMENX` or `MOVE`, and its source key, which is locked while the command runs.
     Move(Plan, RequestOptions, Key),
     Script(Box<Invocation>),
     Cache(CacheCommand, RequestOptions),
@@ -108,7 +108,7 @@ impl Unit {
 }
 
 impl<B: Backend> Runner<B> {
-    /// Runs one command. `lease` is the hold of the surrounding transaction, if it has one.
+    /// Runs one command. `lease` is the surrounding transaction's lock on its key, if there is one.
     async fn step(&mut self, step: Step, lease: Option<&Lease<B>>) -> Frame {
         match step {
             Step::Plan(plan, terms) => self.plan(plan, terms, lease).await.0,
@@ -126,7 +126,7 @@ impl<B: Backend> Runner<B> {
         }
     }
 
-    /// Runs the commands of a transaction in order. If `keys` has one key, the transaction holds it throughout.
+    /// Runs the commands of a transaction in order. If `keys` has exactly one key, that key is locked throughout.
     async fn transaction(&mut self, steps: Vec<Step>, keys: &[Key], terms: RequestOptions) -> Frame {
         let lease: Result<Option<Lease<B>>, Frame> = match keys {
             [key] => self.take_key(key, terms).await.map(Some),

@@ -1,4 +1,4 @@
-//! Runs the plans of a unit, and keeps the receipt that the unit reports.
+//! Runs the plans of a transaction or script (a unit), and keeps the receipt that the unit reports.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError};
 
-/// The state of a running unit.
+/// The state of a running transaction or script.
 pub(super) struct Runner<B> {
     pub backend: B,
     pub server: Arc<Server>,
-    /// Counts the replies of a transaction, and is the model for the budget of each command.
+    /// Limits the total size of a transaction's replies. Each command gets a new budget with the same settings.
     pub budget: Budget,
     /// The weakest receipt so far, and the number of requests.
     pub receipt: Option<(Receipt, usize)>,
@@ -48,8 +48,8 @@ impl<B: Backend> Runner<B> {
         (done.frame, done.mutation)
     }
 
-    /// Records the receipt of a command. Once the unit has changed data, only the receipts of such writes count, because
-    /// `WAIT` takes the unit's receipt for a list of the nodes that have its writes.
+    /// Records the receipt of a command. Once the transaction or script has changed data, only the receipts of writes
+    /// that changed data count, because `WAIT` treats the kept receipt as the list of nodes that have those writes.
     fn keep_receipt(&mut self, receipt: Receipt, requests: usize, is_write: bool) {
         if is_write && !std::mem::replace(&mut self.has_write_receipt, true) {
             self.receipt = None;
@@ -60,14 +60,14 @@ impl<B: Backend> Runner<B> {
         }
     }
 
-    /// Waits for the unit's turn at `key`. The error is the unit's reply; nothing has run.
+    /// Locks `key` for the transaction or script. On failure nothing has run, and the error is the client's reply.
     pub(super) async fn take_key(&self, key: &Key, terms: RequestOptions) -> Result<Lease<B>, Frame> {
         let lease = Lease::take(&self.backend, key, terms).await.map_err(|error| error::frame(&error))?;
         self.check_client()?;
         Ok(lease)
     }
 
-    /// Fails if the client has stopped waiting, because it may have sent the unit to another node since.
+    /// Fails if the client has stopped waiting, because it may have resent the transaction or script to another node.
     pub(super) fn check_client(&self) -> Result<(), Frame> {
         if self.budget.hung_up.has_given_up() { Err(error::frame(&RequestError::given_up())) } else { Ok(()) }
     }
@@ -86,7 +86,8 @@ const FAILURE_CODES: [&str; 9] = [
     "INCOMPLETE",
 ];
 
-/// Returns the text of a reply that must end its unit: the cluster could not run the command, or its outcome is unknown.
+/// Returns the error text if `reply` must end its transaction or script: the cluster could not run the command, or the
+/// command's outcome is unknown.
 pub(super) fn cluster_failure(reply: &Frame) -> Option<&str> {
     let Frame::Error(text) = reply else { return None };
     let code = text.split(' ').next().unwrap_or_default();

@@ -36,7 +36,7 @@ pub(super) struct Invocation {
     id: ScriptId,
     /// The script, unless the client sent only its digest.
     source: Option<Bytes>,
-    /// True if this call brought the script to this node, so that the directory does not have it yet.
+    /// True if this call added the script to this node's cache, so it must also go to the shared cache (see `scripts`).
     is_new: bool,
     /// The key that the script may use.
     pub key: Option<Key>,
@@ -149,7 +149,7 @@ impl Progress {
 }
 
 impl<B: Backend> Runner<B> {
-    /// Runs a script. `lease` is the hold of the surrounding transaction; without one, the script takes its own key.
+    /// Runs a script. `lease` is the surrounding transaction's lock; without one, the script locks its own key.
     pub(super) async fn script(&mut self, mut invocation: Invocation, lease: Option<&Lease<B>>) -> Frame {
         let (id, terms, server) = (invocation.id, invocation.terms, self.server.clone());
         let source = match invocation.source.take() {
@@ -165,8 +165,8 @@ impl<B: Backend> Runner<B> {
         reply
     }
 
-    /// Takes `key`, if there is one, and a thread. The key comes first, so that scripts that wait for a busy key occupy
-    /// no thread. If no thread is free then, the key is released until one is.
+    /// Locks `key`, if there is one, and reserves a thread. The key comes first, so that scripts that wait for a busy
+    /// key occupy no thread. If no thread is free then, the key is released and locked again once a thread is free.
     async fn take_key_and_thread(
         &self,
         key: Option<&Key>,

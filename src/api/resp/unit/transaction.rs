@@ -60,7 +60,7 @@ impl Transaction {
         is_ours || session.in_transaction
     }
 
-    /// Queues a command of `bytes` bytes, or turns `EXEC` or a scripting command into a unit.
+    /// Queues a command of `bytes` bytes, or turns `EXEC`, a scripting command or a key move into a runnable [`Unit`].
     pub fn dispatch(
         &mut self,
         resolved: Resolved,
@@ -157,8 +157,8 @@ impl Transaction {
     }
 }
 
-/// Returns true for a command that copies its first key and then removes it. It runs as a unit, because a second such
-/// command would otherwise find a partly removed value, and replace the complete copy with it.
+/// Returns true for a command that copies its first key and then removes it. Such a command locks that key; otherwise a
+/// second one could find a partly removed value, and replace the complete copy with it.
 fn moves_a_key(name: &str) -> bool {
     matches!(name, "rename" | "renamenx" | "move")
 }
