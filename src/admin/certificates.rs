@@ -27,8 +27,8 @@ pub fn identity(tls_dir: &Path) -> Result<Identity, CliError> {
     })
 }
 
-/// Loads an admin identity from `tls_dir`: `admin.crt` if it exists, and otherwise `client.crt`. Fails if that is not
-/// an admin certificate.
+/// Loads an admin identity from `tls_dir`: `admin.crt` if it exists, and otherwise `client.crt`. Fails if the loaded
+/// certificate is not an admin certificate.
 pub(crate) fn admin_identity(tls_dir: &Path) -> Result<Identity, CliError> {
     let file = |extension: &str| tls_dir.join(format!("{ADMIN}.{extension}"));
     let identity = match file("crt").exists() {

@@ -22,15 +22,15 @@ use crate::wire::status::PROBE_PREFIX;
 /// The number of partitions whose owners are asked at the same time.
 const PARTITIONS_AT_ONCE: usize = 32;
 
-/// Waits for the writes from before its creation. A change of layout makes it start again.
+/// Detects when all writes made before its creation are on all their owners. A layout change restarts the wait.
 pub(crate) struct SyncBarrier {
     view: View,
     /// The members that have not reported yet that they store no hints.
     hinting: BTreeSet<NodeId>,
-    /// The partitions that are not known to be complete on all owners, each with a key of its own and, once the owners have
-    /// answered, the writes to wait for.
+    /// The partitions that are not yet known to be complete on all owners. Each has a key that maps to it, with which
+    /// to query its owners, and, once they have answered, the causal context that every owner must reach.
     pending: BTreeMap<Partition, (Bytes, Option<Context>)>,
-    /// True if an owner did not answer the latest questions.
+    /// True if an owner did not answer the latest request for its causal context.
     pub is_refused: bool,
 }
 
@@ -49,8 +49,8 @@ impl SyncBarrier {
         }
     }
 
-    /// Takes the latest poll of the cluster, asks the owners of the pending partitions, and returns true if the barrier is
-    /// passed.
+    /// Returns true once all awaited writes are on all their owners. `cluster` is the latest status poll. If it is
+    /// healthy and each member has once reported no hints, this also queries the owners of the pending partitions.
     pub(crate) async fn is_passed(&mut self, client: &Client, cluster: &ClusterStatus) -> bool {
         let (layout, _) = client.layout();
         if layout.version != self.view.layout.version {

@@ -1,4 +1,4 @@
-//! The released paths of the configuration loader, which lives in the `config` layer.
+//! Keeps the configuration loader, which lives in the `config` layer, available at its former public paths.
 
 use std::path::Path;
 

@@ -22,8 +22,8 @@ pub async fn connect(args: &ConnectArgs, consistency: Consistency) -> Result<Cli
     Ok(Client::connect(options(args, consistency)?).await?)
 }
 
-/// Returns the addresses of `--connect`. A local cluster may have removed the nodes at the default addresses, so the
-/// default also includes the present nodes of the resized local cluster to which `--tls-dir` belongs.
+/// Returns the addresses of `--connect`. If they are the default, and `--tls-dir` belongs to a resized local cluster,
+/// that cluster's current members come first, because the nodes at the default addresses may have been removed.
 pub(super) fn seeds(args: &ConnectArgs) -> Vec<String> {
     let is_default = args.connect.join(",") == DEFAULT_SEEDS;
     let mut seeds = args.tls_dir.parent().filter(|_| is_default).map(resized_addresses).unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::data::id::{Namespace, hash64};
 use crate::transfer::from_redis::{self, CopyOptions, CopyReport, RedisUrl};
 use crate::transfer::import::sources::JOURNAL_NAME;
 
-/// The variable from which `redis-cli` reads its password too. Unlike a URL, it does not show in the process list.
+/// The environment variable for the Redis password, as in `redis-cli`. Unlike a URL, it is not in the process list.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
 /// Adds `--from` to the definition of `tidewater import`.
@@ -34,7 +34,7 @@ pub(super) fn url_of(matches: &ArgMatches) -> Option<&String> {
     matches.subcommand_matches("import")?.get_one("from")
 }
 
-/// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if every key was taken.
+/// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if no key was rejected.
 pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
     let source = RedisUrl::parse(url, std::env::var(PASSWORD_VARIABLE).ok().as_deref())?;
     if namespace.is_some() && !source.names_a_database() {
@@ -60,7 +60,7 @@ pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace
     Ok(exit_code(report.not_taken == 0))
 }
 
-/// Returns a path in the working directory that is particular to the source, the namespace and the target cluster.
+/// Returns a journal path in the working directory, named after a hash of the source, namespace and target cluster.
 fn default_journal(args: &ImportArgs, source: &RedisUrl, namespace: Option<Namespace>) -> Result<PathBuf, CliError> {
     let path = args.connect.tls_dir.join(connect::AUTHORITY);
     let mut identity = std::fs::read(&path).map_err(CliError::io(format!("reading {}", path.display())))?;

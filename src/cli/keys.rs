@@ -286,7 +286,7 @@ async fn increment(client: &Client, args: &IncrArgs, by: Decimal) -> Result<Exit
     show(client, &args.request, &args.key, false, &answer, Shown::new(sum.to_string(), value))
 }
 
-/// Runs a write that returns the number of members or fields that were `done`, such as "added".
+/// Runs a write that returns a number of members or fields, and prints that number followed by `done`, such as "added".
 async fn change(client: &Client, request: &RequestArgs, key: &Bytes, op: Op, done: &str) -> Result<ExitCode, CliError> {
     let answer = ask(client, request, key, op).await?;
     let Reply::Integer(count) = answer.value else { return Err(unexpected(&answer.value)) };

@@ -1,4 +1,4 @@
-//! The released paths of the settings reader, which lives in the `config` layer.
+//! Keeps the settings reader, which lives in the `config` layer, available at its former public paths.
 
 #![doc(hidden)]
 

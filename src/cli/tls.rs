@@ -76,7 +76,7 @@ fn issue(args: &TlsIssueArgs, is_admin: bool, user: Option<String>) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a line of warning if the certificate's authority expires before the certificate, and otherwise no text.
+/// Returns a warning line if the certificate's authority expires before the certificate, or else an empty string.
 fn authority_warning(identity: &Identity, wall_ms: u64) -> String {
     if !identity.outlives_authority() {
         return String::new();
@@ -87,8 +87,8 @@ fn authority_warning(identity: &Identity, wall_ms: u64) -> String {
     )
 }
 
-/// Returns the `--host` values or, if there are none, the hosts of the certificate being renewed, which clients still
-/// verify.
+/// Returns the `--host` values. If there are none and `--force` renews a certificate, returns the old certificate's
+/// hosts, because clients still verify those host names.
 fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
     let replaced = out.join(format!("{}.crt", args.name));
     if !args.force || !args.hosts.is_empty() || !replaced.exists() {
@@ -101,7 +101,7 @@ fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
     })
 }
 
-/// Returns the user of the client certificate being renewed. Dropping that user would grant every right.
+/// Returns the user named in the client certificate being renewed. A certificate without a user would have all rights.
 fn renewed_user(args: &TlsIssueArgs, out: &Path) -> Result<Option<String>, CliError> {
     let replaced = out.join(format!("{}.crt", args.name));
     if !args.force || args.role != TlsRole::Client || !replaced.exists() {

@@ -130,8 +130,8 @@ enum WaitEnd {
     Slow,
 }
 
-/// The link is closed, to be dialled again, after this many consecutive timeouts. Each counts only if its request was
-/// sent after the previous timeout.
+/// The number of consecutive timeouts after which a link is closed, to be dialled again. A timeout counts only if its
+/// request was sent after the previous counted timeout, so concurrent requests count as one.
 const TIMEOUTS_MAX: u32 = 3;
 /// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(100);

@@ -207,8 +207,8 @@ impl Client {
     /// Like [`named`](Client::named), for an operation ID that was never sent or is known not to have been applied.
     /// This saves the coordinator a search for earlier attempts.
     ///
-    /// The write may be retried with `named` until it gets a reply, but not afterwards: if a write sent this way
-    /// changes no data, nodes do not remember its ID, so a retry would run again and could change data.
+    /// You may retry the write with `named` until it gets a reply, but not afterwards. Nodes do not remember the ID of
+    /// a `freshly_named` write that changed no data, so a later retry would run again and could change data.
     pub fn freshly_named(&self, op_id: OpId) -> Self {
         self.name(CallOpId { op_id, fresh: true })
     }
@@ -524,9 +524,9 @@ impl Client {
 
     // The cluster.
 
-    /// Starts a scan of all keys in the namespace, partition by partition, in pages of about `page` keys. It is not a snapshot: keys
-    /// written during the scan may or may not appear. Unless the read level is `one`, each page needs a majority of its
-    /// owners.
+    /// Starts a scan of all keys in the namespace, partition by partition, in pages of about `page` keys. It is not a
+    /// snapshot: keys written during the scan may or may not appear. Unless the read level is `one`, each page needs a
+    /// majority of its partition's owners.
     pub fn scan(&self, page: u32) -> Scan {
         let partitions = self.calls.map().layout.partitions;
         Scan {

@@ -12,8 +12,8 @@ use crate::ring::record::FIRST_VERSION;
 use crate::wire::status::CLUSTER_VERSION;
 
 impl Client {
-    /// Returns a clone whose keys and scans are in `namespace`, like a Redis connection after `SELECT`. Namespaces other
-    /// than 0 can be written only after `tidewater upgrade finalize`.
+    /// Returns a clone whose keys and scans are in `namespace`, like a Redis connection after `SELECT`. Namespaces
+    /// other than 0 can be written only after `tidewater upgrade finalize`.
     pub fn in_namespace(&self, namespace: Namespace) -> Self {
         Self { settings: CallSettings { namespace, ..self.settings }, ..self.clone() }
     }

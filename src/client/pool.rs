@@ -22,7 +22,8 @@ const AVOID_BASE: Duration = Duration::from_millis(250);
 const AVOID_MAX: Duration = Duration::from_secs(5);
 /// The time for which a node that cannot reach other owners is avoided before one request probes it again.
 const ISOLATED_AVOID: Duration = Duration::from_millis(500);
-/// A node's isolated mark is cleared after this long if its requests succeed, even if none of them needed a quorum.
+/// The time after which a node that is marked [`Isolated`] loses the mark on any successful request, even one in which
+/// no majority of the owners took part. A mark caused by the node's clock still needs a successful write.
 const ISOLATED_MAX: Duration = Duration::from_secs(5);
 /// A node that has replied within this time counts as up, even if other nodes report it down.
 const ANSWER_HOLDS: Duration = Duration::from_secs(1);
@@ -176,8 +177,8 @@ impl Pool {
         }
     }
 
-    /// Records the start of an attempt at `node`. If the node has failed before, this attempt is the probe, and other
-    /// requests avoid the node for its time limit, up to [`AVOID_MAX`].
+    /// Records the start of an attempt at `node`. If the node has not replied since it last failed, this attempt tests
+    /// whether it is back, and other requests avoid the node for `time_limit`, up to [`AVOID_MAX`].
     pub fn handle_try(&self, node: NodeId, now: Instant, time_limit: Duration) {
         if let Some(slot) = self.lock().get_mut(&node)
             && slot.failures > 0
@@ -197,8 +198,8 @@ impl Pool {
         }
     }
 
-    /// Records the start of a key request at `node`. If the node is marked isolated, this request is the probe, and
-    /// other requests avoid the node meanwhile.
+    /// Records the start of a key request at `node`. If the node is marked [`Isolated`], this request tests whether it
+    /// has recovered, and other requests avoid the node meanwhile. Only a write (`mutation`) can test a wrong clock.
     pub fn handle_probe(&self, node: NodeId, mutation: bool, now: Instant, time_limit: Duration) {
         if let Some(isolated) = self.lock().get_mut(&node).and_then(|slot| slot.isolated.as_mut())
             && (mutation || !isolated.by_clock)

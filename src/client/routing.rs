@@ -115,8 +115,8 @@ pub fn is_way_round(hops: &[Hop], failed: usize) -> bool {
     (!hop.answers || hop.isolated) && others_to_try(hops, Some(failed)) > 0
 }
 
-/// The number of untried members for which a call reserves a share of its time. With three owners, this covers all of
-/// them.
+/// The maximum number of untried members for which a call reserves a share of its time. With three owners per key, the
+/// current attempt and these two cover every owner.
 const OTHERS_MAX: usize = 2;
 
 /// Returns the time limit of attempt number `attempt`, counted from 0.
@@ -124,9 +124,9 @@ const OTHERS_MAX: usize = 2;
 /// The limit is `first`, doubled for each attempt, plus the time to send `payload_bytes` at 1 MB/s. An abandoned
 /// attempt keeps sending, so a premature retry would compete with it for bandwidth.
 ///
-/// An attempt gets all the time `left` if the remainder would be too short for another. But time is always reserved for
-/// the `others` not yet tried, so that two dead nodes cannot fail a call that a third could serve. A large payload
-/// reserves time for only one other node, because a third of the time may be too short for any attempt.
+/// An attempt gets all the time `left` if the remainder would be too short for another. But a share is always reserved
+/// for up to two of the `others` (healthy members not yet tried), so that two dead nodes cannot fail a call that a
+/// third could serve. A large payload reserves only one share, as a third of the time may be too short to send it.
 pub fn allowance(attempt: u32, first: Duration, payload_bytes: usize, left: Duration, others: usize) -> Duration {
     let sending = Duration::from_micros(payload_bytes as u64);
     let wanted = first.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX)).saturating_add(sending);

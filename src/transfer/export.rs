@@ -210,11 +210,12 @@ async fn read(client: &Client, key: &Bytes, listed: Kind, lines: &mpsc::Sender<S
     Ok(sent)
 }
 
-/// A cursor that skips the type check of a first page, which fails if the page holds only rows of other types. It skips
-/// no entry in practice: one name in 2^53 comes before it.
+/// A start cursor that avoids the type check made at cursor 0, which fails if the first page holds only rows of other
+/// types. In practice it skips no entry: only one field or member name in 2^53 sorts before it.
 const UNCHECKED_START: u64 = 1;
 
-/// Returns true if a value with this first page may have so many rows that a probe for the key's types misses some.
+/// Returns true if [`Client::types`], which reads only a key's first rows, may have missed some of the key's types. The
+/// argument is the first page of the key's value and the cursor of the next page.
 fn may_hide_types((part, next): &(Option<Part>, Option<u64>)) -> bool {
     next.is_some()
         || match part {
@@ -225,8 +226,8 @@ fn may_hide_types((part, next): &(Option<Part>, Option<u64>)) -> bool {
         }
 }
 
-/// Adds the types that a probe for the key's types has missed. Hashes, sorted sets and HyperLogLogs are stored in the
-/// same rows, of which the probe reads only the first.
+/// Adds to `kinds` the key's types that [`Client::types`] has missed. Hashes, sorted sets and HyperLogLogs are all
+/// stored as hash rows, and that call reads only the first [`GLANCE`] of those rows.
 async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -> Result<(), ClientError> {
     for kind in [Type::Hash, Type::SortedSet, Type::HyperLogLog] {
         if kinds.contains(&kind) {

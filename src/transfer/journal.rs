@@ -218,9 +218,8 @@ impl Journal {
         self.note_on_disk(format!("first {:032x}\n", pending.item.0)).await
     }
 
-    /// Withdraws the entry of [`note_first`](Self::note_first), that the item's key did not exist, because none of the
-    /// item's writes was applied. A value that a resumed import finds under the key was therefore written by another
-    /// client.
+    /// Cancels the entry of [`note_first`](Self::note_first) because none of the item's writes was applied. A resumed
+    /// import then knows that any value under the item's key was written by another client.
     pub async fn void_first(&self, pending: &PendingItem) -> Result<(), CliError> {
         self.note(Note { line: format!("void {:032x}\n", pending.item.0), on_disk: None }).await
     }

@@ -197,8 +197,8 @@ impl Item {
         self.expire_at_ms.is_some_and(|at_ms| at_ms <= wall_ms)
     }
 
-    /// Returns true if the record overwrites data (a string, fields, scores or a flag), so that its order among the key's
-    /// other records affects the result.
+    /// Returns true if the record overwrites data (a string, fields, scores or a flag), so that its order among the
+    /// key's other records affects the result.
     pub fn order_matters(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::String(_) | Part::Hash(_) | Part::Flag(_)))
     }
@@ -218,9 +218,9 @@ impl Item {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
 
-    /// Returns the record's expiry if it has to be set on the whole key, where it also affects the key's existing
-    /// values. Returns `None` if the record has no expiry, or sets a string and no other type, because `SET` carries
-    /// its own expiry.
+    /// Returns the record's expiry if it must be set on the whole key, where it also affects the key's existing values.
+    /// Returns `None` if the record has no expiry. Also returns `None` if the record sets a string and no other type,
+    /// because `SET` carries its own expiry.
     pub fn shared_deadline(&self) -> Option<u64> {
         let has_string = self.parts.iter().any(|part| matches!(part, Part::String(_)));
         let has_others = self.parts.iter().any(|part| part.kind() != Type::String);

@@ -4,8 +4,8 @@
 //! or a string, which can also be `inf` or `-inf`. A HyperLogLog maps the numbers of its nonzero registers to their
 //! values.
 //!
-//! [`Part`] is a released enum and cannot gain variants, so both types are held as a [`Part::Hash`] with reserved field
-//! names.
+//! Adding a variant to the public enum [`Part`] would break compatibility, so both types are held as a [`Part::Hash`]
+//! with reserved field names.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -48,7 +48,7 @@ impl Stored {
         }
     }
 
-    /// Returns the name and the value of the record's field.
+    /// Returns the name and the value of the JSON field that represents this value in an export record.
     pub(super) fn json(&self) -> (&'static str, Value) {
         match self {
             Self::SortedSet(members) => ("zset", pairs_json(members, |score| score_json(*score))),

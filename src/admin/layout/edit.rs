@@ -40,7 +40,8 @@ impl MemberEdit {
 }
 
 impl Edit {
-    /// Returns the edited successor of `current`. `earlier` is the layout of an earlier plan on which this edit builds.
+    /// Returns the layout that follows `current`, with this edit applied. If `earlier`, the layout of a plan that has
+    /// not been applied yet, is given, the edit is applied on top of that layout.
     pub(crate) fn next_layout(&self, current: &Layout, earlier: Option<Layout>) -> Result<Layout, ChangeError> {
         let mut next = earlier.unwrap_or_else(|| current.successor());
         for member in &self.add {
@@ -68,8 +69,8 @@ impl Edit {
         Ok(next)
     }
 
-    /// Refuses more replicas than members. A cluster that is short of members already, as after an eviction, may still
-    /// make changes that do not widen the gap.
+    /// Fails if `next` has more replicas than members. A cluster that already has too few members, as after an
+    /// eviction, may still make a change that neither increases the shortfall nor sets the replica count.
     fn check_replicas(&self, current: &Layout, next: &Layout) -> Result<(), ChangeError> {
         let missing = |layout: &Layout| usize::from(layout.replicas).saturating_sub(layout.members.len());
         if missing(next) <= if self.replicas.is_some() { 0 } else { missing(current) } {

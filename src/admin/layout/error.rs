@@ -65,7 +65,7 @@ impl ChangeError {
 }
 
 impl From<ChangeError> for CliError {
-    /// Keeps the message. Every exit code other than that of a usage error becomes [`EXIT_FAILED`].
+    /// Keeps the message. A usage error stays a usage error; every other error gets the exit code [`EXIT_FAILED`].
     fn from(error: ChangeError) -> Self {
         match error.exit_code() {
             EXIT_USAGE => Self::usage(error.to_string()),

@@ -9,7 +9,8 @@
 //!  operator   the commands: plans, applies, aborts, evicts, finalizes and waits
 //! ```
 //!
-//! The checks here give early and specific errors. The voters check every command again (`ring::record`).
+//! The checks here only give early and specific errors. The members that vote on the cluster record (the agreed
+//! version, layout and running change; see `ring::record`) check every command again.
 
 mod edit;
 mod error;

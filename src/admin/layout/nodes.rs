@@ -14,7 +14,7 @@ use crate::net::tls::Identity;
 use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
-/// The time that a survey waits for the remaining seeds after all members have answered.
+/// The time that [`Nodes::survey`] waits for the remaining seeds after all members have answered.
 const SEED_GRACE: Duration = Duration::from_millis(50);
 
 /// The reason why a node gave no usable answer.
@@ -25,7 +25,7 @@ pub(crate) enum AskError {
     /// The request was not sent.
     #[error("{0}")]
     Unreachable(String),
-    /// The node may have carried out the request.
+    /// No usable reply arrived, but the node may have carried out the request.
     #[error("{0}")]
     NoReply(String),
 }
@@ -35,13 +35,14 @@ pub(crate) enum AskError {
 pub(crate) struct Nodes {
     client: AdminClient,
     seeds: Vec<String>,
-    /// The newest record seen so far. Its members are asked too, so a long wait survives the removal of all seeds.
+    /// The newest cluster record seen so far. Its members are polled along with the seeds, so polling still works after
+    /// a layout change has removed all seeds.
     record: Option<Record>,
     timeout: Duration,
 }
 
 impl Nodes {
-    /// `timeout` is the time that one node gets to answer one request. Needs a Tokio runtime.
+    /// Creates the admin client. Each node gets `timeout` to answer each request. Needs a Tokio runtime.
     pub(crate) fn new(identity: Identity, seeds: Vec<String>, timeout: Duration) -> Result<Self, CliError> {
         let client = AdminClient::new(identity, timeout).map_err(|error| CliError::failed(error.to_string()))?;
         Ok(Self { client, seeds, record: None, timeout })
@@ -85,8 +86,8 @@ impl Nodes {
         }
     }
 
-    /// Asks the seeds for their status, and also the members of each newer record that a reply contains. Returns as soon
-    /// as all members have answered, without waiting for a seed that is gone.
+    /// Fetches the status of the seeds, and of the members in the newest cluster record that any reply contains.
+    /// Returns once all members have answered, without waiting for a seed that is gone.
     pub(crate) async fn survey(&mut self) -> Result<Survey, ChangeError> {
         let (mut tasks, mut asked, mut replies) = (JoinSet::new(), HashSet::new(), Replies::new());
         loop {
@@ -124,8 +125,9 @@ impl Nodes {
     }
 }
 
-/// Returns true if a node's record should replace `known`. Within one epoch a member's record is preferred, because the
-/// addresses of the first layout come from the members' configuration files.
+/// Returns true if the cluster record in `status` should replace `known`: it is of the same cluster and has a later
+/// epoch (revision). At equal epochs it wins if a member sent it, because the addresses of the first layout come from
+/// the members' configuration files.
 fn supersedes(status: &ControlStatus, known: &Record) -> bool {
     let record = &status.record;
     let is_member = record.layout.member(status.member.id).is_some();

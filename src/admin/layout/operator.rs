@@ -12,13 +12,14 @@ use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
 /// A node reports the outcome of a command within this time, even if it cannot reach a majority.
 const COMMAND_TIME: Duration = Duration::from_secs(10);
-/// A command is repeated for this long while its voter is busy, or has not yet noticed that a member stopped or returned.
+/// How long a command is retried while the members refuse it for a reason that may be temporary: for example, they are
+/// busy, or have not yet noticed that a member stopped or returned.
 const RETRY_TIME: Duration = Duration::from_secs(12);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The first and the longest pause between two surveys of a running change. Each survey opens new connections.
+/// The first and the longest pause between two polls of a running layout change. Each poll opens new connections.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_millis(500);
-/// A wait fails if no node answers for this long.
+/// Waiting for a layout change to end fails if no node answers for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Carries out an operator's commands on one cluster.
@@ -39,7 +40,7 @@ impl Operator {
         self.nodes.survey().await
     }
 
-    /// Asks the waiting nodes at `addresses` to describe themselves, and applies `edit` to each description.
+    /// Fetches the member description of each node at `addresses` that waits to join, and applies `edit` to each.
     pub(crate) async fn joiners(
         &self,
         survey: &Survey,
@@ -71,7 +72,7 @@ impl Operator {
         Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
     }
 
-    /// Returns the layout of a staged plan, after checking that the plan follows the cluster's present layout.
+    /// Returns the layout of the plan that members store under `hash`. Fails unless it succeeds the current layout.
     pub(crate) async fn staged(&self, survey: &Survey, hash: PlanHash) -> Result<Layout, ChangeError> {
         let record = &survey.record;
         let replies = self.nodes.ask_members(survey, AdminRequest::Staged { hash: hash.0 }).await;
@@ -126,7 +127,7 @@ impl Operator {
         })
     }
 
-    /// Fails if a member is down or a node lacks disk space. New addresses may be applied while members are down.
+    /// Fails if a member is down or a node lacks disk space. A plan that changes only addresses tolerates down members.
     pub(crate) fn check(survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
         let down = survey.down();
         if !down.is_empty() && plan.after.hash() != plan.before.hash() {
@@ -172,7 +173,8 @@ impl Operator {
         self.run(survey, Command::Finalize).await
     }
 
-    /// Runs a command on a voter with the newest record. Tries another voter if the first certainly changed nothing.
+    /// Sends `command` to the members that vote on the cluster record, one at a time, newest record first. Tries the
+    /// next, for up to [`RETRY_TIME`], only if the command was not sent or was refused for a possibly temporary reason.
     pub(crate) async fn run(&self, survey: &Survey, command: Command) -> Result<(), ChangeError> {
         let record = &survey.record;
         let voters = record.voters().filter_map(|node| survey.reached(record.layout.member(node)?));
@@ -242,7 +244,7 @@ impl Operator {
     }
 }
 
-/// Returns true if a refusal changed nothing, and another voter or a later attempt may not give it.
+/// Returns true if a refused command changed nothing and may succeed at another member or on a later attempt.
 fn may_pass(refusal: &CommandError) -> bool {
     use CommandError::{Busy, MembersDown, NoMajority, NotAVoter, NotFinalized, NotUpgraded, StillUp};
     matches!(refusal, Busy | NotAVoter | NoMajority | NotFinalized | NotUpgraded(_) | MembersDown(_) | StillUp(_))

@@ -16,7 +16,7 @@ use crate::wire::codec;
 /// A node needs this much more space than its new partitions take, in percent, for compaction and new writes.
 const DISK_MARGIN_PERCENT: u64 = 25;
 
-/// The name of a plan: a hash of the cluster's origin and the whole new layout, including its version and parent.
+/// A plan's ID: a hash of `Record::origin`, which identifies the cluster, and of every field of the new layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PlanHash(pub u64);
 
@@ -136,8 +136,9 @@ impl Plan {
         self.nodes.iter().map(|node| node.partitions_received).sum()
     }
 
-    /// Returns the number of copies that any placement must transfer: the joining members' share by weight, or the
-    /// copies that the remaining members lack in total, whichever is larger. It ignores zones and changed weights.
+    /// Returns a lower bound on the partition copies that any placement must transfer, ignoring zones and changed
+    /// weights. It is the larger of two numbers: the joining members' share of all copies by weight, and the copies in
+    /// the new layout minus those that the remaining members already store.
     pub(crate) fn copies_min(&self) -> f64 {
         let sum = |of: &dyn Fn(&NodePlan) -> u32| f64::from(self.nodes.iter().map(of).sum::<u32>());
         let (copies, weights) =

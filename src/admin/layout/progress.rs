@@ -8,13 +8,14 @@ use crate::admin::format;
 use crate::ring::layout::Member;
 use crate::ring::record::Phase;
 
-/// The share of a change that the copy phase stands for, in thousandths. The other phases move little data.
+/// The share of a layout change's progress, in thousandths, assigned to the copy phase. Other phases move little data.
 const COPY_PERMILLE: u64 = 900;
 
 /// The progress of a layout change over all members.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangeProgress {
-    /// `None` before the removal of an evicted member has begun, and while members still lack the final record.
+    /// The current phase. `None` before the phases (a member is evicted, but its removal has not begun) and after them
+    /// (the change has ended, but some members do not know yet).
     pub phase: Option<Phase>,
     /// The version of the layout that the cluster will have.
     pub target: u64,
@@ -30,7 +31,7 @@ pub(crate) struct ChangeProgress {
 }
 
 impl ChangeProgress {
-    /// Returns `None` if the cluster is stable and every member that answers knows that.
+    /// Returns the progress that `survey` shows, or `None` if the cluster is stable and all answering members know it.
     pub(crate) fn of(survey: &Survey) -> Option<Self> {
         let record = &survey.record;
         let current = |member: &Member| survey.status(member).filter(|status| status.record.epoch == record.epoch);

@@ -11,7 +11,7 @@ use crate::wire::admin::ControlStatus;
 /// The answers to status requests, by the address that was asked.
 pub(super) type Replies = BTreeMap<String, Result<ControlStatus, AskError>>;
 
-/// A snapshot of the control plane of a cluster.
+/// The result of polling a cluster: its newest record (agreed version, layout and running change) and each reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Survey {
     pub record: Record,

@@ -5,7 +5,7 @@ use clap::{Arg, ArgMatches, Command, Subcommand};
 use super::keys::KeysVerb;
 use crate::data::id::Namespace;
 
-/// Adds the flag to the subcommands of `command` that have it.
+/// Adds `--db` to the key subcommands, `import` and `export`.
 pub(super) fn add_flags(command: Command) -> Command {
     command.mut_subcommands(|subcommand| {
         let help = match subcommand.get_name() {
@@ -20,7 +20,7 @@ pub(super) fn add_flags(command: Command) -> Command {
     })
 }
 
-/// Returns the database that a parsed command line names. Its subcommand must have the flag.
+/// Returns the value of `--db`, if it was given. Call this only for a subcommand that defines the flag.
 pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Namespace> {
     matches.subcommand()?.1.get_one("db").copied().map(Namespace)
 }

@@ -342,8 +342,8 @@ impl ImportFormat {
     }
 }
 
-/// The complete command-line definition: [`Cli`] plus the subcommands and flags that are newer than the first release.
-/// They are defined apart, because a new variant or field would break programs that match or construct the public types.
+/// The complete command-line definition: [`Cli`] plus the subcommands and flags added since the first release. Those
+/// are separate, because a new variant or field would break programs that match or construct the public types.
 pub(super) fn command() -> Command {
     let format = Arg::new("format")
         .long("format")

@@ -81,7 +81,7 @@ pub enum TlsRole {
     Client,
 }
 
-/// The value of `--role` for an admin certificate. [`TlsRole`] cannot gain a variant, so it parses as a client.
+/// The `--role` of an admin certificate. It parses as [`TlsRole::Client`], as a new variant would break the public API.
 const ADMIN_ROLE: &str = "admin";
 
 fn role_parser() -> impl TypedValueParser<Value = TlsRole> {
@@ -93,7 +93,7 @@ fn role_parser() -> impl TypedValueParser<Value = TlsRole> {
     PossibleValuesParser::new(roles).map(|role| if role == "node" { TlsRole::Node } else { TlsRole::Client })
 }
 
-/// `--user`, for which the released [`TlsIssueArgs`] has no field.
+/// Defines `--user` separately, because a new field in the public [`TlsIssueArgs`] would break compatibility.
 fn user_flag() -> Arg {
     let help = "Give the certificate only the rights of this user (see ACL SETUSER); --force keeps the old one's user";
     Arg::new("user").long("user").value_name("USER").help(help)

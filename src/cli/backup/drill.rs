@@ -1,5 +1,5 @@
-//! `tidewater backup verify --restore`: restores a backup into a scratch cluster on this machine, and compares the
-//! cluster with the backup's inventories.
+//! `tidewater backup verify --restore`, or "drill": restores a backup into a scratch cluster on this machine, and
+//! compares the cluster with the backup's inventories, which describe the checkpoint (store snapshot) of each member.
 //!
 //! 1. Each restored store must have exactly the rows and hints that its checkpoint had.
 //! 2. The nodes must start and get in sync. The recovery time ends there.

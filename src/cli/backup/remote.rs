@@ -16,10 +16,10 @@ use crate::wire::backup::{BackupReply, BackupRequest, JobStatus, Listing, Locati
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The command stops following a backup when its coordinator has not answered for this long.
 const UNRESPONSIVE_MAX: Duration = Duration::from_secs(15);
-/// The time that a node gets to list or prune its target. A dead node is noticed sooner, when its link breaks.
+/// The time that a node gets to list or prune its backups. A dead node is noticed sooner, when its link breaks.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// A member that has a backup target.
+/// A connection to a member that is configured with a backup target (a place to store backups).
 pub(super) struct Node {
     client: AdminClient,
     address: String,
@@ -27,7 +27,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Returns the first seed that answers and has a target.
+    /// Connects to the first seed that answers and has a backup target.
     pub(super) async fn find(args: &ConnectArgs) -> Result<Self, CliError> {
         let client = AdminClient::new(admin_identity(&args.tls_dir)?, args.timeout);
         let client = client.map_err(|error| CliError::failed(error.to_string()))?;

@@ -44,7 +44,7 @@ pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Opens the target that the flags name, or else the one that the cluster uses.
+/// Opens the backup target (the place where backups are stored) that the flags name, or else the cluster's own.
 async fn open_target(source: &SourceArgs) -> Result<Target, CliError> {
     if let Some(settings) = local_settings(source)? {
         return Ok(Target::open(&settings).await?);

@@ -75,7 +75,7 @@ impl Audit {
         }
     }
 
-    /// Reads back the keys of one file or word. [`Audit::add`] counts the messages of the result.
+    /// Reads back the keys of one file or word. The lost and unread totals stay 0 until [`Audit::add`] merges it.
     async fn of(client: &Client, texts: &[Text], check: Check) -> Self {
         let mut finding = Self::default();
         match check {

@@ -60,7 +60,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_TRY: Duration = Duration::from_secs(1);
 const REPORTED_MAX: usize = 8;
 
-/// Runs the demo. The exit code is 0 if no write was lost and no client saw an error.
+/// Runs the demo. Exits with 0 if the cluster converged, every acknowledged write was read back and no request failed.
 pub async fn run(args: DemoArgs) -> Result<ExitCode, CliError> {
     // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
@@ -187,7 +187,7 @@ fn ports_are_free(spec: &ClusterSpec) -> bool {
     all_free(spec.resp_port, tcp) && all_free(spec.http_port, tcp) && all_free(spec.quic_port, udp)
 }
 
-/// Runs the demo's phases. Returns true if no write was lost and no client saw an error.
+/// Runs the demo's phases. Returns true if the cluster converged, no write was lost and no request failed.
 async fn run_phases(stage: &Stage, nodes: &mut Nodes, texts: Vec<Text>) -> Result<bool, CliError> {
     let size: u64 = texts.iter().map(|text| text.content.len() as u64).sum();
     stage.line(&format!(

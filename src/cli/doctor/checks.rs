@@ -78,7 +78,8 @@ fn reachability(probed: &Probed) -> Check {
     Check { name: "reachability", passed, findings }
 }
 
-/// Checks each direction between the nodes that run. A node that does not answer is reported once, as unreachable.
+/// Checks that each node that answered can reach every other such node, and warns of injected faults. Nodes that did
+/// not answer are skipped, because another check reports them as unreachable.
 fn links(cluster: &ClusterStatus) -> Check {
     let mut findings = Vec::new();
     for status in statuses(cluster) {

@@ -47,7 +47,7 @@ impl Finding {
 #[derive(Debug)]
 struct Check {
     name: &'static str,
-    /// What the check established if it has no findings.
+    /// The text to show if the check has no findings, such as "the clocks agree".
     passed: String,
     findings: Vec<Finding>,
 }

@@ -64,7 +64,7 @@ async fn closed_port(protocol: &str, address: &str, wait: Duration) -> Option<St
     Some(format!("{protocol} port {address} accepts no connection from this machine: {why}"))
 }
 
-/// Writes, reads and deletes a new key through `member`, or only reads it.
+/// Writes, reads and deletes a new key through `member`. With `is_read_only`, only reads the key.
 async fn requests(client: &Client, member: &Member, is_read_only: bool) -> Result<Served, String> {
     let name = format!("tidewater:doctor:{}", hex::encode(entropy::random_bytes::<8>()));
     let mut test = Test { client, member, key: Key::new(name.clone()), served: Served::default() };

@@ -145,7 +145,8 @@ impl Session {
         )
     }
 
-    /// Prints the cluster's state, with `--wait` only once it is stable. `applied` is a layout that it must then have.
+    /// Prints the cluster's state. With `--wait`, first waits until the cluster is stable, and fails if the change to
+    /// the layout `applied` was aborted.
     async fn follow(&mut self, applied: Option<&Layout>, args: &WaitArgs) -> Result<(), Failure> {
         let mut bar = args.wait.then(|| ShareProgress::new("layout"));
         let watch = |_: &Survey, progress: &ChangeProgress| {

@@ -51,7 +51,7 @@ pub(super) fn text(plan: &Plan, obstacle: Option<&str>, apply: &str) -> String {
     format!("{text}\nNothing has changed yet. To carry out the plan:\n  {apply}\n")
 }
 
-/// Describes a destructive plan for the question before it is applied.
+/// Describes the consequences of a destructive plan, for the confirmation prompt.
 pub(super) fn consequences(plan: &Plan) -> String {
     let mut text = format!("Plan {} will {}.", plan.hash, changes(plan).join("; "));
     for warning in &plan.warnings {

@@ -13,11 +13,11 @@ use crate::ring::record::{Phase, Record};
 use crate::ring::view::View;
 use crate::wire::admin::ControlStatus;
 
-/// A member of either layout, with its part in the change.
+/// A member of the old or the new layout, with its role in the layout change.
 struct Row<'a> {
     member: &'a Member,
     role: &'static str,
-    /// The partitions that the member owns in the layout that serves reads, and in the one that the cluster will have.
+    /// The number of partitions that the member owns in the layout that now serves reads.
     partitions: usize,
     partitions_after: usize,
     status: Option<&'a ControlStatus>,

@@ -34,8 +34,8 @@ use log_reload::SettingsSource;
 
 /// Length of the TCP accept queue.
 const BACKLOG: u32 = 1_024;
-/// File descriptors reserved for uses other than RESP connections: at least 512 of the store's tables, its logs, HTTP and
-/// internals.
+/// File descriptors reserved for uses other than RESP connections: the store's table files (at least 512) and logs,
+/// HTTP and internals.
 const OTHER_FILES: u64 = 1_024;
 /// Time that work on other threads gets to finish after the node has stopped.
 const RUNTIME_SHUTDOWN_WAIT: Duration = Duration::from_secs(1);

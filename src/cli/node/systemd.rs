@@ -29,7 +29,8 @@ pub(super) fn notify(state: &str) {
     }
 }
 
-/// Feeds systemd's watchdog (`WatchdogSec=`), if it is enabled, for as long as every lane makes progress. Never returns.
+/// Sends keep-alives to systemd's watchdog (`WatchdogSec=`), if it is enabled, for as long as every lane (the task that
+/// runs one shard) makes progress. Never returns.
 ///
 /// A keep-alive therefore proves that the runtime schedules tasks and that no lane is stuck. It does not depend on
 /// peers or on the store's health, because a restart cures neither a partition nor damaged data.
@@ -58,7 +59,7 @@ fn watchdog_timeout(usec: Option<&str>, pid: Option<&str>, own_pid: u32) -> Opti
     pid.is_none_or(|pid| pid.parse() == Ok(own_pid)).then(|| Duration::from_micros(usec))
 }
 
-/// Tracks one heartbeat counter per lane.
+/// Detects a stalled lane (the task that runs one shard) from each lane's heartbeat counter.
 struct Progress {
     at_last_feed: Vec<u64>,
 }

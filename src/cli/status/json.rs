@@ -1,5 +1,5 @@
-//! The JSON output of `tidewater status`. Scripts depend on its field names, some of which are those of the released
-//! status types.
+//! The JSON output of `tidewater status`. Scripts depend on its field names, some of which come from the fields of the
+//! public status types.
 
 use serde_json::{Value, json};
 

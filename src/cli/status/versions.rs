@@ -18,7 +18,7 @@ use crate::ring::record::{FIRST_VERSION, LATEST_VERSION};
 pub(super) struct Versions(pub Result<Survey, ChangeError>);
 
 impl Versions {
-    /// Asks the members of the client's layout.
+    /// Fetches the cluster record (agreed version, layout and running change) from the members that `client` knows.
     pub(super) async fn ask(client: &Client, args: &ConnectArgs, timeout: Duration) -> Result<Self, CliError> {
         let seeds = client.layout().0.members.into_iter().map(|member| member.quic).collect();
         let mut nodes = Nodes::new(connect::identity(&args.tls_dir)?, seeds, timeout)?;

@@ -12,8 +12,7 @@ use crate::net::entropy;
 use crate::ring::layout::Member;
 use crate::wire::client::{ClientMessage, ServerMessage};
 
-/// The node's deadline is shorter than the attempt's by this fraction (1/10), so that its timeout error arrives in
-/// time.
+/// A node is given 1/10 less time than the client waits for it, so that the node's timeout error arrives in time.
 const RETURN_SHARES: u32 = 10;
 
 /// An attempt that produced no usable reply.

@@ -156,8 +156,8 @@ impl Calls {
     }
 }
 
-/// Keeps the layout fresh while no call does, until the client is closed. An idle client would otherwise be stranded
-/// once all members that it knows have been replaced.
+/// Refreshes the layout periodically, even if the client makes no calls, until the client is closed. An idle client
+/// could otherwise not reach the cluster once all members that it knows have been replaced.
 pub(super) async fn refresh_while_idle(calls: Weak<Calls>, age_max: Duration) {
     let interval = age_max.max(IDLE_CHECK_MIN);
     loop {
@@ -167,7 +167,8 @@ pub(super) async fn refresh_while_idle(calls: Weak<Calls>, age_max: Duration) {
     }
 }
 
-/// Builds a request for the layout. A closure in each caller would compile [`Calls::ask_member`] once more.
+/// Builds a request for the layout. Callers share this function so that the generic [`Calls::ask_member`] is compiled
+/// once for all of them, not once per closure.
 pub(super) fn layout_request(ticket: u64, _: Duration) -> ClientMessage {
     ClientMessage::Layout { ticket }
 }

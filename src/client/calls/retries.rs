@@ -25,7 +25,7 @@ const BACKOFF_BASE: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(1);
 /// The minimum interval between layout refreshes that failures trigger.
 const REFRESH_GAP: Duration = Duration::from_millis(300);
-/// The same interval if a node reports that it is out of service. It may have left the layout, and be stopped soon.
+/// Replaces [`REFRESH_GAP`] if a node reports that it is out of service: it may have left the layout and stop soon.
 const REFRESH_GAP_AFTER_LEAVING: Duration = Duration::from_millis(20);
 /// A call that finds too few replicas at every node fails after this fraction (1/4) of its timeout.
 const UNAVAILABLE_SHARES: u32 = 4;

@@ -9,7 +9,8 @@ use crate::data::id::OpId;
 use crate::net::entropy;
 use crate::wire::status::TIME;
 
-/// A clock error up to this size is harmless, because `op_id_window` cannot be set any shorter.
+/// The largest clock error that the client ignores. It is harmless, because the nodes accept operation IDs whose time
+/// is within `op_id_window` of theirs, and that setting cannot be shorter than this.
 const CLOCK_WRONG_MS: u64 = 1_000;
 
 impl Calls {
@@ -26,10 +27,12 @@ impl Calls {
         (entropy::instant() - self.created).as_millis() as u64
     }
 
-    /// Returns true if a new operation ID would be accepted, after the nodes rejected `op_id` as outside `window_ms`.
+    /// Returns true if a write should be resent under a new ID, after the nodes rejected `op_id` because its timestamp
+    /// is more than `window_ms` from their time.
     ///
-    /// If the ID is also expired by the client's time, either it waited too long or another call has just corrected the
-    /// clock. Otherwise this fetches the cluster's time and adopts it if that explains the rejection.
+    /// That is so if the ID is outside the window by the client's time too: the write waited too long, or another call
+    /// has just corrected the clock. Otherwise this fetches the cluster's time and, if the ID is outside the window by
+    /// that time, adopts the time and returns true.
     pub async fn needs_new_op_id(self: &Arc<Self>, op_id: OpId, window_ms: u64, timeout: Duration) -> bool {
         let _learning = self.learning.lock().await;
         if !is_within_window(op_id, window_ms, self.wall_ms()) {

@@ -56,7 +56,7 @@ pub(crate) struct World {
     /// The operation ID and `fresh` flag of every attempt, in order of arrival.
     sent: Vec<(OpId, bool)>,
     receivers: Vec<(String, Arc<dyn FrameReceiver>)>,
-    /// The layout that the nodes report, if it is not the first one.
+    /// The layout that the nodes report; `None` selects [`Cluster::layout`].
     layout: Option<Layout>,
     up: Vec<bool>,
     dials: usize,
@@ -490,7 +490,7 @@ async fn a_partitioned_node_does_not_attract_requests() {
     assert!(again <= 2, "{again} of 60 went to the isolated node first");
 }
 
-/// The node still answers reads, but they do not show whether it accepts writes again.
+/// The node with the wrong clock still answers reads, but a successful read does not show that it accepts writes again.
 #[tokio::test]
 async fn a_node_whose_clock_is_ahead_is_asked_for_few_mutations() {
     let cluster = Cluster::new();

@@ -1,7 +1,8 @@
-//! Records how far an import from Redis has come, and lists the keys that it could not take.
+//! Records the progress of an import from Redis, and lists the keys that the import had to reject ("not taken").
 //!
-//! The progress file is replaced before and after every page of keys. The list is a second file, with one JSON object per key. The
-//! progress states the list's length, so a resumed import drops the entries of the page that it copies again.
+//! The progress file is replaced before and after every page of keys. The list is a second file, with one JSON object
+//! per key. The progress file records the list's length as of the last finished page. A resumed import truncates the
+//! list to that length, so the page that it copies again is not listed twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -84,7 +85,7 @@ impl Checkpoint {
         self.state.cursors.get(keyspace).copied().unwrap_or(Some(0))
     }
 
-    /// Returns the numbers of keys that all runs have copied and have not taken.
+    /// Returns the number of keys copied and the number rejected, including those of the runs that this one resumes.
     pub(super) fn totals(&self) -> (u64, u64) {
         (self.state.copied, self.state.not_taken)
     }

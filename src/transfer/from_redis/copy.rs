@@ -27,7 +27,7 @@ const PAUSE_CAP: Duration = Duration::from_secs(5);
 pub(super) enum NotCopied {
     /// The key expired or was deleted in Redis after the scan had listed it.
     Gone,
-    /// Tidewater cannot take this key. The import lists it and continues.
+    /// Redis refuses to return this key, or Tidewater cannot store it. The import lists the key and continues.
     NotTaken(String),
     /// Redis or the cluster is unusable. The import stops, and can be resumed.
     Failed(CliError),

@@ -4,7 +4,7 @@
 //!  survey the masters -> for each database: SCAN a page -> copy its keys concurrently -> record the cursor
 //! ```
 //!
-//! `SCAN` returns every key that exists during the whole scan, so the copy contains all such keys. It is no snapshot.
+//! `SCAN` returns every key that exists during the whole scan, so none of those is missed. The copy is not a snapshot.
 
 mod checkpoint;
 mod copy;
@@ -27,7 +27,7 @@ use crate::admin::{CliError, format};
 use crate::client::Client;
 use crate::data::id::Namespace;
 
-/// The number of keys that are not taken for which the import also prints a line. The list has all of them.
+/// The maximum number of rejected keys for which the import prints a line. The `.not-taken` file lists all of them.
 const PRINTED_MAX: u64 = 20;
 
 pub(crate) struct CopyOptions {
@@ -48,7 +48,7 @@ pub(crate) struct CopyOptions {
 pub(crate) struct CopyReport {
     pub copied: u64,
     pub not_taken: u64,
-    /// The file that lists the keys that were not taken, if there are any.
+    /// The file that lists the keys that Redis refused to return or Tidewater could not store, if there are any.
     pub list: Option<PathBuf>,
     /// The size of the values that this run copied.
     pub bytes: u64,
@@ -96,8 +96,9 @@ pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyRe
     })
 }
 
-/// Deletes the keys of an unfinished page that Redis no longer has. The scan will not list them again, so a partial copy
-/// without a TTL would stay forever. If the source has changed, the scan starts again, and all keys of the page are deleted.
+/// Deletes from Tidewater the keys of an interrupted `page` that Redis no longer has. The scan will not list them
+/// again, so a partial copy without a TTL would stay forever. If Redis has restarted or moved slots (`has_changed`),
+/// the scan starts again, so every key of the page is deleted.
 async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_changed: bool) -> Result<(), CliError> {
     let source = match survey.keyspaces.iter().find(|keyspace| !has_changed && keyspace.name() == page.keyspace) {
         Some(keyspace) => Some(Reader::open(keyspace).await?),

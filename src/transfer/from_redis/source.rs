@@ -25,8 +25,8 @@ pub(crate) struct RedisUrl {
 }
 
 impl RedisUrl {
-    /// Parses `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS. `password` applies if the URL has none.
-    /// An error does not repeat the URL, which may contain a password.
+    /// Parses `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS. `password` applies if the URL has
+    /// none. An error does not repeat the URL, which may contain a password.
     pub(crate) fn parse(text: &str, password: Option<&str>) -> Result<Self, CliError> {
         let invalid = |why: &dyn std::fmt::Display| {
             CliError::usage(format!("--from needs redis://[USER:PASSWORD@]HOST[:PORT][/DB] or rediss://...: {why}"))
@@ -71,13 +71,13 @@ impl RedisUrl {
     }
 }
 
-/// One database of one Redis process: the range of one `SCAN` cursor.
+/// One database of one Redis process, which one `SCAN` iteration covers.
 pub(super) struct Keyspace {
     url: RedisUrl,
-    /// Changes when the process restarts, which invalidates its cursors.
+    /// The ID of the Redis process. It changes when the process restarts, which invalidates its `SCAN` cursors.
     run_id: String,
     pub db: u32,
-    /// The number of keys at the time of the survey.
+    /// The number of keys that Redis reported when [`survey`] listed this keyspace.
     pub keys: u64,
 }
 
@@ -88,7 +88,7 @@ impl Keyspace {
     }
 }
 
-/// The keyspaces of a source, and the distribution of the keys over them.
+/// The databases to copy from a Redis server or Redis Cluster, and the processes that serve them.
 pub(super) struct Survey {
     pub keyspaces: Vec<Keyspace>,
     /// Describes the source's processes and their slots. A scan is complete only if this text was the same throughout.

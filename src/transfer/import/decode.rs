@@ -24,10 +24,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The number of bytes at the start of an input file that are examined to tell NDJSON from other JSON, or to look for a
 /// record's field names.
 const PEEK_BYTES_MAX: usize = 64 << 10;
-/// The largest first record by which [`Decoder::starts_with_record`] recognises a record file.
+/// The most bytes that [`Decoder::starts_with_record`] reads; a file with a larger first record is not recognised.
 const SNIFF_BYTES_MAX: u64 = 32 << 20;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// The magic numbers of compression formats that are rejected by name. gzip is listed for data compressed twice.
+/// The magic numbers of unreadable compression formats, with names for the error. gzip is listed for nested gzip data.
 const UNSUPPORTED: [(&[u8], &str); 6] = [
     (b"\x28\xb5\x2f\xfd", "zstd"),
     (b"\xfd7zX", "xz"),

@@ -10,8 +10,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::data::id::hash64;
 
-/// When the import tracks the write order of this many keys, it forgets the keys with no item in flight. Exceeds the
-/// maximum `--concurrency`.
+/// When the import tracks the write order of this many keys, it forgets the keys with no item in flight. The limit
+/// exceeds the maximum `--concurrency`, so some keys can always be forgotten.
 const TRACKED_KEYS_MAX: usize = 8_192;
 
 /// A queue of import items for each key, indexed by the key's hash.

@@ -51,8 +51,8 @@ const VALUE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 - MESSAGE_ROOM_BYTES;
 const REPORTED_MAX: u64 = 20;
 /// The message for an item that was not attempted because an earlier item with the same key failed.
 const BLOCKED: &str = "not written, because an earlier item with the same key failed; repeat the command to retry both";
-/// The message for an item (record or file) that is skipped because an earlier run of the import wrote it, although
-/// this run has written an item that precedes it in the input, has the same key and does not commute with it.
+/// The message for an item (record or file) that was applied out of order: an earlier run wrote it, but only this run
+/// wrote an item that precedes it in the input, has the same key and does not commute with it.
 const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was \
                          written only now, so the key may hold the wrong value. Check and correct the key; repeating \
                          the command will not fix it";
@@ -289,7 +289,7 @@ async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFligh
     Ok(())
 }
 
-/// Returns the text that distinguishes the journal entries of one item that is imported into several namespaces.
+/// Returns a suffix for the input of an item's journal ID, so that the item has a different ID in each namespace.
 fn id_suffix(namespace: Namespace) -> String {
     if namespace == Namespace::default() { String::new() } else { format!("\0db {}", namespace.0) }
 }
@@ -330,8 +330,8 @@ fn record_id(journal: &Journal, source: &str, line: &str) -> ItemId {
 struct InFlight {
     tasks: JoinSet<()>,
     order: KeyOrder,
-    /// Maps the hash of each key that this run of the import has written to whether any of those writes overwrites
-    /// data, so that its order matters. Maintained only while the journal has completed items left to skip.
+    /// For each key (by hash) that this run has written: true if any of those writes overwrote data, so that its order
+    /// matters. Maintained only while the journal has completed items left to skip.
     written: HashMap<u64, bool>,
 }
 

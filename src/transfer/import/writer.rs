@@ -93,16 +93,15 @@ impl Writer {
         Ok(true)
     }
 
-    /// Prepares the key's expiry before the item is added to it, extending the expiry if it is earlier than the item's.
-    /// Returns the expiry to set after the write if the key then has none, in milliseconds since the Unix epoch, or
-    /// `None` if no expiry is to be set.
+    /// Runs before `item` is added to `key`, and extends the key's expiry if it is earlier than the item's. Returns the
+    /// expiry (Unix milliseconds) to set after the write in case the key then has none, or `None` to set no expiry.
     ///
     /// If the key does not exist, this fact is journalled. After a partial write, a resumed import could not otherwise
     /// distinguish its own data from an existing value that must never expire.
     ///
-    /// An item that may be stored alongside other types (`Item::mixes`) always uses the key's current state, even when
-    /// resumed. A value without an expiry may be a string that another client wrote since, and it must not expire with
-    /// the item. The item then gets no expiry either, and a warning is printed.
+    /// An item that may be stored alongside other types (`Item::mixes`) ignores that journal entry and checks the key
+    /// again when resumed. If the key has no expiry, its value may be a string that another client wrote since, which
+    /// must not expire with the item. The item then gets no expiry either, and a warning is printed.
     async fn prepare_expiry(&self, pending: &mut PendingItem, key: &Key, item: &Item) -> Result<Option<u64>, Failure> {
         let Some(at_ms) = item.shared_deadline() else { return Ok(None) };
         if pending.is_first() && !item.mixes {
