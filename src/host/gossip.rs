@@ -156,7 +156,7 @@ pub async fn run(
     }
 }
 
-/// Makes the failure detector, the clocks, the published view and the links follow the view of a new record.
+/// Applies `next`, the view of a new cluster record, to the failure detector, clock sync, published view and links.
 fn follow(next: &View, membership: &mut Membership, timekeeper: &mut Timekeeper, handle: &Handle, peers: &Peers) {
     let me = handle.me();
     let others = || next.peers_of(me).filter(|member| !next.is_evicted(member.id));
@@ -174,7 +174,7 @@ fn follow(next: &View, membership: &mut Membership, timekeeper: &mut Timekeeper,
     peers.set_members(others().map(|one| PeerMember { id: one.id, name: one.name.clone(), addr: one.quic.clone() }));
 }
 
-/// Publishes the state of the link to `node` as its liveness, if this node is not a member.
+/// If this node is not a member (and so gets no gossip), publishes `node` as up or down according to its link.
 fn publish_link(handle: &Handle, node: NodeId, up: bool) {
     let view = handle.view();
     if !view.is_active(handle.me()) {

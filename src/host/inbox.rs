@@ -61,10 +61,10 @@ impl LaneInput {
     }
 }
 
-/// The parts of version 6 frames that accompany a [`LaneInput::Messages`], which cannot gain fields.
+/// Extra data from version 6 frames for a [`LaneInput::Messages`]. That variant is public, so it cannot gain fields.
 #[derive(Default)]
 pub(super) struct Attachment {
-    /// The epoch of the sending shard.
+    /// The revision of the cluster record under which the peer's shard sent the messages.
     pub epoch: u64,
     pub handover: Option<Box<HandoverMessage>>,
     /// The messages that belong to sampled traces.

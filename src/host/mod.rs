@@ -371,9 +371,8 @@ impl Host {
     }
 }
 
-/// Opens the data directory. A directory created under a different layout is adopted if it holds no data yet, so that
-/// an operator can correct a mistake in the layout. Once the cluster has changed its layout, the setting is not
-/// checked.
+/// Opens the data directory. A directory created under a different `[layout]` is adopted if it holds no data yet, so
+/// that an operator can correct a mistake. Once the cluster has changed its layout, `[layout]` is no longer checked.
 fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     let open = |placement| DataFolder::open_with(&config.data, &config.name, &config.cluster, placement);
     let placement = config.first_layout().map(Layout::placement);
@@ -517,8 +516,8 @@ fn lane_count(config: &NodeConfig) -> u16 {
     }
 }
 
-/// The number of file descriptors that the open-file limit leaves for the store's tables, after Redis clients and 512 for
-/// all other uses.
+/// The number of file descriptors left for the store's tables: the open-file limit, minus one for each allowed Redis
+/// connection and 512 for all other uses.
 fn spare_files(config: &NodeConfig) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live local. On failure the limit stays 0.

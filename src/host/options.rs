@@ -58,9 +58,10 @@ pub struct NodeConfig {
     /// The maximum downtime. A member that is unreachable for longer is fenced and must rejoin with an empty store. 0
     /// disables fencing. Default 604,800,000.
     pub horizon_ms: u64,
-    /// Rate limit for incoming full syncs, in bytes per second. 0 means unlimited. Default 64 MiB.
+    /// Rate limit for bulk transfers such as full syncs, in bytes per second. 0 means unlimited. Default 256 MiB.
     pub sync_bytes_per_second: u64,
-    /// Allows any client to partition, pause, kill or wipe this node (`host::faults`). Default false.
+    /// Allows clients to partition, pause, kill or wipe this node (`host::faults`). A user needs admin rights for that,
+    /// but any client certificate that names no user is enough. Default false.
     pub allow_faults: bool,
     pub quic: QuicConfig,
     pub resp: RespConfig,
@@ -129,7 +130,7 @@ pub struct RespConfig {
     pub pipeline_max: u32,
 }
 
-/// The read-only HTTP listener for health checks and metrics.
+/// The HTTP listener for health checks, metrics, status and, if enabled, the HTTP API.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
     pub listen: SocketAddr,

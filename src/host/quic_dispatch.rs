@@ -81,8 +81,8 @@ impl QuicDispatcher {
         }
     }
 
-    /// Delivers and empties the parcels, whose messages were all sent in `epoch`. If they are from a traced frame, each
-    /// lane gets the frame's whole list of `traced` tickets.
+    /// Moves the messages in `by_lane` to their lanes' inboxes. All were sent under revision `epoch` of the cluster
+    /// record. If they are from a traced frame, each lane gets the frame's whole list of `traced` tickets.
     fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel], traced: Traced) {
         for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
             let attachment = Attachment { epoch, handover: None, traced: traced.clone() };

@@ -21,8 +21,7 @@ pub struct RequestMetrics {
     /// Latency histogram with the bounds in [`TOOK_US`], plus an overflow bucket.
     took: [AtomicU64; TOOK_US.len() + 1],
     took_us: AtomicU64,
-    /// The most client requests that the shard currently runs at once, or 0 before the shard's task has published a
-    /// limit.
+    /// The shard's current limit on concurrent client requests, or 0 before the shard's task has published one.
     concurrency_limit: AtomicUsize,
 }
 

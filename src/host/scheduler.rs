@@ -9,7 +9,7 @@ use crate::node::scheduler::{Budget, Work};
 use crate::storage::CompactionPacer;
 use crate::wire::counters::{BACKGROUND_BUDGET, BACKGROUND_TIME};
 
-/// A thread does not sleep for less than this. Shorter rests add up instead.
+/// The shortest sleep of a background thread. Shorter delays are skipped until they add up to this.
 const REST_US_MIN: u64 = 1_000;
 
 thread_local! {
@@ -30,8 +30,8 @@ impl Scheduler {
         self.0.lock().expect("no code panics under the lock")
     }
 
-    /// Charges the CPU time that this thread has used since its last call, and returns how long it must rest. The thread
-    /// must do only this kind of work.
+    /// Charges the CPU time that this thread has used since its last call to the budget for `work`, and returns how
+    /// long the thread must sleep. The thread must do only this kind of work.
     pub(super) fn charge_thread(&self, work: Work) -> Duration {
         let (used_us, now_us) = (clock::thread_cpu_us(), clock::mono_us());
         let cost_us = used_us - CHARGED_US.replace(used_us);
@@ -44,8 +44,8 @@ impl Scheduler {
         std::thread::sleep(self.charge_thread(work));
     }
 
-    /// Returns the pacer for the store's compactions. With a backlog they are charged but never rest, because the store
-    /// would soon stall the requests' writes.
+    /// Returns the callback that charges the store's compactions to the budget and pauses them. It does not pause them
+    /// while the store has a compaction backlog, because the store would soon stall the requests' writes.
     pub(super) fn compaction_pacer(&self) -> CompactionPacer {
         let scheduler = self.clone();
         Arc::new(move |has_backlog| {

@@ -131,7 +131,7 @@ pub struct TrafficCounts {
     pub background_sent_bytes: AtomicU64,
     /// Frames that could not be decoded.
     pub refused: AtomicU64,
-    /// Peer messages dropped because a lane's inbox was full.
+    /// Peer messages dropped because a lane's inbox or its queue of background work was full.
     pub dropped: AtomicU64,
 }
 

@@ -6,8 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The longest interval between two calls of [`StallDetector::heartbeat`] in a process that is not stalled, in
-/// microseconds.
+/// The longest interval in microseconds between two calls of [`StallDetector::heartbeat`] in a running process.
 pub const HEARTBEAT_US: u64 = 100_000;
 /// A gap this long between two calls of [`StallDetector::heartbeat`] means that the process was stalled.
 const STALL_US: u64 = 250_000;

@@ -46,8 +46,8 @@ fn needs_pages(response: &Response) -> bool {
     matches!(response.result, Err(RequestError::CollectionTooLarge { .. }))
 }
 
-/// Returns the part of a scanned page that `caller` may read. Fails if the caller has lost the right to scan, so that a
-/// page that is empty for that reason does not pass for a complete one.
+/// Returns the keys of a scanned page that `caller` may read. Fails if the caller has lost the right to scan, because
+/// the client would mistake a page with all keys filtered out for a complete result.
 pub(crate) fn check_page(caller: &Caller, page: Result<ScanPage, RequestError>) -> Result<ScanPage, RequestError> {
     caller.authorize(Action::Scan, "scan").map_err(Failure::Denied)?;
     let mut page = page?;

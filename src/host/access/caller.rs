@@ -26,11 +26,11 @@ pub(super) enum Proof {
     Certificate { is_admin: bool },
 }
 
-/// A caller's copy of its user.
+/// A cached copy of the [`User`] as which a client has logged in. It is refreshed when the users change.
 struct Rights {
-    /// The version of the users from which the copy was taken.
+    /// The version of the node's user table from which this copy was taken, or `None` before the first copy.
     version: Option<u64>,
-    /// [`User::logouts`] at the time of the login, or `None` if the node's table was incomplete then.
+    /// [`User::logouts`] at the login, which ends when that count changes. `None` until read from a complete table.
     logouts: Option<u64>,
     /// `None` if the user is missing or disabled, or the login has ended.
     user: Option<Arc<User>>,

@@ -19,7 +19,7 @@ pub(super) enum Change {
     Delete { names: Vec<String> },
 }
 
-/// The reason why a change failed. Only [`ChangeError::Unconfirmed`] and [`ChangeError::Stopped`] may have an effect.
+/// Why a change to users failed. Only after `Unconfirmed` or `Stopped` may the change have taken effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub(crate) enum ChangeError {
     #[error(transparent)]

@@ -9,7 +9,7 @@ use crate::host::clock;
 
 /// Maximum number of entries. A further one replaces the oldest.
 const ENTRIES_MAX: usize = 128;
-/// Equal denials share an entry if they are at most this far apart.
+/// Denials with the same reason, object, user and IP address share an entry if they are at most this far apart.
 const GROUP_MS: u64 = 60_000;
 /// Maximum number of log lines per second, so that a client cannot flood the log.
 const LINES_PER_SECOND: u32 = 10;

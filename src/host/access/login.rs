@@ -75,8 +75,8 @@ impl Access {
         Caller::new(self, name, origin, proof, None)
     }
 
-    /// Checks a user name and a password. A failure is logged and answered late, and it delays the next check of that
-    /// user from that address.
+    /// Checks a user name and a password. A wrong password is logged, is refused only after a pause, and delays the
+    /// next check for that user from that address.
     pub(crate) async fn login(&self, user: &[u8], password: &[u8], origin: Origin) -> Result<Caller, Denial> {
         let users = self.current();
         if !users.is_complete && user != DEFAULT_USER.as_bytes() {
@@ -98,8 +98,8 @@ impl Access {
         Err(Denial::WrongPassword)
     }
 
-    /// Waits until `source` may make another guess, and then checks the password. The wait precedes the check, because
-    /// a client could otherwise take a late answer for a refusal and guess again on another connection.
+    /// Waits until `source` (a client address and user) may guess again, then checks the password. If the wait came
+    /// after the check, a client could treat a slow reply as a refusal and at once guess on another connection.
     async fn check_in_turn(&self, source: &Source, name: &str, secret: Secret, origin: Origin) -> Option<Caller> {
         if !source.has_refused(&secret) {
             let _turn = source.turn().await;

@@ -78,7 +78,7 @@ impl fmt::Display for Origin {
 /// The users that are in force on this node.
 struct Users {
     by_name: BTreeMap<String, Arc<User>>,
-    /// See [`UsersState::is_complete`].
+    /// False while this node started with an empty store and may still lack users ([`UsersState::is_complete`]).
     is_complete: bool,
 }
 
@@ -119,8 +119,7 @@ impl Access {
         Self { shared: Arc::new(shared), configured: Vec::new().into() }
     }
 
-    /// Returns the rules of a backend that is not a cluster node. They have only the user `default` with `passwords`,
-    /// and cannot be changed.
+    /// Returns fixed access rules for a backend that is not a cluster node: only the user `default`, with `passwords`.
     pub(crate) fn standalone(passwords: &[String]) -> Self {
         let access = Self::new(false, None, audit::AuditLog::default());
         access.publish(&UsersState { is_complete: true, ..UsersState::default() });

@@ -37,7 +37,7 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessa
     checked.map_err(|denial| send_to_client(link, &refusal(message, denial))).is_ok()
 }
 
-/// Returns the reply that refuses `message`. Replies that have no error form are replaced by a failed response.
+/// Returns the reply that refuses `message`: a failed `Response` if the usual reply type cannot carry an error.
 fn refusal(message: &ClientMessage, denial: Denial) -> ServerMessage {
     let error = Failure::Denied(denial).into();
     match *message {

@@ -1,4 +1,4 @@
-//! The task that drives [`UserSync`]. After each call it fsyncs the state, publishes the users, and only then sends.
+//! The task that replicates users through [`UserSync`]. It fsyncs and publishes changes before it sends messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(super) enum Input {
     Change { caller: Caller, change: Change, reply: Reply },
 }
 
-/// The task before it starts.
+/// The state of the task that replicates the users between nodes, loaded but not yet running.
 pub(in crate::host) struct UsersTask {
     access: Access,
     cluster: String,
@@ -65,7 +65,8 @@ impl RunningUsersTask {
 }
 
 impl UsersTask {
-    /// Loads the users. This must precede the first write of data, because it decides whether the store is new.
+    /// Loads the users. Call it before any data is written: a store with data but no user table counts as written by a
+    /// release without users, so its empty table is taken to be complete.
     pub(in crate::host) fn load(
         config: &NodeConfig,
         settings: &HostSettings,
@@ -92,7 +93,7 @@ impl UsersTask {
         Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: HashMap::new() }))
     }
 
-    /// Starts the task. A node without peers has its complete table when this returns.
+    /// Starts the task. On a node without peers, the user table is already marked complete when this returns.
     pub(in crate::host) async fn start(mut self, handle: Handle, shared: Arc<LaneShared>) -> RunningUsersTask {
         self.step(None, &handle, &shared).await;
         let (stop, mut stopped) = oneshot::channel();
@@ -166,7 +167,8 @@ impl UsersTask {
         Ok((ticket, count))
     }
 
-    /// A node whose store has failed still enforces the changes that it receives, but confirms none.
+    /// Stores and publishes changed users, then sends the messages and replies in `out`. A node whose store has failed
+    /// still enforces the changes that it receives, but confirms none.
     async fn act_on(&mut self, mut out: UsersOutbox, shared: &LaneShared) {
         if out.must_store {
             if shared.store.fenced().is_none() {

@@ -17,7 +17,7 @@ const PAUSE_FIRST_US: u64 = 25_000;
 const PAUSE_MAX_US: u64 = 200_000;
 /// The time without a failure after which a source's failures are forgotten.
 const FORGET_US: u64 = 60_000_000;
-/// The number of sources above which further addresses share one source per user.
+/// Once this many sources (address and user pairs) are tracked, all new addresses share one source per user.
 const SOURCES_MAX: usize = 10_000;
 /// The shortest interval between two removals of idle sources.
 const SWEEP_INTERVAL_US: u64 = 1_000_000;
@@ -101,7 +101,7 @@ struct Sources {
 pub(super) struct Throttle(Mutex<Sources>);
 
 impl Throttle {
-    /// Returns the source of a login. `user` must be an existing user or empty, which bounds the table.
+    /// Returns the throttle state for `user` at `address`. To bound the table, `user` must exist or be empty.
     pub(super) fn source(&self, address: Option<SocketAddr>, user: &str, now_us: u64) -> Arc<Source> {
         let mut sources = lock(&self.0);
         if now_us >= sources.next_sweep_us {

@@ -15,8 +15,7 @@ pub(crate) const LARGE_BYTES: usize = 256 << 10;
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 /// The most reads with large expected replies that may wait to start in one shard.
 const WAITING_MAX: usize = 1_024;
-/// The most entries in one shard's table of reads that recently had large replies. A full table is cleared and
-/// relearned.
+/// The most large reply sizes that one shard remembers. A full table is cleared and relearned.
 const SIZES_MAX: usize = 8_192;
 
 struct Entry<T> {
@@ -49,8 +48,7 @@ impl<T> LargeReads<T> {
         self.sizes.contains_key(&fingerprint)
     }
 
-    /// Records that a read with this `fingerprint` (a hash of the key and the kind of operation) had a reply of
-    /// `bytes`.
+    /// Records the reply size of a read. `fingerprint` is a hash of the read's key and kind of operation.
     pub(crate) fn record(&mut self, fingerprint: u64, bytes: usize) {
         if bytes >= LARGE_BYTES {
             if self.sizes.len() >= SIZES_MAX {

@@ -37,8 +37,7 @@ pub(crate) struct ConcurrencyLimit {
     /// The number of running requests that started in each recent measurement interval, newest interval first.
     occupied: [usize; SLOT_INTERVALS],
     observed: Observed,
-    /// The estimated round trip to the most distant peer without load, or `u64::MAX` before the first adjustment of the
-    /// limit.
+    /// The estimated round trip to the most distant peer without load, or `u64::MAX` until the limit is first adjusted.
     round_trip_us: u64,
 }
 

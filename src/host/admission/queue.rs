@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// After the queue has refused a request of a client that retries elsewhere for waiting too long, such requests may
-/// wait only a twentieth of their timeout, instead of a quarter, for this long.
+/// How long the shorter wait limit (1/20 of the timeout instead of 1/4) applies to [`ClientKind::Retrying`] requests
+/// after one of them was refused for waiting too long.
 const SHEDDING_US: u64 = 1_000_000;
 
 /// How a client behaves while its request waits.
@@ -24,14 +24,14 @@ struct Entry<T> {
 /// One FIFO queue per [`ClientKind`], served in turn so that neither kind starves the other. The node's `requests_max`
 /// bounds the total length.
 ///
-/// A waiting client's request is shed after three quarters of its timeout. A retrying client's request is shed after a
-/// quarter, which absorbs a burst. Once that happens the queue is a standing one, and the limit drops to a twentieth
-/// until shedding stops, as in CoDel. The requests that do run are then too young to have been retried elsewhere, so
-/// they need no check for an earlier attempt.
+/// A `Waiting` client's request is shed after 3/4 of its timeout, and a `Retrying` client's after 1/4, which absorbs a
+/// burst. Shedding a `Retrying` request shows lasting overload, so their limit drops to 1/20 until shedding stops, as
+/// in CoDel. The requests that do run are then too young to have been retried elsewhere, so they need no check for an
+/// earlier attempt.
 pub(crate) struct ClientQueue<T> {
     /// One queue of waiting requests per kind of client, indexed by [`ClientKind`].
     queues: [VecDeque<Entry<T>>; 2],
-    /// The index of the queue that had the latest turn. The two queues are served alternately.
+    /// The index of the queue that the latest `pop` tried first. The two queues are served alternately.
     next: usize,
     shedding_until_us: u64,
 }

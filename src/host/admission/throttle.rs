@@ -41,7 +41,7 @@ pub(crate) struct Throttle {
     open_loop_until_us: u64,
 }
 
-/// A period in which the connection always had commands waiting.
+/// A period during which a connection continuously had commands waiting on its limit of commands in flight.
 struct Episode {
     since_us: u64,
     sampled_us: u64,

@@ -88,11 +88,12 @@ impl Catalog {
         Ok(newest)
     }
 
-    /// Returns the series that a cluster with these `writers` continues, or `None` if it must start a new one.
+    /// Returns the series (one cluster's sequence of backups) that a new backup continues, or `None` if it must start a
+    /// new one. `origin` is the hash of the cluster's first layout; `writers` are the incarnations that wrote its data.
     ///
-    /// A cluster that is recreated empty with the same settings has the same origin as its predecessor, but none of its
-    /// writers. It must start a new series, or its retention would delete the backups that still hold the data. A backup
-    /// without writers fits any cluster, so it counts only if it is the newest of that origin.
+    /// A cluster recreated empty with the same settings has its predecessor's origin but none of its writers. It must
+    /// start a new series, or retention would delete the backups that still hold the data. A backup without writers
+    /// fits any cluster, so its series is continued only if it is the newest backup of that origin.
     pub(super) fn series_of(&self, origin: u64, cluster: &str, writers: &BTreeSet<Incarnation>) -> Option<&str> {
         let alike = || self.manifests.iter().rev().filter(|other| other.origin == origin && other.cluster == cluster);
         let related = alike().find(|other| !other.writers.is_disjoint(writers));

@@ -31,7 +31,7 @@ use crate::wire::backup::{
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The backup fails when a member that has begun has not answered for this long.
+/// The backup fails if a member that has begun its part is unresponsive for this long.
 const UNRESPONSIVE_US_MAX: u64 = 10_000_000;
 /// The number of finished backups whose status a node remembers.
 const JOBS_MAX: usize = 16;
@@ -39,7 +39,7 @@ const JOBS_MAX: usize = 16;
 const WRITERS_MAX: usize = 64;
 
 impl Service {
-    /// Registers a new backup, which the caller must pass to [`Service::run_job`]. Fails if one is running on this node.
+    /// Registers a backup for the caller to pass to [`Service::run_job`]. Fails if this node already coordinates one.
     pub(super) fn new_job(&self) -> Result<JobStatus, BackupError> {
         check_record(&self.record()).map_err(BackupError::new)?;
         let mut jobs = lock(&self.jobs);
@@ -57,7 +57,8 @@ impl Service {
         Ok(job)
     }
 
-    /// Runs the backup `id`, and returns true if it has succeeded. With `prunes`, the target is pruned in any case.
+    /// Runs the backup `id` and returns true on success. With `prunes`, even a failed backup then prunes the target,
+    /// provided that it got the target's lock.
     pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
         tracing::info!(backup = id, "starting a backup");
         let outcome = self.lock_and_back_up(&id, prunes).await;
@@ -127,7 +128,7 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Creates the backup. `taking_part` receives the members that may have taken the lease.
+    /// Creates the backup. `taking_part` receives the members that may have paused hinted handoff for it.
     async fn run(&self, taking_part: &mut Vec<Member>) -> Result<Manifest, BackupError> {
         check_record(&self.record).map_err(BackupError::new)?;
         let (began_ms, began_us) = (clock::wall_ms(), clock::mono_us());
@@ -231,7 +232,7 @@ impl Job<'_> {
         Ok(uploaded)
     }
 
-    /// Returns the series of this backup, and the writers that its manifest lists.
+    /// Returns the ID of the series (one cluster's backups) that this backup joins, and the incarnations to list in it.
     async fn series(
         &self,
         inventories: &BTreeMap<NodeId, Inventory>,

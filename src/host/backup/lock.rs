@@ -1,9 +1,9 @@
 //! The lock that lets one backup or one pruning at a time use a target.
 //!
-//! It needs no conditional writes. A contender writes a file of its own and then lists the folder. Of two contenders, at
-//! least one sees the other's file and withdraws. The holder rewrites its file every second, and stops trusting the
-//! lock well before others may treat the file as stale, so a killed holder delays the next one by at most
-//! [`STALE_MS`]. File ages are measured by the target's clock. The files are empty, so that pruning works on a full disk.
+//! The lock needs no conditional writes. A contender writes its own file and then lists the folder, so of two
+//! contenders at least one sees the other's file and withdraws. The holder rewrites its file every second, and stops
+//! trusting the lock well before others may treat the file as stale. A killed holder delays the next by at most
+//! [`STALE_MS`]. File ages use the target's clock. The files are empty, so that pruning works on a full disk.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(1);
 const TRUSTED_US: u64 = 20_000_000;
 /// A lock file that has not been written for this long belongs to a dead process.
 const STALE_MS: i64 = 30_000;
-/// A contender gives up after this long. It normally sees much sooner that the other lock is renewed or stale.
+/// The longest wait for the lock. A contender normally sees much sooner whether the holder is alive or dead.
 const WAIT_US_MAX: u64 = 45_000_000;
 /// A contender concludes that the target is busy when it has seen another file rewritten this often.
 const RENEWALS_SEEN: u32 = 2;
@@ -38,8 +38,8 @@ pub(super) struct TargetLock {
 }
 
 impl TargetLock {
-    /// Takes the lock under the unique `name`, which also describes the operation to other contenders. This fails if a live
-    /// process holds the lock, and waits if its holder has died.
+    /// Takes the lock under the unique `name`, which also describes the operation to other contenders. Fails if a live
+    /// process holds the lock. If the holder has died, waits until its lock file is stale.
     pub(super) async fn acquire(target: &Target, name: &str) -> Result<Self, BackupError> {
         let give_up_us = clock::boot_us() + WAIT_US_MAX;
         // For each other lock file, its last modification time and the number of times that this has changed.

@@ -1,7 +1,7 @@
 //! The manifest: the JSON file that lists everything in one backup.
 //!
-//! A manifest is untrusted input. Parsing checks every name that becomes part of a path, and a checksum, because pruning
-//! would delete an object whose hash in the manifest is damaged.
+//! A manifest is untrusted input, so parsing checks every name that becomes part of a path. It also verifies a
+//! checksum, because pruning would delete an object whose hash in the manifest is damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -32,20 +32,20 @@ pub(crate) struct Manifest {
     pub series: String,
     pub store_format: u64,
     pub cluster_version: u16,
-    /// The origin and the epoch of the cluster record.
+    /// The hash of the cluster's first layout. `epoch` is the revision of the cluster record that was backed up.
     pub origin: u64,
     pub epoch: u64,
-    /// The time before the first member took its lease, in Unix milliseconds.
+    /// The start of the backup in Unix milliseconds, read before any member paused hinted handoff for it.
     pub began_ms: u64,
     pub duration_ms: u64,
     /// The layout that served reads.
     pub layout: Layout,
     pub limits: SizeLimits,
-    /// Some of the incarnations that have written to the cluster. They tell clusters with the same origin apart.
+    /// Some of the incarnations that wrote to the cluster. They distinguish clusters that have the same first layout.
     pub writers: BTreeSet<Incarnation>,
     /// The files of each member in the backup, by its name.
     pub members: BTreeMap<String, MemberFiles>,
-    /// The reason why each other member is not in the backup.
+    /// The members of the layout that are not in the backup, by name, each with the reason.
     pub missing: BTreeMap<String, String>,
 }
 

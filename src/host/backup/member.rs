@@ -1,4 +1,4 @@
-//! One member's part in a backup: it takes the hint lease, creates a checkpoint, reads it, and uploads its files.
+//! One member's part in a backup: it pauses hinted handoff, creates a checkpoint, reads it, and uploads its files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,8 @@ impl Service {
         Ok(MemberFiles { files, inventory, uploaded_bytes: uploader.uploaded_bytes })
     }
 
-    /// Creates the checkpoint and ends the lease. Fails unless the lease and the epoch have lasted until then.
+    /// Creates the checkpoint and ends the lease that pauses hinted handoff. Fails if the lease expired before the
+    /// checkpoint was complete, or if the cluster record is no longer at revision `epoch`.
     async fn checkpoint(&self, epoch: u64) -> Result<Checkpoint, BackupError> {
         let (shared, parent) = (self.shared.clone(), self.checkpoints.clone());
         let created = blocking(move || {
@@ -178,7 +179,7 @@ impl Service {
         }
     }
 
-    /// A checkpoint keeps compacted files on the disk, which must not take the space that the store needs.
+    /// Fails if the disk is nearly full. A checkpoint pins files that compaction would free, and the store needs space.
     fn check_disk(&self) -> Result<(), BackupError> {
         match self.shared.disk.low.load(Ordering::Relaxed) {
             true => Err(BackupError::new("the node's disk is nearly full")),

@@ -87,7 +87,7 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(|error| BackupError(format!("a backup thread failed: {error}")))?
 }
 
-/// Reads the whole checkpoint or closed store in `path`. A running node passes its scheduler.
+/// Reads and summarizes the whole checkpoint or closed store in `path`. `scheduler`, if given, paces the reading.
 async fn read_inventory(
     path: &Path,
     partitions: u16,

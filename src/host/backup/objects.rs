@@ -103,7 +103,7 @@ pub(super) struct Uploader<'a> {
     scheduler: Scheduler,
     recheck: bool,
     bytes_per_second: u64,
-    /// The monotonic time up to which the allowed rate is used up.
+    /// The monotonic time by which the rate limit allows all the bytes counted so far.
     paid_until_us: u64,
     pub uploaded_bytes: u64,
 }
@@ -172,8 +172,8 @@ impl<'a> Uploader<'a> {
         upload.finish().await
     }
 
-    /// Waits until the budget allows more work and the rate allows `bytes` more. Time that has passed since the previous call counts toward the wait, but
-    /// is not saved up beyond that.
+    /// Waits until the budget for background work allows more work and the rate limit allows `bytes` more. Time since
+    /// the previous call shortens the wait, but idle time is not saved up for later bursts.
     async fn pace(&mut self, bytes: u64) {
         tokio::time::sleep(self.scheduler.charge_thread(Work::Backup)).await;
         let Some(cost_us) = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second) else { return };

@@ -13,8 +13,8 @@ use crate::wire::backup::{PruneOptions, PruneReport};
 
 /// Prunes a target under its lock.
 ///
-/// Retention applies to one series: that of the newest backup with this `origin`, or of the target's latest backup if
-/// `origin` is `None`. The backups of other clusters and their objects are kept.
+/// Retention applies only to one cluster's backups (a series); other backups and their objects are kept. The series is
+/// that of the newest backup with this `origin` (first-layout hash), or of the latest backup if `origin` is `None`.
 pub(crate) async fn prune(
     target: &Target,
     settings: &BackupSettings,
@@ -103,8 +103,8 @@ pub(super) async fn prune_locked(
 
 /// Returns the IDs of the backups that retention does not keep. `series` is sorted from the oldest to the newest.
 ///
-/// Retention keeps the newest `keep` backups, the newest `keep` complete backups, and those that began after `young_ms`.
-/// Partial backups therefore never displace a complete one.
+/// Retention keeps the newest `keep` backups, the newest `keep` complete backups, and all backups that began after
+/// `young_ms`. Partial backups therefore never displace a complete one.
 pub(super) fn expired<'a>(series: &[&'a Manifest], keep: u32, young_ms: u64) -> BTreeSet<&'a String> {
     let (keep, mut newer_complete, mut expired) = (keep.max(1), 0, BTreeSet::new());
     for (newer, manifest) in (0..).zip(series.iter().copied().rev()) {

@@ -17,7 +17,7 @@ use crate::wire::backup::MemberFiles;
 
 /// The number of files that are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
-/// The memory budget of the store while its record is rewritten.
+/// The memory budget of the restored store while it is open to rewrite its cluster record.
 const STORE_BYTES: u64 = 64 << 20;
 /// The time that a node at a member's address gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

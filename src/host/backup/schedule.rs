@@ -1,7 +1,8 @@
 //! Starts scheduled backups, and tracks the age of the last complete one.
 //!
-//! The first member that is up starts the backups. It derives the next time from the target, so a restart or a change of
-//! that member neither skips nor repeats a backup. If two members both believe that they are first, the lock stops one.
+//! Of the members that are up, the first in the layout starts the backups. It computes the next start from the newest
+//! backup in the target, so a restart or a change of that member neither skips nor repeats a backup. If two members
+//! both believe that they are first, the target's lock stops one.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use crate::storage::{Batch, Space, Storage, StoreError};
 const TICK: Duration = Duration::from_millis(500);
 /// The longest pause after a failed backup.
 const RETRY_US_MAX: u64 = 300_000_000;
-/// The interval at which a node reads the last backup's time from the target, in case it has missed the end of a backup.
+/// How often a node reads the last backup's time from the target, in case it was not notified when that backup ended.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// A node that has just started waits this long for the other members, before it starts a backup without them.
 const STARTUP_GRACE_US: u64 = 60_000_000;
@@ -53,7 +54,7 @@ impl Service {
         }
     }
 
-    /// Keeps the time of the last complete backup equal to that in the target. Never returns.
+    /// Periodically updates `last_backup_ms` from the newest complete backup in the target. Never returns.
     pub(super) async fn follow_target(self: Arc<Self>) {
         loop {
             let before_ms = self.last_backup_ms.load(Ordering::Relaxed);

@@ -36,7 +36,7 @@ pub(super) struct Service {
     pub cluster: String,
     pub limits: SizeLimits,
     pub checkpoints: PathBuf,
-    /// The node's certificate without a layout, with which it dials other members as an admin client.
+    /// The node's TLS identity, not bound to a layout. The node uses it to dial other members as an admin client.
     pub identity: Identity,
     pub handle: Handle,
     pub shared: Arc<LaneShared>,
@@ -44,7 +44,7 @@ pub(super) struct Service {
     pub session: Mutex<Option<Session>>,
     /// The latest backups that this node has coordinated, oldest first.
     pub jobs: Mutex<VecDeque<JobStatus>>,
-    /// The start of the last complete backup in Unix milliseconds, or the time since which there should have been one.
+    /// The start of the last complete backup in Unix milliseconds, or, without one, when this node began to expect one.
     pub last_backup_ms: AtomicU64,
     runtime: runtime::Handle,
 }
@@ -113,7 +113,7 @@ impl Drop for Backups {
 /// The interface of the backup service to the rest of the node. No method blocks.
 #[derive(Default)]
 pub(in crate::host) struct BackupPort {
-    /// The lease that all shards of the node obey.
+    /// While this lease lasts, all shards of the node keep their hints, so that a backup's checkpoints miss none.
     pub lease: HintLease,
     /// Weak, because the service holds the node's handle.
     service: OnceLock<Weak<Service>>,

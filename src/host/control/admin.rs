@@ -145,7 +145,7 @@ impl AdminTask {
     }
 }
 
-/// Returns the finished share of a phase's catch-up in thousandths, counting the copied parts of running full syncs.
+/// Returns how much of a layout change's copying this node has done, in thousandths, including unfinished full syncs.
 fn permille(progress: &Progress, syncs: &SyncStatus) -> u32 {
     let (all, left) = (u64::from(progress.partitions), u64::from(progress.partitions_left));
     let finished = all.saturating_sub(left) * 1_000 + syncs.under_way.min(left) * syncs.permille.min(999);

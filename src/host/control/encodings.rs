@@ -1,5 +1,5 @@
-//! Pins the bytes of the version 6 and 7 messages and of the stored control state. The types are private to the crate, so
-//! this test cannot live in `tests/compat`, beside the file that it checks.
+//! Pins the bytes of the version 6 and 7 messages and of the stored control state. The types are private to the crate,
+//! so this test cannot live in `tests/compat`, beside the file that it checks.
 
 use std::fmt::Write as _;
 

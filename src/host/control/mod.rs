@@ -29,7 +29,7 @@ use crate::storage::DataFolder;
 pub(super) use port::{ControlInputs, ControlPort};
 pub(super) use startup::{initial_state, is_store_empty, overrides_configured_layout};
 
-/// The reason given to clients and in the log once this node is retired.
+/// The reason given to clients and in the log once this node is retired: evicted or removed while it held data.
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
      bring deleted values back; to use the node again, empty its data directory, set `join` instead of [layout], and add \
      it with `tidewater layout add`";

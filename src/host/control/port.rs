@@ -27,17 +27,17 @@ const MESSAGES_MAX: usize = 1_024;
 /// The most admin requests that may wait. Further ones are refused.
 const REQUESTS_MAX: usize = 64;
 
-/// The stored record and this node's part in it, as the control task last published them.
+/// The stored cluster record and this node's progress in any layout change, as the control task last published them.
 #[derive(Clone)]
 pub(in crate::host) struct Snapshot {
-    /// The record, with the addresses that this node uses.
+    /// The cluster record. In the first layout, the members' addresses are updated, normally from the configuration.
     pub record: Arc<Record>,
     /// The view of `record`, with every member down.
     pub view: Arc<View>,
-    /// True if this node has finished the current phase.
+    /// True if this node has finished the current phase of a layout change.
     pub is_done: bool,
     pub is_retired: bool,
-    /// The monotonic time at which this process began the epoch, and the page bytes that it had received by then.
+    /// The monotonic time at which this process adopted `record`, and the bulk-transfer bytes it had received by then.
     pub began_us: u64,
     pub page_bytes_before: u64,
 }
@@ -84,7 +84,7 @@ pub(in crate::host) struct ControlInputs {
 pub(in crate::host) struct ControlPort {
     messages: mpsc::Sender<(NodeId, ControlMessage)>,
     requests: mpsc::Sender<(AdminCaller, AdminRequest)>,
-    /// The peers to greet at the next tick. Each has had a link since the last tick, which bounds their number.
+    /// The peers to send this node's epoch to at the next tick. Each has had a recent link, which bounds their number.
     to_greet: Mutex<BTreeSet<NodeId>>,
     /// Each lane's progress as of its latest commit.
     progress: Vec<Mutex<Progress>>,
@@ -125,7 +125,8 @@ impl ControlPort {
         }
     }
 
-    /// Schedules an exchange of epochs with a peer that has just connected, or whose message was not admitted.
+    /// Schedules sending this node's epoch (revision of the cluster record) to a peer that has just connected or whose
+    /// message a shard rejected. The node with the older record then receives the newer one.
     pub(in crate::host) fn greet(&self, peer: NodeId) {
         lock(&self.to_greet).insert(peer);
     }
@@ -134,7 +135,7 @@ impl ControlPort {
         std::mem::take(&mut lock(&self.to_greet))
     }
 
-    /// Records a lane's progress. The batch that made the progress must be committed.
+    /// Records a lane's progress in the layout change. The batch that made the progress must already be committed.
     pub(in crate::host) fn set_progress(&self, lane: usize, progress: Progress) {
         *lock(&self.progress[lane]) = progress;
     }
@@ -158,7 +159,7 @@ impl ControlPort {
         self.page_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Returns the bytes of all pages that this process has received.
+    /// Returns the total size of the bulk-transfer pages that this process has received.
     pub(in crate::host) fn page_bytes(&self) -> u64 {
         self.page_bytes.load(Ordering::Relaxed)
     }

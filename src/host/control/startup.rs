@@ -90,8 +90,8 @@ fn adopt(
     Ok(state)
 }
 
-/// Fsyncs the state. If `raised` is given, that data directory first gets the format of the record's version,
-/// which older releases refuse.
+/// Writes and fsyncs `state`. If `raised` is given, that data directory is first marked with the storage format of the
+/// record's cluster version, so that older releases refuse to open it.
 pub(super) fn store_state(
     store: &dyn Storage,
     state: &ControlState,

@@ -1,4 +1,4 @@
-//! The task that drives [`Control`]. After each call it stores the state, publishes a new record, and only then sends.
+//! The task that drives [`Control`]. It fsyncs changed state and publishes any new record before it sends messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,7 +159,7 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Logs the stored record, and acts on its version and on this node's retirement.
+    /// Logs the cluster record and refuses peers below its version. If this node is retired, stops its store and links.
     fn apply_record(&self) {
         let (record, me) = (self.control.record(), self.handle.me());
         let (epoch, version) = (record.epoch, record.version);

@@ -200,8 +200,8 @@ impl Handle {
         }
     }
 
-    /// Returns the node's latest stall or partition while commands sent during it may still arrive. See
-    /// [`StallDetector`](crate::host::stall_detector::StallDetector).
+    /// Returns the node's latest stall or network partition, if commands that clients sent during it may still arrive.
+    /// See [`StallDetector`](crate::host::stall_detector::StallDetector).
     pub fn last_away(&self) -> Option<Absence> {
         self.inner.shared.attention.last_away(clock::boot_us())
     }
@@ -270,8 +270,8 @@ impl Handle {
         }
     }
 
-    /// Returns an error for a request of a transaction or script that this node must not run. Only this node's frontends
-    /// may send one, because they check the access rules for the operation inside.
+    /// Returns an error if `op` is part of a transaction or script that this node must not run: the cluster version is
+    /// too old, or the sender is not a local frontend (only those check the access rules for the wrapped operation).
     fn envelope_error(&self, op: &Op, reply: &ReplyTo) -> Option<RequestError> {
         match reply {
             _ if !Envelope::is_in(op) => None,
@@ -500,8 +500,7 @@ fn too_many(lane: &LaneSender, lanes: &[LaneSender], requests_max: usize) -> Opt
     (!has_room(1, lane.requests.under_way(), lanes.len(), requests_max, under_way)).then(under_way)
 }
 
-/// Returns true if a lane that holds `own` units (bytes or requests) may accept `more` under the node-wide limit
-/// `most`.
+/// Returns true if a lane holding `own` bytes (or requests) may accept `more` under the node-wide limit `most`.
 ///
 /// Each lane is guaranteed an equal share, so a lane with a hung disk cannot starve the others, and it may borrow
 /// unused capacity. An empty lane accepts an input of any size.

@@ -7,8 +7,8 @@ use crate::data::op::RequestError;
 use crate::ring::record::FIRST_VERSION;
 
 impl Handle {
-    /// Returns an error if keys cannot be stored in `namespace`. Namespaces other than 0 need cluster version 6, because
-    /// the scans of a released node would list their keys as keys of namespace 0.
+    /// Returns an error if keys cannot be stored in `namespace`. Namespaces other than 0 need cluster version 6,
+    /// because a node of the first release would list their keys in its scans of namespace 0.
     pub(crate) fn check_namespace(&self, namespace: Namespace) -> Result<(), RequestError> {
         match namespace.0 {
             0 => Ok(()),

@@ -23,8 +23,7 @@ use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Publication, RelayMessage};
 
-/// A relayed message is dropped if this many bytes, or `QUEUED_FRAMES_MAX` frames, already wait on the link to the
-/// peer.
+/// A relayed message is dropped if this many bytes, or `QUEUED_FRAMES_MAX` frames, already wait on the peer's link.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const QUEUED_FRAMES_MAX: usize = 24 << 10;
 /// The most requests for causal contexts that a node serves at once. It ignores further ones, and their senders repeat
@@ -33,7 +32,7 @@ const SERVED_MAX: usize = 1_024;
 /// The number of causal contexts that one request reads from the lanes at once.
 const READS_AT_ONCE: usize = 32;
 
-/// A key for each slot. The slot function maps the two-byte keys onto all slots.
+/// One key for each Redis hash slot, indexed by slot. Two-byte keys are enough to cover all slots.
 static KEY_OF_SLOT: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
     let mut keys = vec![[0; 2]; 1 << 14];
     for key in (0..=u16::MAX).map(u16::to_be_bytes) {
@@ -83,7 +82,7 @@ impl Drop for PendingAsk<'_> {
 }
 
 impl Handle {
-    /// Names the recipient of the messages that are published on other nodes.
+    /// Sets the recipient of the pub/sub messages that are published on other nodes.
     pub(crate) fn set_subscribers(&self, subscribers: Weak<dyn Subscribers>) {
         *lock(&self.inner.relay.subscribers) = Some(subscribers);
     }

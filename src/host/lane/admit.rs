@@ -59,8 +59,7 @@ pub(super) struct Admission {
     /// shard's task was stalled, and is added to `stalled_us`.
     queue_used_us: u64,
     stalled_us: u64,
-    /// The duration of the latest commit with an fsync since the concurrency limit was last adjusted, or 0 if there was
-    /// none.
+    /// The duration of the latest fsynced commit since the concurrency limit was last adjusted, or 0 if there was none.
     pub(super) fsync_us: u64,
 }
 
@@ -501,8 +500,7 @@ fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
     }
 }
 
-/// Returns a hash of a read's key and kind of operation, under which its reply size is remembered, or `None` for a
-/// mutation.
+/// Returns the hash of key and kind of operation under which a read's reply size is remembered; `None` for a mutation.
 fn request_fingerprint(request: &Request) -> Option<u64> {
     request.op.is_read().then(|| fingerprint(&request.key, (false, discriminant(&request.op))))
 }

@@ -1,4 +1,4 @@
-//! Runs a lane's background work: one slice between two foreground batches, whenever the budget allows it.
+//! Runs a lane's background work in slices: short batches between foreground batches, as the node's time budget allows.
 
 use std::sync::mpsc::Sender;
 
@@ -21,7 +21,7 @@ use crate::wire::snapshot::SnapshotBody;
 /// measured, so background messages are charged by size.
 const NETWORK_BYTES_PER_US: usize = 400;
 
-/// The end of something that a lane has started outside its batches.
+/// The result of work that a lane started outside its batches: a job on its worker thread, or an fsync.
 pub(super) enum Done {
     Job(Outcome),
     Sync(Result<(), StoreError>),
@@ -47,26 +47,26 @@ impl Background {
         Self { scheduler, backlog, parked: Parked::default(), jobs: None, done_sender, done, requests: (0, 0) }
     }
 
-    /// Records the latency of a request, by which the budget is adjusted.
+    /// Records a client request's latency, which is used to adjust the time budget for background work.
     pub(super) fn record_request(&mut self, latency_us: u64) {
         self.requests = (self.requests.0 + 1, self.requests.1 + latency_us);
     }
 
-    /// Charges the network's time for a background message of this size.
+    /// Charges the background budget with the estimated CPU time for sending or receiving a message of `bytes`.
     pub(super) fn charge_bytes(&self, work: Work, bytes: usize) {
         self.scheduler.budget().charge(clock::mono_us(), work, (bytes / NETWORK_BYTES_PER_US) as u64);
     }
 }
 
 impl Lane {
-    /// Queues an input for a later slice. Its sender repeats it if it is dropped.
+    /// Queues an input for a later slice of background work. If the queue drops the input, its sender repeats it.
     pub(super) fn defer(&mut self, work: Work, input: Deferred, bytes: usize, arrived_us: u64) {
         if !self.background.backlog.push(work, input, bytes, arrived_us) {
             self.shared.traffic.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns the time from which the next slice may run, and its kind of work.
+    /// Returns the monotonic time from which the next short batch of background work may run, and its kind of work.
     pub(super) fn next_slice(&mut self) -> Option<(u64, Work)> {
         let Background { scheduler, backlog, requests, .. } = &mut self.background;
         let (mut budget, (count, sum_us)) = (scheduler.budget(), std::mem::take(requests));
@@ -78,7 +78,7 @@ impl Lane {
         backlog.next_slice(self.shard.steps_due_us(), ready_us).filter(|_| self.failed.is_none())
     }
 
-    /// Runs one slice of this kind of work as a batch of its own, and charges its whole duration.
+    /// Runs one short batch (a slice) of `work`, and charges its whole duration to the budget for background work.
     pub(super) async fn run_slice(&mut self, work: Work) {
         let (began_us, mut out) = (clock::mono_us(), Outbox::default());
         let mut tables = None;
@@ -108,7 +108,7 @@ impl Lane {
         self.background.scheduler.budget().charge(now_us, work, now_us - began_us);
     }
 
-    /// Runs steps until the slice is over. Returns the tables to ingest if a step has begun an installation.
+    /// Runs steps of `work` until the slice ends. Returns the tables to ingest if a step began to install a snapshot.
     fn run_steps(
         &mut self,
         now: Now,
@@ -158,8 +158,8 @@ impl Lane {
         Ok(())
     }
 
-    /// Ingests the tables of an installation whose markers are durable, and commits its last batch. The lane waits,
-    /// because no input may find the partitions without their rows.
+    /// Ingests the tables of a received snapshot and commits the batch that adopts them. The batch that began the
+    /// installation must be durable. The lane handles no input meanwhile, since the partitions would lack their rows.
     async fn install(&mut self, tables: Tables) -> Result<(), StoreError> {
         self.shared.run_blocking("ingesting tables", move |store| store.ingest(tables)).await?;
         let batch = self.build_batch(|lane, now, turn| {
@@ -182,7 +182,7 @@ impl Lane {
         run(self, now, &mut turn).map(|()| turn.into_batch())
     }
 
-    /// Starts an fsync for the parked outputs, unless one is running.
+    /// Starts an fsync if output of background work is waiting for one before it is sent, and none is running.
     fn start_sync(&mut self) {
         if self.background.parked.begin_sync() {
             let (shared, done) = (self.shared.clone(), self.background.done_sender.clone());
@@ -222,7 +222,8 @@ impl Lane {
         }
     }
 
-    /// Sends the output of a slice, unless the epoch has changed since. Its messages would then claim the new epoch.
+    /// Sends the messages and progress of a background batch. If the cluster record's epoch has changed since that
+    /// batch, drops them instead, because the messages would be labelled with the new epoch.
     fn send_output(&mut self, Output { sends, handovers, progress }: Output) {
         if progress.epoch == self.shard.epoch() {
             self.send_messages(sends);

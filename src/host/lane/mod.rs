@@ -124,12 +124,12 @@ struct PreparedBatch {
 /// Messages from one peer that have not been handled yet.
 struct Incoming {
     from: NodeId,
-    /// The epoch of the sending shard.
+    /// The revision of the cluster record under which the peer's shard sent the messages.
     epoch: u64,
     messages: std::vec::IntoIter<PeerMessage>,
-    /// The average memory that one of them holds.
+    /// The average memory held by one of the messages, in bytes.
     bytes_each: usize,
-    /// The monotonic time at which they entered the inbox.
+    /// The monotonic time at which the messages entered the inbox.
     arrived_us: u64,
     traced: Option<Arc<[TracedTicket]>>,
 }
@@ -190,7 +190,7 @@ impl Lane {
         (sender, lane)
     }
 
-    /// Makes the lane report its progress, and peers in other epochs, to the control task.
+    /// Makes the lane report to the control task its layout-change progress and the peers whose messages it rejects.
     pub(super) fn reporting_to(self, control: Arc<ControlPort>) -> Self {
         Self { control: Some(control), ..self }
     }
@@ -460,7 +460,7 @@ impl Lane {
         }
     }
 
-    /// Has the control task exchange records with a peer whose message the shard did not admit.
+    /// Asks the control task to compare cluster records with a peer whose message the shard rejected, e.g. as outdated.
     fn greet(&self, peer: NodeId) {
         if let Some(control) = &self.control {
             control.greet(peer);

@@ -25,8 +25,8 @@ const OPEN_MAX: usize = 1_024;
 const CALL_US_MAX: u64 = 10_000_000;
 const SERVED_US_MAX: u64 = 60_000_000;
 const SWEEP_US: u64 = 1_000_000;
-/// A request that takes less than the slow log's threshold divided by this is not timed in detail. If its command is
-/// slow anyway, nearly all of the time was spent in the frontend.
+/// A request gets a breakdown into phases only if it takes at least `1 / TIMED_DIVISOR` of the slow log's threshold. If
+/// a faster request belongs to a slow command, nearly all of the time was spent in the frontend.
 const TIMED_DIVISOR: u64 = 8;
 
 /// Identifies a request that this lane serves.
@@ -62,9 +62,9 @@ pub(super) struct Observer {
     telemetry: Arc<Telemetry>,
     batches: BatchHistory,
     served: HashMap<Origin, Served>,
-    /// The request that each ticket of this lane's coordinator belongs to.
+    /// The traced request behind each ticket (ID of a message to a peer) that this lane's coordinator has issued.
     tickets: HashMap<Ticket, Origin>,
-    /// The coordinated request that has each operation ID.
+    /// The traced requests that this lane coordinates, by operation ID.
     op_ids: HashMap<OpId, Origin>,
     calls: HashMap<(NodeId, Ticket), Call>,
     sweep_us: u64,
@@ -83,8 +83,8 @@ impl Observer {
         }
     }
 
-    /// Observes a client's request that the batch begun at `batch_us` is about to start. If the result is `Some`, the
-    /// caller passes it to [`Observer::attribute`] after the shard has handled the request.
+    /// Observes a client's request just before the shard handles it; `batch_us` is the start of the current batch. If
+    /// the result is `Some`, the caller passes it to [`Observer::attribute`] after the shard has handled the request.
     #[inline]
     pub(super) fn start_client(
         &mut self,
@@ -121,8 +121,8 @@ impl Observer {
         }
     }
 
-    /// Observes a peer's message before the shard handles it. `traced` came in the message's frame, which arrived at
-    /// `arrived_us`. The result is as for [`Observer::start_client`].
+    /// Observes a peer's message before the shard handles it. `traced` lists the trace contexts in the message's frame.
+    /// If the result is `Some`, the caller passes it to [`Observer::attribute`] once the message has been handled.
     #[inline]
     pub(super) fn receive(
         &mut self,

@@ -25,7 +25,8 @@ const FRAME_MESSAGES_BYTES: usize = 128 << 10;
 const FRAME_CAPACITY: usize = 128;
 /// Large replies use their own stream, so that they neither delay small messages nor fill their queue.
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
-/// The reply to a large read is replaced by a refusal, without being encoded, while more than this waits in that stream.
+/// While more bytes than this wait on a peer's `LARGE_CLASS` stream, the reply to a large read is not encoded, and the
+/// peer gets a refusal instead.
 const LARGE_QUEUE_BYTES_MAX: usize = 48 << 20;
 
 /// The messages of one frame.
@@ -131,7 +132,7 @@ impl Lane {
         Ok(encoded.len())
     }
 
-    /// Sends one frame. If it is too large, its replacements are added to `retries`.
+    /// Sends one frame. If it is too large, adds to `retries` a frame per message, or a size error for a lone reply.
     fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
         let Frame { to, route, messages, .. } = frame;
         let (epoch, traced) = (self.shard.epoch(), self.observer.as_mut().and_then(|it| it.send(to, &messages)));

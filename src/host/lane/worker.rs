@@ -1,4 +1,4 @@
-//! A lane's worker thread, which runs the jobs of snapshot transfers at a low priority and within the budget.
+//! A lane's worker thread, which runs snapshot transfer jobs at low priority and within the background work budget.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Sender};
@@ -16,8 +16,7 @@ use crate::storage::Storage;
 /// The thread's nice value. The operating system then runs the lanes first, when the machine has no idle core.
 const NICE: libc::c_int = 10;
 
-/// Starts the thread and returns its queue, which the number of running transfers bounds. The thread ends when the lane
-/// does.
+/// Starts the thread, which ends with the lane. Returns its job queue, bounded by the number of running transfers.
 pub(super) fn start(
     shared: Arc<LaneShared>,
     scheduler: Scheduler,

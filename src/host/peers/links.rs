@@ -98,8 +98,8 @@ impl Inner {
         *reported = now;
     }
 
-    /// Records that a member has a different layout. This is ignored while a link exists: either the observation is
-    /// stale, or the link closes soon and the next dial repeats it.
+    /// Records that a member has a different layout. Does nothing once the upgrade is finalized, or while a link to the
+    /// member exists: then either the observation is stale, or the link closes soon and the next dial repeats it.
     pub(super) fn note_other_layout(&self, peer: &Peer) {
         if peer.current().is_none() && !self.endpoint.identity().refuses(Protocol::PeerV5) {
             self.layouts.meet(peer.member.id, false);

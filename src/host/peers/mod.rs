@@ -75,9 +75,9 @@ pub struct PeersOptions {
     pub stalled_ms: u64,
     /// How long the node with the larger ID waits for the other to dial first.
     pub courtesy_ms: u64,
-    /// Distinguishes simultaneous dials from a peer restart. A node dials only when it has no link, so an incoming link
-    /// means that the peer has lost any outgoing link older than this, which is then closed. Must exceed the time a
-    /// dial takes.
+    /// When a peer's link arrives, this node closes its own outgoing link to that peer if it is at least this old. A
+    /// node dials only when it has no link, so the peer must have lost the old one, for example by restarting. A
+    /// younger link may stem from simultaneous dials and is kept. Must exceed the time a dial takes.
     pub settle_ms: u64,
     /// The most concurrent native client links.
     pub clients_max: usize,
@@ -187,7 +187,7 @@ impl Peers {
         }
     }
 
-    /// Returns a link of version 6 or later to a member or guest, if there is one. Control messages need such a link.
+    /// Returns the link to `to` (member or not) if it has protocol version 6 or later, which control messages need.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
         let link = match self.0.peer(to) {
             Some(peer) => peer.current(),
@@ -201,7 +201,7 @@ impl Peers {
         self.0.peer(to).and_then(|peer| peer.current()).is_some_and(|link| !link.protocol().is_v6())
     }
 
-    /// Closes the members' links below this version and refuses new ones.
+    /// Closes the links to members whose protocol version is below `version`, and refuses such links from now on.
     pub(super) fn refuse_peers_below(&self, version: u16) {
         self.0.endpoint.identity().refuse_peers_below(version);
         let peers: Vec<_> = self.0.peers.read().expect("no code panics under the lock").values().cloned().collect();
@@ -239,8 +239,8 @@ impl Peers {
         peers.values().filter_map(|peer| peer.current()).map(|link| link.path().round_trip_us).max().unwrap_or(0)
     }
 
-    /// Returns true if so many members have a different layout that this node must refuse requests. After
-    /// finalization this is never the case, because the members have agreed on this node's layout.
+    /// Returns true if so many members have a different layout that this node must refuse requests. Always false once
+    /// the upgrade from the first release is finalized, because the members have then agreed on this node's layout.
     pub fn is_outvoted(&self) -> bool {
         self.0.layouts.is_outvoted() && !self.0.endpoint.identity().refuses(Protocol::PeerV5)
     }

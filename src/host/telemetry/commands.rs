@@ -19,7 +19,7 @@ const OWNERS_MAX: u8 = crate::ring::layout::REPLICAS_MAX;
 /// a script can invent codes.
 const FRONTEND_ERRORS: [&str; 4] = ["MOVED", "NOAUTH", "NOPERM", "WRONGPASS"];
 const ERRORS: usize = WORDS.len() + FRONTEND_ERRORS.len();
-/// The levels that are not a count, plus the counts from 1 to [`OWNERS_MAX`].
+/// The number of consistency levels: five named ones, plus the replica counts from 1 to [`OWNERS_MAX`].
 const LEVELS: usize = 5 + OWNERS_MAX as usize;
 /// One series for each level of reads, one for each level of writes, and one for commands without a level.
 const SERIES: usize = 2 * LEVELS + 1;
@@ -99,7 +99,7 @@ impl Access {
         Self { is_write, level: if is_write { consistency.write } else { consistency.read } }
     }
 
-    /// Returns the position of the series, or `None` for a count that no cluster can meet.
+    /// Returns the index of this access's counters, or `None` if its level is a replica count that no cluster can meet.
     #[inline]
     fn index(self) -> Option<usize> {
         let level = match self.level {
@@ -130,7 +130,7 @@ struct Series {
     access: Option<Access>,
     /// Successes without a receipt.
     succeeded: AtomicU64,
-    /// Successes with a receipt, by whether it is degraded and by the number of in-sync owners in it.
+    /// Successes with a receipt, indexed by whether too few in-sync owners answered (degraded), then by how many did.
     achieved: [[AtomicU64; OWNERS_MAX as usize + 1]; 2],
     /// Failures, in the order of [`error_codes`].
     failed: [AtomicU64; ERRORS],

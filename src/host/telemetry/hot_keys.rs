@@ -1,8 +1,7 @@
 //! Estimates the most requested keys from a sample of the requests, with the Space-Saving algorithm.
 //!
-//! The table has a fixed size. A key that is not in it replaces the entry with the lowest count and inherits that
-//! count, so a frequent key cannot be displaced by a stream of rare ones. Only the counts since a key entered are
-//! reported.
+//! The table has a fixed size. A new key replaces the entry with the lowest count and inherits that count, so a stream
+//! of rare keys cannot displace a frequent one. Reports leave out the inherited part of a count.
 
 use std::collections::BTreeMap;
 

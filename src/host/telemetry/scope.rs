@@ -22,7 +22,7 @@ pub(crate) struct Scope {
     /// The command's span, if it is sampled.
     trace: Option<TraceContext>,
     slowest: Mutex<Phases>,
-    /// Collected only for a frontend that does not track these facts itself.
+    /// The key, consistency level and outcome of the requests. `None` if the frontend tracks these itself.
     summary: Option<Mutex<Summary>>,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Summary {
     pub access: Option<Access>,
     /// The weakest receipt of the requests that succeeded.
     pub receipt: Option<Receipt>,
-    /// The first request that met an outage, or else the latest one that failed.
+    /// The first request that failed because of the cluster's state, or else the latest one that failed for any reason.
     pub failure: Option<Failure>,
 }
 

@@ -61,12 +61,12 @@ impl SlowEntry {
         }
     }
 
-    /// The time outside the command's slowest request: behind earlier commands of its pipeline, or in other requests.
+    /// The command's duration minus that of its slowest request: time behind earlier commands or in its other requests.
     pub(crate) fn frontend_us(&self) -> u64 {
         self.took_us.saturating_sub(self.phases.total_us())
     }
 
-    /// Writes the entry to the log. `omitted` slow commands since the previous line got no line of their own.
+    /// Writes the entry to the log. `omitted` is the number of slow commands not logged since the previous line.
     fn log(&self, key: Option<&Bytes>, omitted: u64) {
         tracing::info!(
             target: "tidewater::slow",
@@ -172,7 +172,7 @@ impl SlowLog {
         state.entry_rate.allows(ENTRIES_PER_SECOND_MAX, now_us)
     }
 
-    /// Adds an admitted entry. Its log line names `key`.
+    /// Adds an entry that [`SlowLog::admit`] has allowed. Its log line, if the rate limit permits one, includes `key`.
     pub(super) fn add(&self, mut entry: SlowEntry, key: Option<&Bytes>, now_us: u64) {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
