@@ -101,8 +101,8 @@ impl HybridClock {
         given
     }
 
-    /// Returns the next timestamp without advancing the clock. A caller that needs a later one must ensure uniqueness
-    /// itself, because [`tick`](Self::tick) does not always advance to the timestamp it returns.
+    /// Returns the next timestamp without advancing the clock. A caller that picks a later timestamp must ensure that
+    /// it is unique, because [`tick`](Self::tick) does not always advance the clock to the timestamp that it returns.
     pub fn next(&self, now: Now) -> Hlc {
         Hlc(Hlc::from_wall_ms(now.wall_ms).0.max(self.last.0 + 1))
     }

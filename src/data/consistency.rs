@@ -87,7 +87,7 @@ impl Consistency {
         Ok(())
     }
 
-    /// Rejects a request for more zones than the cluster's `zones`.
+    /// Rejects options that ask for more zones than the cluster has. `zones` is the cluster's number of zones.
     pub fn check_zones(&self, zones: usize) -> Result<(), String> {
         if usize::from(self.zones) <= zones {
             return Ok(());
@@ -179,7 +179,7 @@ pub struct Receipt {
     pub missing: Vec<NodeId>,
     /// Reads: the owners whose copy differed from the merged result.
     pub disagreed: Vec<NodeId>,
-    /// Reads: the owners that lacked data. Read repair sends it unless anti-entropy delivers it within two rounds.
+    /// Reads: the owners that lacked data. Read repair sends them the data if two anti-entropy rounds have not done so.
     pub repaired: Vec<NodeId>,
     /// Writes: true if the coordinator wrote a second time. It does so to give the write a timestamp later than a newer
     /// write that a replica reported, or to correct the write's expiry (so that it expires together with the key, or
@@ -216,8 +216,8 @@ impl Receipt {
         Receipt { missing, disagreed, repaired, unchanged, doubted, took_us, ..self.weaker(other) }
     }
 
-    /// Returns the weaker receipt: one whose quorum needed fallback nodes or owners that are still catching up, or else
-    /// the one with fewer acknowledgements to spare.
+    /// Returns the weaker receipt. A [degraded](Self::is_degraded) receipt is weaker than one that is not; otherwise
+    /// the weaker one has fewer acknowledgements beyond the required number.
     pub fn weaker(self, other: Receipt) -> Receipt {
         let strength =
             |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len() as i64 - i64::from(receipt.needed));

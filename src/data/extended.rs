@@ -8,14 +8,14 @@
 //! reply:     values = [payload], context = marker (4 bytes) | tag u8
 //! ```
 //!
-//! The module that owns a tag defines its payload, and encodes it with `wire::codec`. The sender declares the access, so
-//! the coordinator must check it against the decoded payload before it runs the operation.
+//! The tag identifies the kind of payload, which is encoded with `wire::codec`. The access byte (read, remove or write)
+//! is only the sender's claim, so the coordinator must check it against the decoded payload before it runs it.
 
 use bytes::Bytes;
 
 use super::op::{Op, Reply};
 
-/// The start of an extended context. A real sibling context starts with the byte 1.
+/// The prefix that marks a sibling context as an extended operation or reply. A real context starts with the byte 1.
 const MARKER: [u8; 4] = *b"\xfftwx";
 
 /// Identifies the kind of payload. The numbers are part of the protocol.
@@ -57,7 +57,7 @@ impl<'a> Extended<'a> {
         Some(Self { tag: Tag(*tag), access, payload })
     }
 
-    /// Returns the operation that carries this one.
+    /// Encodes this operation as an [`Op::SiblingsPut`] with a reserved context.
     pub fn into_op(self) -> Op {
         let context = [&MARKER[..], &[self.tag.0, self.access as u8][..], self.payload].concat();
         Op::SiblingsPut { value: Bytes::new(), context: Some(context.into()) }
@@ -70,7 +70,7 @@ pub(crate) fn is_reserved_context(context: &[u8]) -> bool {
     context.starts_with(&MARKER)
 }
 
-/// Returns the reply that carries `payload`.
+/// Encodes `tag` and `payload` as a [`Reply::Siblings`] with a reserved context.
 pub(crate) fn reply(tag: Tag, payload: Bytes) -> Reply {
     Reply::Siblings { values: vec![payload], context: [&MARKER[..], &[tag.0][..]].concat().into() }
 }

@@ -13,9 +13,9 @@ pub(crate) enum Failure {
     Denied(Denial),
     /// The request needs a feature that is unavailable until the upgrade is finalized.
     NotFinalized(Feature),
-    /// No cluster can execute the request.
+    /// The request itself is invalid, whatever the cluster's version or state.
     Invalid(Invalid),
-    /// A cause that has its own variant. `BadConsistency` here always means an impossible consistency level.
+    /// A cause that [`RequestError`] has a variant for. Here `BadConsistency` means only an impossible consistency.
     Request(RequestError),
 }
 

@@ -112,8 +112,8 @@ impl Sketch {
 /// An operation on a HyperLogLog. It is encoded by position, so a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum SketchOp {
-    /// Raises the registers to those of the sketch, and creates the key if it is absent. Returns `Reply::Bool`: true if
-    /// the key changed.
+    /// Raises each of the key's registers to at least its value in the sketch, and creates the key if it is absent.
+    /// Returns `Reply::Bool`: true if the key changed.
     Merge(Sketch),
     /// Returns the estimate as `Reply::Integer`.
     Count,

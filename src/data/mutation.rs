@@ -15,7 +15,7 @@ use super::op::Key;
 use super::path::{Component, Path};
 use super::row::{Generation, Put, Row, tally_is_live};
 
-/// The estimated encoded size of a mutation without its effects. [`Delta::bytes`] adds it up with the two sizes below.
+/// The estimated encoded size of a mutation without its effects, for use in [`Delta::bytes`].
 const MUTATION_BYTES: usize = 24;
 const EFFECT_BYTES: usize = 48;
 const DOT_BYTES: usize = 12;
@@ -101,8 +101,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Returns true if `held` is this entry or includes it. For a counter, a later version of the same node's sum of
-    /// increments includes the earlier ones.
+    /// Returns true if the stored entry `held` is this entry or includes it. For a counter, a later version of the same
+    /// node's sum of increments includes the earlier ones.
     pub fn is_in(&self, held: &Entry) -> bool {
         let counts = matches!(self.path.component, Component::Counter | Component::FieldCounter);
         let dot = held.dot == self.dot || counts && held.dot.counter > self.dot.counter;
@@ -207,8 +207,8 @@ impl Delta {
     }
 }
 
-/// Returns an upper bound on [`Delta::bytes`] for adding or removing `members`, of which `held` are already in the set.
-/// The bound allows two dots for each existing member, as concurrent adds leave.
+/// Returns an upper bound on [`Delta::bytes`] for adding or removing `members`. `held` is the number of them that are
+/// already in the set. The bound allows two dots for each of those, because concurrent adds leave one dot each.
 pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
     let names: usize = members.iter().map(Bytes::len).sum();
     key.len() + OVERHEAD_BYTES + names + members.len() * (MUTATION_BYTES + EFFECT_BYTES) + held * 2 * DOT_BYTES
@@ -219,8 +219,8 @@ pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
 pub struct Applied {
     /// The new row, or `None` if no entry remains.
     pub row: Option<Row>,
-    /// The row's timestamp if it is later than that of the applied write, which then lost to a write that it had not
-    /// observed.
+    /// The row's timestamp, if it is later than the applied write's. The applied write has then lost, under
+    /// last-writer-wins, to a write that its coordinator had not observed.
     pub newer: Option<Stamp>,
 }
 

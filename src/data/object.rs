@@ -1,7 +1,7 @@
 //! Evaluates the rows of one key to the value that a client sees at a given time.
 //!
-//! An entry is live (visible) if its TTL generation has not expired. A generation's expiry row overrides the expiry
-//! that the generation started with, because the writer of that row had observed the start.
+//! An entry is live (visible) if its TTL generation (a part of the key's history that shares one expiry) has not
+//! expired. An expiry row overrides the expiry that its generation started with, because the row was written later.
 //!
 //! Methods that take `field` evaluate that hash field, or the key's string if it is `None`. `wall_ms` is the current
 //! Unix time in milliseconds.
@@ -53,9 +53,9 @@ impl Object {
         Self { rows: rows.into_iter().collect() }
     }
 
-    /// Sets to the present every expiry that the wall clock has not reached but garbage collection has already passed
-    /// (the watermark in `as_of`), so that later evaluation needs only the wall clock. The modified rows must not be
-    /// stored or replicated.
+    /// Moves an expiry back to the current time if the GC watermark in `as_of` has passed it but the wall clock has
+    /// not. Other replicas may have garbage-collected such values, and later evaluation then needs only the wall clock.
+    /// The modified rows must not be stored or replicated.
     pub fn end_by(&mut self, as_of: AsOf) {
         if as_of.is_behind() {
             self.rows.values_mut().for_each(|row| row.end_by(as_of));
@@ -392,8 +392,8 @@ impl Object {
     }
 
     /// Returns the part of a row that is not awaiting garbage collection. Owners with equal causal contexts get the
-    /// same result however much each has collected. The object must contain the key's register, expiry rows and counter
-    /// rows.
+    /// same result, however much each has garbage-collected. `self` must contain the key's string register, expiry rows
+    /// and counter rows.
     pub fn essential(&self, path: &Path, row: &Row, wall_ms: u64) -> Option<Row> {
         let lives = |life, born_with| self.is_alive(life, born_with, wall_ms);
         if path.life().is_some_and(|life| !lives(life, None)) {

@@ -1,8 +1,8 @@
 //! The engine's own model of an operation, with one enum per data type.
 //!
-//! The released [`Op`](super::op::Op) cannot gain variants, so it is only the public and the wire form.
-//! `wire::carriers::op` presents it as an [`Operation`], which borrows the payload, and `node::types` executes that.
-//! `Op` documents the fields and replies of the commands that it has variants for.
+//! [`Op`](super::op::Op) has been released and cannot gain variants, so it serves only as the public API and the wire
+//! format. `wire::carriers::op` converts it to an [`Operation`], which borrows the payload and which `node::types`
+//! executes. For the fields and replies of an operation, see the matching variant of `Op`, if there is one.
 
 use bytes::Bytes;
 

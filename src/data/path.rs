@@ -7,8 +7,8 @@
 //! All integers are big-endian, so byte order equals numeric order. A partition, a range of key hashes and a single key
 //! are each one range scan.
 //!
-//! Only set members and hash fields have the name hash. Ordering them by it makes a page of a large collection one
-//! range scan, and its cursor a number.
+//! Only the rows of set members and hash fields have the name hash, a hash of the member or field name. Ordering by
+//! that hash lets one range scan read a page of a large collection, and lets a number serve as the page's cursor.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

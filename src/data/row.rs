@@ -122,7 +122,7 @@ pub use ResetBaseline as Floor;
 /// An increment that may have been sent before. Its row is keyed by operation ID, so all its attempts merge into one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Retried {
-    /// The dots that coordinators gave to the attempts of this increment, sorted.
+    /// The dots of the mutations that wrote this row, sorted: the increment's attempts, and later changes to the row.
     pub dots: Vec<Dot>,
     /// The amount of the increment.
     pub amount: Decimal,
@@ -250,7 +250,7 @@ pub enum Put {
 }
 
 impl Put {
-    /// Returns true if this writes a string or field value, which resets the earlier increments there.
+    /// Returns true if this writes a value to a string or hash field, which resets that string's or field's increments.
     pub fn is_value(&self) -> bool {
         matches!(self, Put::Register { payload: Some(_), .. } | Put::Field { .. })
     }
@@ -276,8 +276,8 @@ impl Put {
 }
 
 impl Row {
-    /// Sets this row's expiry to the present if the wall clock has not reached it but garbage collection has already
-    /// passed it (the watermark in `as_of`). See [`Object::end_by`](super::object::Object::end_by).
+    /// Moves this row's expiry back to the current time if the GC watermark in `as_of` has passed it but the wall clock
+    /// has not. See [`Object::end_by`](super::object::Object::end_by).
     pub fn end_by(&mut self, as_of: AsOf) {
         let (stamp, at_ms) = match self {
             Self::Register(register) => (register.stamp, &mut register.deadline_ms),
@@ -418,9 +418,9 @@ impl Row {
         }
     }
 
-    /// Does one direction of a merge. Given another replica's row `other` and its causal context `seen`, keeps the
-    /// entries that the replica also holds or has not seen. That replica has superseded, removed or garbage-collected
-    /// the rest. Returns `None` if no entry remains.
+    /// Does one direction of a merge. `other` is another replica's version of this row, and `seen` tests whether a dot
+    /// is in that replica's causal context. Keeps the entries that the replica also stores or has not seen; it has
+    /// superseded, removed or garbage-collected the rest. Returns `None` if no entry remains.
     pub fn not_gone(self, other: Option<&Row>, seen: impl Fn(Dot) -> bool) -> Option<Row> {
         match self {
             Row::Counter { tally, floor } => {

@@ -78,8 +78,8 @@ impl Selection {
         Self { reverse: true, ..Self::lowest(count) }
     }
 
-    /// Returns the selected members among `positions`, which are in ascending order. `skipped` members at the start of
-    /// the range are missing from `positions`; they must be members that the selection would not return.
+    /// Returns the selected members among `positions`, which are in ascending order. The caller may omit members from
+    /// the start of the range if the selection would not return them; `skipped` is the number omitted.
     pub(crate) fn apply(&self, mut positions: Vec<Position>, skipped: u64) -> Vec<Position> {
         positions.retain(|position| self.range.admits(position));
         if self.reverse {
@@ -140,24 +140,24 @@ pub(crate) enum SortedOp {
     /// Writes scores. Returns [`Reply::Integer`]: the number of new members, plus the number of changed scores if
     /// `counts_changes` is set.
     Add { members: Vec<Scored>, rule: ScoreRule, counts_changes: bool },
-    /// Adds to a score. Returns one value for [`scores_of`]: the new score, or none if the rule forbids the change.
+    /// Adds to a score. [`scores_of`] decodes the reply to one entry: the new score, or `None` if `rule` forbids it.
     Increment { member: Bytes, by: f64, rule: ScoreRule },
     /// Removes members. Returns [`Reply::Integer`]: the number of members that were present.
     Remove { members: Vec<Bytes> },
-    /// Removes the selected members. Returns them for [`members_of`] if `returns` is set, otherwise their number as
-    /// [`Reply::Integer`].
+    /// Removes the selected members. If `returns` is set, the reply lists them (decode it with [`members_of`]);
+    /// otherwise it is their number as [`Reply::Integer`].
     RemoveRange { selection: Selection, returns: bool },
-    /// Returns the members' scores for [`scores_of`].
+    /// Returns the members' scores. Decode the reply with [`scores_of`].
     Scores { members: Vec<Bytes> },
-    /// Returns the selected members for [`members_of`].
+    /// Returns the selected members. Decode the reply with [`members_of`].
     Range { selection: Selection },
     /// Returns the number of members in a range as [`Reply::Integer`].
     Count { range: Range },
-    /// Returns a member's rank and score for [`rank_of`].
+    /// Returns a member's rank and score. Decode the reply with [`rank_of`].
     Rank { member: Bytes, reverse: bool },
-    /// Returns one page of members, in the order of their hashes, for [`page_of`]. The first page starts at 0.
+    /// Returns one page of members in hash order, from cursor `from` (0 at first). Decode the reply with [`page_of`].
     Page { from: u64, limit: u32 },
-    /// Returns up to `count` distinct pseudo-randomly chosen members for [`members_of`].
+    /// Returns up to `count` distinct pseudo-randomly chosen members. Decode the reply with [`members_of`].
     Pick { count: u32, seed: u64 },
 }
 
@@ -252,10 +252,11 @@ pub(crate) fn score_with(object: &Object, field: &[u8], increments: Option<Decim
     Some(written.unwrap_or(0.0) + increments.to_string().parse::<f64>().unwrap_or(0.0))
 }
 
-/// The smallest increment that is merged although a [`Decimal`] cannot hold all of its digits.
+/// An increment of at least this magnitude may be rounded to a [`Decimal`]. A smaller one must convert without loss.
 const ROUNDED_INCREMENT_MIN: f64 = 1e-9;
 
-/// Returns `by` as an increment that merges with concurrent ones, or `None` if it is too large or too small for that.
+/// Converts `by` to a [`Decimal`], the form in which concurrent increments add up. Returns `None` if `by` is out of
+/// range, or is below [`ROUNDED_INCREMENT_MIN`] in magnitude and would lose digits.
 pub(crate) fn mergeable(by: f64) -> Option<Decimal> {
     let amount = Decimal::parse(format!("{by:e}").as_bytes())?;
     (by.abs() >= ROUNDED_INCREMENT_MIN || amount.to_string().parse::<f64>() == Ok(by)).then_some(amount)

@@ -111,12 +111,12 @@ impl Type {
         }
     }
 
-    /// Returns the reserved field name under which this type stores the entry `name`.
+    /// Returns the reserved field name under which this type stores `name`, a sorted-set member or a block number.
     pub(crate) fn field(self, name: &[u8]) -> Bytes {
         [RESERVED, &[self.code()][..], name].concat().into()
     }
 
-    /// Returns the entry that this type stores under the reserved field name `field`; the inverse of [`Type::field`].
+    /// Returns the sorted-set member or block number inside the reserved name `field`; the inverse of [`Type::field`].
     pub(crate) fn entry(self, field: &Bytes) -> Option<Bytes> {
         let is_own = field.strip_prefix(RESERVED)?.first() == Some(&self.code());
         is_own.then(|| field.slice(RESERVED.len() + 1..))

@@ -1,9 +1,9 @@
 //! Assigns owners to partitions by consistent hashing with bounded loads.
 //!
-//! Each partition prefers the first members of its walk, and each member accepts at most its cap. A member over its cap
-//! keeps the nearest partitions and rejects the farthest, which then tries its next member. This is deferred acceptance
-//! (Gale and Shapley, 1962) applied to consistent hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam,
-//! 2016).
+//! Each partition proposes to the members nearest to it on the hash ring, and each member has a cap on its number of
+//! partitions. A member over its cap rejects its farthest partition, which then proposes to its next nearest member.
+//! This is deferred acceptance (Gale and Shapley, 1962) applied to consistent hashing with bounded loads (Mirrokni,
+//! Thorup and Zadimoghaddam, 2016).
 //!
 //! The result does not depend on the order of proposals, and adding or removing a member moves few more partitions than
 //! necessary. Filling members in ring order would instead let each overflow cause the next. The placement property
@@ -19,8 +19,7 @@ pub(super) struct Preferences<'a> {
     pub members: usize,
     /// For each partition, its candidate members, nearest first.
     pub walks: &'a [Vec<u16>],
-    /// Entry `p * members + m` is the distance on the hash ring from partition `p` to member `m`, divided by its
-    /// weight.
+    /// Entry `p * members + m` is the hash-ring distance from partition `p` to member `m`, divided by `m`'s weight.
     pub distances: &'a [u64],
     /// The zone of each member.
     pub zones: &'a [u16],
@@ -102,9 +101,10 @@ impl Matching<'_> {
         }
     }
 
-    /// Adds one owner to `partition` along the shortest augmenting path: it takes a full member, which passes another
-    /// partition on, until a member has capacity. If there is no such path, the relatively least loaded member exceeds
-    /// its cap. Returns false if the zone constraints allow no member.
+    /// Adds one owner to `partition` along the shortest augmenting path: a full member accepts `partition` and passes
+    /// one of its other partitions to another member, and so on until a member has capacity. If there is no such path,
+    /// the candidate with the lowest load relative to its cap exceeds that cap. Returns false if the zone constraints
+    /// allow no candidate.
     fn fill_owner_slot(&mut self, partition: usize) -> bool {
         let members = self.input.members;
         // Breadth-first search. For each member reached, record the member and partition that it would take over from.

@@ -1,4 +1,4 @@
-//! Computes each member's fair share of the Q × N ownership slots.
+//! Computes each member's fair share of the Q × N ownership slots (Q partitions with N owners each).
 //!
 //! Shares follow the weights, within two limits. A member owns a partition at most once, so its share is at most Q. And
 //! each partition's owners spread as evenly as possible over the zones, which bounds a zone's share from both sides
@@ -12,9 +12,9 @@ pub(super) const UNIT: u64 = 1 << 16;
 
 /// The allowed distribution of one partition's `owners` over the zones.
 ///
-/// Owners are dealt to the zones in rounds, and a zone drops out when it has no members left. Zone `z` gets `low[z]`
-/// owners from the full rounds. The last round has only `extra` owners to deal, so that many zones get `high[z]`, one
-/// more.
+/// Owners are dealt like cards: each round gives one to every zone that still has an unused member. Zone `z` gets
+/// `low[z]` owners before the last round. That round has only `extra` owners left, so only `extra` zones reach
+/// `high[z]`. For example, 3 owners over 2 large zones give `low = [1, 1]`, `high = [2, 2]` and `extra = 1`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Spread {
     pub owners: usize,

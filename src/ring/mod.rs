@@ -7,10 +7,10 @@
 //!  layout + table + liveness from SWIM       ------------->   view, used by the other layers
 //! ```
 //!
-//! Nodes need to agree only on the [`layout::Layout`], which the cluster record (`record`) names once it has changed.
-//! The [`table::Table`] is computed from it with integer
-//! arithmetic, so every node and client gets the same table. A [`view::View`] adds liveness, on which nodes may
-//! disagree; liveness affects which nodes are contacted, never which nodes own a partition.
+//! Nodes need to agree only on the [`layout::Layout`]. It comes from the configuration at first, and later from the
+//! agreed cluster record (`record`). The [`table::Table`] is computed from the layout with integer arithmetic, so every
+//! node and client gets the same table. A [`view::View`] adds liveness, on which nodes may disagree; liveness affects
+//! which nodes are contacted, never which nodes own a partition.
 //!
 //! Callers must validate a layout first. Building a table from an invalid layout does not panic, but the result may be
 //! unbalanced. Failure detection is in `node::membership`, and the choice among owners is in `node::coordinator`.

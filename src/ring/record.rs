@@ -1,7 +1,8 @@
 //! The cluster record: the agreed protocol version and layout, and the progress of a layout change.
 //!
-//! The members agree on one record per epoch (`node::control`). Every operator command and every phase of a change is a
-//! new epoch. This file computes the next record and involves no communication. See `docs/design/membership.md`.
+//! The record's revisions are numbered by *epoch*, and the members agree on each in `node::control`. Every operator
+//! command and every phase of a change starts a new epoch. This file only computes the next record, and sends no
+//! messages. See `docs/design/membership.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +26,8 @@ pub(crate) const SNAPSHOTS_VERSION: u16 = 7;
 pub(crate) const LATEST_VERSION: u16 = SNAPSHOTS_VERSION;
 
 /// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
-/// the members are at most one phase apart. In adjacent phases, every write reaches the owners that the other phase
-/// reads.
+/// the members are at most one phase apart. A write made in one phase reaches the owners that serve reads in the phases
+/// just before and after it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Phase {
     /// The new owners copy their partitions. Requests still depend on the old owners alone.
@@ -39,7 +40,7 @@ pub(crate) enum Phase {
     Switch,
     /// Requests depend on the new owners alone. The old owners still accept writes from members in the previous phase.
     Drain,
-    /// The old owners hand over their last writes and hints, and delete their copies.
+    /// The old owners hand over their last writes and hints, and delete the partitions that they no longer own.
     Release,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Change {
 /// The cluster record: the protocol version, layout and layout-change progress on which the members agree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The placement hash of the cluster's first layout. Nodes with different origins refuse each other.
+    /// The [`Layout::hash`] of the cluster's first layout. Nodes with different origins refuse each other.
     pub origin: u64,
     /// The record's revision number, which rises with every operator command and every phase of a layout change. 0 for
     /// the record that the configuration file implies, which is never stored.
@@ -224,9 +225,9 @@ impl Record {
         }
     }
 
-    /// Updates the members' addresses while reads still use the cluster's first layout. Operators change those addresses in
-    /// the configuration files, so the record's may be outdated. `configured` is this node's `[layout]` section; a node
-    /// without one takes the addresses from the next layout.
+    /// Refreshes the members' addresses if reads still use the cluster's first layout. Operators change that layout's
+    /// addresses in the configuration files, so the record may have outdated ones. The addresses come from
+    /// `configured`, this node's `[layout]` section, or else from the other layout of the change in progress.
     pub(crate) fn with_current_addresses(mut self, configured: Option<&Layout>) -> Self {
         let source = configured.or(self.change.as_ref().map(|change| &change.other));
         for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1) {
@@ -321,8 +322,8 @@ impl Record {
         }
     }
 
-    /// Counts the partitions of `node` in `layout` in which the evicted (declared dead) owners form a quorum. Those owners may have
-    /// acknowledged a write that no other node has.
+    /// Counts the partitions that `node` owns in `layout` and whose evicted (declared dead) owners form a quorum. Those
+    /// owners may have acknowledged a write that no other node has.
     fn partitions_at_risk(&self, layout: &Layout, node: NodeId) -> u32 {
         let view = View::new(Arc::new(layout.clone()));
         let lost = |partition| view.owners(partition).filter(|owner| self.evicted.contains(owner)).count();
@@ -380,7 +381,7 @@ pub(crate) mod tests {
         Command::Evict { node: NodeId::from_name(name), accept_data_loss: false }
     }
 
-    /// Returns the record and all that follow it without a command.
+    /// Returns `record` and the records that follow it as phases finish, with no further operator command.
     fn steps(record: Record) -> Vec<Record> {
         std::iter::successors(Some(record), Record::advanced).collect()
     }

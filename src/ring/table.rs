@@ -21,8 +21,8 @@ use super::fair::{Spread, UNIT, shares};
 use super::layout::{Layout, MEMBERS_MAX};
 use crate::data::id::{NodeId, Partition, hash64};
 
-/// The number of tokens (virtual nodes) per member on the hash ring. Fewer tokens give uneven loads, so the limit on
-/// partitions per member moves more of them; many more bring no further benefit.
+/// The number of tokens (virtual nodes) per member on the hash ring. Fewer would give uneven loads, so that more
+/// partitions would have to move off overloaded members; many more bring no further benefit.
 const TOKENS: u32 = 256;
 
 /// The owners and fallback nodes of every partition. It depends only on the layout.
@@ -133,7 +133,7 @@ fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     owners.iter().copied().chain(fallbacks.into_iter().map(|(_, member)| member)).collect()
 }
 
-/// Returns each partition's walk: all members, nearest first.
+/// Returns, for each partition, all members ordered by their weighted distance on the hash ring, nearest first.
 fn walks(distances: &[u64], members: usize, partitions: u16) -> Vec<Vec<u16>> {
     (0..usize::from(partitions))
         .map(|partition| {
@@ -171,9 +171,9 @@ fn distances(ids: &[NodeId], weights: &[u32], partitions: u16) -> Vec<u64> {
 
 /// Returns every token's position and member, in ring order.
 ///
-/// `hashring` sorts the tokens but does not expose their positions, so they are hashed again here. It is queried only
-/// once, because each query copies the ring. Its "replicas" are tokens, not members, and it returns one more than
-/// requested.
+/// `hashring` sorts the tokens but does not expose their positions, so they are hashed again here. The ring is queried
+/// only once, because each query copies it. In `get_with_replicas`, "replicas" are tokens, not members, and the result
+/// has one more token than requested.
 fn ring(ids: &[NodeId]) -> Vec<(u64, u16)> {
     let mut ring = HashRing::with_hasher(TokenPoints);
     let tokens = |(member, id): (usize, &NodeId)| {

@@ -1,7 +1,7 @@
 //! The parts of a [`View`] that come from the cluster record: the epoch, the evicted members and, during a layout
 //! change, the second layout.
 //!
-//! During a change a partition has two sets of nodes:
+//! During a change a partition has two sets of owners, and a third term names their union:
 //!
 //! | Term | Nodes |
 //! |---|---|
@@ -26,11 +26,10 @@ pub(super) struct Epoch {
     /// The phase of the layout change in progress, and the placement of whichever of its two layouts does not serve
     /// reads.
     change: Option<(Phase, View)>,
-    /// During a layout change, the members that only the layout that does not serve reads lists: joining or departing
-    /// nodes.
+    /// During a layout change, the joining or departing members that are missing from the layout that serves reads.
     pub extra_members: Vec<Member>,
-    /// During a layout change, the zones that only the layout that does not serve reads uses. Their numbers follow
-    /// those of the read layout's zones.
+    /// During a layout change, the zones that are missing from the layout that serves reads. They are numbered after
+    /// that layout's own zones.
     extra_zones: Vec<String>,
 }
 
@@ -111,8 +110,9 @@ impl View {
         self.member(node).is_some() && !self.is_evicted(node)
     }
 
-    /// Returns true if `node` may start requests. A joining node may once its peers can have switched to the new
-    /// layout. A departing node may until it has to give up its hints.
+    /// Returns true if `node` may coordinate requests and accept hints. It must be a member that is not evicted. A
+    /// joining node may from [`Phase::CatchUp`] on, because its peers may then already use the new layout. A departing
+    /// node may until [`Phase::Release`] begins, in which it must hand over its hints.
     pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
         let is_in_between = matches!(self.phase(), Some(Phase::CatchUp | Phase::Switch | Phase::Drain));
         self.is_active(node) && (is_in_between || !self.epoch.extra_members.iter().any(|member| member.id == node))

@@ -59,19 +59,19 @@ impl View {
         Self { epoch: Arc::new(epoch), ..self }
     }
 
-    /// Returns a copy in which every member is up.
+    /// Returns a copy in which every member is up, except those that are evicted (declared dead).
     pub fn all_up(&self) -> Self {
         self.with_flags(&vec![true; self.up.len()])
     }
 
-    /// Returns a copy in which `up[i]` is the liveness of member `i`. Members beyond the end of `up` are down.
+    /// Returns a copy in which `up[i]` is the liveness of member `i`. Evicted members and those beyond `up` are down.
     pub fn with_flags(&self, up: &[bool]) -> Self {
         let is_up = |(at, member): (usize, &Member)| up.get(at) == Some(&true) && !self.is_evicted(member.id);
         let up = self.members().enumerate().map(is_up).collect();
         Self { up, ..self.clone() }
     }
 
-    /// Returns a copy in which `node` is up or down. Has no effect if `node` is not a member.
+    /// Returns a copy in which `node` is up or down. Has no effect if `node` is not a member or is evicted.
     pub fn with_up(&self, node: NodeId, up: bool) -> Self {
         let mut view = self.clone();
         if let Some(flag) = self.index_of(node).and_then(|at| view.up.get_mut(at)) {

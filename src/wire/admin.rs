@@ -1,4 +1,5 @@
-//! The messages with which the command line inspects and changes the cluster record. They need protocol version 6.
+//! The messages with which the command line inspects and changes the cluster record (the agreed layout and protocol
+//! version). They need protocol version 6.
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
@@ -19,7 +20,7 @@ pub(crate) enum AdminFrame {
 /// A request to one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
-    /// Asks for the node's record and progress. Any certificate of the cluster may ask.
+    /// Asks for the node's cluster record and layout-change progress. Any certificate of the cluster may ask.
     Status,
     /// Asks for the approximate size of each partition that the node holds. Any certificate of the cluster may ask.
     Sizes,
@@ -53,7 +54,7 @@ pub(crate) enum AdminReply {
     Backup(BackupReply),
 }
 
-/// One node's part in the cluster record and in the current layout change.
+/// One node's copy of the cluster record (agreed layout and protocol version), and its progress in a layout change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ControlStatus {
     /// The node as its own configuration describes it. `tidewater layout add` takes a new member from here.
@@ -63,7 +64,7 @@ pub(crate) struct ControlStatus {
     /// The newest cluster version that the program supports.
     pub version_max: u16,
     pub record: Record,
-    /// True if the node has finished the current phase.
+    /// True if the node has finished the current phase of the layout change.
     pub is_done: bool,
     /// True if the cluster has dropped this node while it held data. Its data directory must be emptied.
     pub is_retired: bool,
@@ -74,11 +75,11 @@ pub(crate) struct ControlStatus {
     pub partitions_left: u32,
     /// The finished share of this phase's catch-up, in thousandths. It includes partly copied partitions.
     pub permille: u32,
-    /// The number of old copies that the node has not deleted yet.
+    /// The number of partitions that the node no longer owns and has not deleted yet.
     pub copies_left: u32,
     /// The bytes of rows, log entries and operation IDs that the node has received in pages since it started.
     pub bytes_received: u64,
-    /// The bytes per second that the node has received in this phase, and the estimated time until it finishes the phase.
+    /// The node's receive rate in this phase of the layout change. `time_left_ms` estimates when it will finish.
     pub bytes_per_second: u64,
     pub time_left_ms: Option<u64>,
     /// The free space on the node's disk beyond the reserve that the node keeps, if it is known.

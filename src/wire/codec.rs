@@ -63,7 +63,7 @@ pub enum DecodeError {
     Malformed { detail: String },
 }
 
-/// A message longer than this takes the scratch buffer with it instead of being copied out.
+/// An encoded message longer than this is not copied out of the reusable buffer; the buffer itself is returned.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
@@ -182,10 +182,10 @@ fn budget(input_bytes: usize) -> usize {
     }
 }
 
-/// A value that is decoded within the budget that the decoder's context holds.
+/// A value whose decoding is limited to a memory budget in bytes, which is passed as the decoder's context.
 ///
 /// bincode's limit is part of the decoder's type, so each limit would need its own copy of every type's decoding code.
-/// The limit is therefore always [`BUDGET_MAX`], and the part above the budget is claimed before decoding starts.
+/// The limit is therefore always [`BUDGET_MAX`], and the excess over the budget is marked as used before decoding.
 struct Budgeted<T>(T);
 
 impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Budgeted<T> {

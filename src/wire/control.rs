@@ -49,7 +49,7 @@ pub(crate) enum ControlBody {
     /// The answer to a [`ControlBody::Survey`], with its `nonce` and the sender's Paxos vote. `version` is the newest
     /// cluster version that the sender supports.
     Surveyed { nonce: u64, version: u16, vote: Box<Vote> },
-    /// Paxos, first round: asks for a promise.
+    /// Paxos, first round: asks the voter to promise that it will accept no lower ballot.
     Prepare { ballot: Ballot },
     /// Paxos, second round: asks the voter to accept a record.
     Accept { ballot: Ballot, record: Box<Record> },
@@ -61,7 +61,7 @@ pub(crate) enum ControlBody {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct HandoverMessage {
     pub partition: Partition,
-    /// Matches a reply to its question.
+    /// The number that matches a reply to its request.
     pub ticket: u64,
     pub body: HandoverBody,
 }
@@ -80,7 +80,7 @@ pub(crate) enum HandoverBody {
     State(Box<HandoverState>),
     /// Like `Ask`, but the reply omits the operation IDs that the sender already has. Needs cluster version 7.
     Compare(OperationDigests),
-    /// Needs cluster version 7. A snapshot may also be sent outside a layout change.
+    /// A step in copying a snapshot of the partition, during a layout change or outside one. Needs cluster version 7.
     Snapshot(SnapshotBody),
 }
 

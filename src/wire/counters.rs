@@ -11,7 +11,7 @@ pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
 pub(crate) const BACKGROUND_BUDGET: &str = "background_budget_percent";
 pub(crate) const LOG_BYTES: &str = "log_bytes";
 
-/// For each kind of background work, in the scheduler's order: the counter of its time, and its name for people.
+/// For each kind of background work, in the scheduler's order: the metric that counts its time, and its display name.
 pub(crate) const BACKGROUND_TIME: [(&str, &str); 7] = [
     ("background_catch_up_microseconds_total", "catch-up"),
     ("background_hints_microseconds_total", "hints"),

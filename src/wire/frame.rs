@@ -20,8 +20,8 @@ pub const FRAME_HEADER_BYTES: usize = 4;
 /// The default limit on one payload. It fits the largest value (8 MiB) with its metadata.
 pub const FRAME_BYTES_MAX_DEFAULT: usize = 16 << 20;
 
-/// Smaller payloads are copied into a shared buffer, because a copy costs less than passing one more chunk to the
-/// transport. Larger payloads are passed on without copying.
+/// Payloads below this size are copied into a shared buffer, because a copy costs less than passing one more chunk to
+/// the transport. Larger payloads are passed on without copying.
 const COPY_BELOW_BYTES: usize = 8 << 10;
 /// The shared buffer grows by at least this much, to avoid reallocating for every payload.
 const OPEN_BYTES: usize = 4 << 10;

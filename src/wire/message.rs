@@ -1,8 +1,8 @@
 //! Messages between nodes.
 //!
-//! A frame carries any number of messages. Each names its partition, so that the receiver can route it to the lane that
-//! runs the partition. A reply carries the ticket of its request. A lost, late or duplicated message does not corrupt
-//! data, because deltas and rows are merged under causal contexts.
+//! A frame carries any number of messages. Each names its partition, so that the receiver can route it to the lane
+//! (task) that runs the partition. A reply repeats the ticket (ID) of its request. A lost, late or duplicated message
+//! does not corrupt data, because deltas and rows are merged under causal contexts.
 //!
 //! These types are encoded by position and must stay byte-identical; see `docs/compatibility.md`.
 
@@ -20,7 +20,7 @@ use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Row;
 use crate::wire::packed_log::PackedLog;
 
-/// The number that matches a reply to its request. The top byte is the requesting lane.
+/// The number that matches a reply to its request. Its top byte identifies the lane (a shard's task) that asked.
 pub type Ticket = u64;
 
 /// A message from one node to another about one partition.
@@ -58,8 +58,8 @@ pub enum Body {
         ticket: Option<Ticket>,
         key: Key,
         rows: Vec<RepairRow>,
-        /// The log entries of a retried operation that was already applied, but not yet at enough replicas for its
-        /// level.
+        /// For a retried operation that was already applied, but at too few replicas for its consistency level: the
+        /// operation's log entries.
         entries: Vec<LogRow>,
         /// A delta, applied after the rows, that records the ID of an operation that completed without any effect.
         note: Option<Delta>,
@@ -71,7 +71,7 @@ pub enum Body {
     /// Anti-entropy: the sender's causal context.
     Report {
         seen: Context,
-        /// Asks the receiver for its own report, because it appears to have lagged for longer than expected.
+        /// True if the receiver must reply with its own `Report`.
         answer: bool,
     },
     /// Anti-entropy: asks for the log entries whose dots are not in `have`.
@@ -86,8 +86,8 @@ pub enum Body {
         /// The sender's causal context. A dot that is in it but not in the rows was removed. The receiver adopts the
         /// context once it has every page.
         seen: Context,
-        /// The sender's pre-removed dots. The receiver records them too, so that it does not store them when they
-        /// arrive.
+        /// The dots that were superseded before they reached the sender. The receiver records them too, so that it does
+        /// not store their entries when they arrive.
         dead: Vec<Dot>,
         after: Option<Bytes>,
         rows: Vec<(Bytes, Row)>,
@@ -120,12 +120,13 @@ pub enum Body {
     Scan { ticket: Ticket, scan: ScanRequest },
     /// The reply to `Scan`.
     ScanReply { ticket: Ticket, page: Result<ToldPage, RequestError> },
-    /// Increment deduplication: asks which of these operations the receiver knows to be included in a running total.
+    /// Increment deduplication: asks which of these operations the receiver knows to be included in some node's sum of
+    /// its own increments.
     AskTallied { ticket: Ticket, op_ids: Vec<OpId> },
     /// The reply to `AskTallied`: those operations, each with the dot that added it. `None` if the request was
     /// rejected.
     Tallied { ticket: Ticket, dots: Option<Vec<(OpId, Dot)>> },
-    /// Announces the members that are fenced.
+    /// Announces the members that are fenced: excluded from the cluster for exceeding the maximum downtime.
     Fences { fences: Vec<Fence> },
 }
 
@@ -140,13 +141,14 @@ pub struct Fence {
 /// A question that an owner asks the members before it garbage-collects a partition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Question {
-    /// Asks the member to promise a time, at most `upto`, below which it will create no more writes in the partition,
-    /// and to fence the members in `without`.
+    /// Asks the member to promise a GC watermark of at most `upto`: a time below which it will create no more writes in
+    /// the partition. The member must also fence (exclude) the long-absent members in `without`.
     Floor { without: Vec<Fence>, upto: Hlc },
     /// Asks whether these members have been unreachable for so long that none of their messages can still be in flight.
     Away { members: Vec<Fence> },
-    /// Asks whether the member holds hints for the partition. Also announces the agreed GC watermark `floor`: values
-    /// that expired below it stay expired even if the member's clock later goes back.
+    /// Asks whether the member may still deliver writes to the partition: it has hints or a copy from an earlier
+    /// layout, is receiving a snapshot, or sees a layout change in progress. Also announces the agreed GC watermark
+    /// `floor`: values that expired below it stay expired even if the member's clock later goes back.
     Hints { floor: Hlc },
     /// Asks for the owner's causal context.
     Seen,
@@ -155,7 +157,8 @@ pub enum Question {
 /// The reply to the [`Question`] variant of the same name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// The promised time. `None` if the member holds hints, or can still reach one of the members to be fenced.
+    /// The promised GC watermark. `None` if the member cannot agree to fence one of the listed members, or may still
+    /// deliver writes to the partition (see [`Question::Hints`]).
     Floor(Option<Hlc>),
     Away(bool),
     Hints(bool),
@@ -169,7 +172,7 @@ pub struct Kept {
     /// The timestamp of a stored row that is later than the delta's. The coordinator must re-timestamp the write to
     /// follow it.
     pub newer: Option<Stamp>,
-    /// Set if the replica suspects that the write joined the wrong TTL generation.
+    /// Set if the replica suspects that the write joined the wrong TTL generation, and so would get the wrong expiry.
     pub strays: Option<Box<PlacementReport>>,
     /// The increments that the write replaces. Set if the delta wrote a value that is now the replica's current one.
     pub counted: Option<Counted>,
@@ -223,37 +226,37 @@ pub struct ToldPage {
 pub struct Count {
     /// The last mutation that added to the row.
     pub dot: Dot,
-    /// True if that mutation is timestamped later than the value, so its coordinator may already have observed the
-    /// value.
+    /// True if another node made the mutation `dot` with a later timestamp than the new value's. That node may already
+    /// have observed the new value.
     pub later: bool,
     /// The effect that removes the entry.
     pub floor: Effect,
 }
 
-/// The limits on the entries, and their approximate bytes, in one [`Counted`]. A counter has many rows only after many
-/// retried increments could not be added to a running total.
+/// The limits on the number of entries in one [`Counted`], and on their approximate bytes. A counter has many rows only
+/// if many retried increments had to be stored separately instead of in a node's sum of increments.
 pub const COUNTED_MAX: usize = 20_000;
 pub const COUNTED_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum number of live entries that an owner lists in a placement report.
+/// The maximum number of live entries that an owner lists in [`PlacementReport::beside`].
 pub const BESIDE_MAX: usize = 16;
 
-/// An owner's evidence that a write may have joined the wrong TTL generation. Either the owner or the coordinator is
-/// out of date, and the coordinator uses this report to find out which.
+/// An owner's evidence that a write may have joined the wrong TTL generation (a part of a key's history that shares one
+/// expiry). Either the owner or the coordinator is out of date, and the coordinator uses this report to find out which.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct PlacementReport {
-    /// The timestamp of the TTL generation's expiry at the owner, if it is later than the one that the coordinator
-    /// assumed.
+    /// The timestamp of the write that set the TTL generation's expiry at the owner, if it is later than the timestamp
+    /// that the coordinator assumed.
     pub news: Option<Stamp>,
-    /// True if the TTL generation has already expired according to that later expiry.
+    /// True if `news` is set and, by that newer expiry, the write's TTL generation has already expired.
     pub ended: bool,
     /// The key's other live entries, latest expiry first, up to [`BESIDE_MAX`].
     pub beside: Vec<Entry>,
-    /// True if the first of those entries has a different expiry than the write's TTL generation.
+    /// True if the first entry in `beside` has a different expiry than the write's TTL generation.
     pub apart: bool,
     /// True if the owner has removed the anchor, the entry whose TTL generation the write joined.
     pub gone: bool,
-    /// The owner's causal context, including its pre-removed dots.
+    /// The owner's causal context, plus the dots that were superseded before they reached the owner.
     pub seen: Context,
 }
 
@@ -353,7 +356,7 @@ impl PeerMessage {
     }
 }
 
-/// The capacity in which a node is asked to store a delta.
+/// The role in which a node is asked to store a delta.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
     /// As an owner, for a write that has not been acknowledged to the client yet.
@@ -376,8 +379,8 @@ pub enum Scope {
     AllFields,
     Members(Vec<Bytes>),
     AllMembers,
-    /// One page of a set or hash: the first `limit` cursor positions (see [`Path::place`]) from `from` and below
-    /// `upto`. The page ends early once it holds [`PAGE_BYTES`].
+    /// One page of a set or hash: the rows at the first `limit` occupied cursor positions (see [`Path::place`]) in the
+    /// range `from..upto`. The page ends early once it holds [`PAGE_BYTES`].
     Page {
         of: Collection,
         from: u64,
@@ -490,8 +493,8 @@ pub const GLANCE: usize = 64;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Reading {
     pub rows: Rows,
-    /// Set if the replica has applied the operation ID in the request. Holds the operation's log entries, or none if
-    /// the log has been trimmed because every owner has them.
+    /// Set if the replica has applied the operation whose ID is in the request. Holds that operation's log entries. The
+    /// list is empty if they have been trimmed from the log because every owner has them.
     pub op_known: Option<Vec<LogRow>>,
     /// True if the owner started empty and has not caught up. Its rows are valid, but their absence proves nothing.
     pub novice: bool,
@@ -527,7 +530,7 @@ pub struct LogRow {
     pub removes: Vec<Dot>,
     /// True if the mutation added an entry, rather than only removing entries.
     pub puts: bool,
-    /// True if the mutation added an increment to a running total.
+    /// True if the mutation added an increment to its node's sum of its own increments to a counter.
     pub tally: bool,
     pub op_id: Option<OpId>,
     /// True if the operation ID must be stored for the whole `op_id_window`.

@@ -1,8 +1,9 @@
 //! The frames on a link between two nodes.
 //!
-//! A node in epoch 0 sends its data messages in the form of version 5, a plain list, so that nodes of the first release
-//! can read them. Every other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7,
-//! a shard's frames encode their causal contexts as intervals. The first byte tells the three forms apart.
+//! The *epoch* is the revision of the cluster record (the agreed layout and protocol version). In epoch 0 a node sends
+//! its data messages in the form of version 5, a plain list, so that nodes of the first release can read them. Every
+//! other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7, a shard's frames encode
+//! their causal contexts as intervals. The first byte tells the three forms apart.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerFrame {
-    /// Messages from a shard whose view has this epoch.
+    /// Messages from one shard. `epoch` is the revision of the cluster record that the shard used.
     Data {
         epoch: u64,
         messages: Vec<PeerMessage>,

@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// One message of a snapshot transfer. All messages of a transfer carry the ticket that the receiver chose for it.
+/// One message of a snapshot transfer. All its messages carry one ticket (ID), chosen by the node that fetches it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotBody {
-    /// Asks for the chunk that starts at the cursor, or for the first chunk of a new snapshot. The receiver may repeat it.
+    /// Asks for the chunk at the cursor, or for the first chunk of a new snapshot if `None`. May be sent again.
     Ask(Option<Cursor>),
     Chunk(Box<Chunk>),
     /// The sender cannot serve a snapshot now, or no longer has the one that the cursor names.
@@ -29,7 +29,7 @@ pub(crate) struct Cursor {
 /// The next stored keys and values of a snapshot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Chunk {
-    /// The cursor in the question.
+    /// The cursor of the [`SnapshotBody::Ask`] that this chunk answers.
     pub from: Option<Cursor>,
     /// The encoded state of the partition, such as its causal context. Only the first chunk has it.
     pub head: Option<Bytes>,

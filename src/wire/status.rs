@@ -15,8 +15,8 @@ use crate::data::path::Path;
 use crate::data::row::Row;
 use crate::wire::fault::FaultStatus;
 
-/// An explanation of a key with this prefix shows only the state of its partition, and no rows. It therefore needs only the
-/// right to monitor.
+/// For a key with this prefix, a [`KeyStatus`] shows only the state of the key's partition, and no rows. Requesting it
+/// therefore needs only the right to monitor.
 pub(crate) const PROBE_PREFIX: &[u8] = b"\0tidewater probe ";
 
 /// The machine's wall clock when the node replied, in Unix milliseconds.
@@ -27,9 +27,9 @@ pub const TIME: &str = "time_ms";
 pub const LAYOUT_HASH: &str = "layout_hash";
 /// 1 while the node rejects requests because most members have a different layout.
 pub const OUTVOTED: &str = "layout_outvoted";
-/// The epoch of the node's cluster record.
+/// The revision number of the node's cluster record (the agreed layout and protocol version).
 pub(crate) const EPOCH: &str = "cluster_epoch";
-/// The cluster version in the node's record.
+/// The protocol version that the cluster has agreed on, as far as the node knows.
 pub(crate) const CLUSTER_VERSION: &str = "cluster_version";
 /// The newest cluster version that the node's program supports. Nodes of the first release do not report it.
 pub(crate) const CLUSTER_VERSION_MAX: &str = "cluster_version_max";
@@ -37,7 +37,7 @@ pub(crate) const CLUSTER_VERSION_MAX: &str = "cluster_version_max";
 pub(crate) const PHASE: &str = "layout_phase";
 /// The number of partitions on which the node must still catch up in the current phase.
 pub(crate) const PARTITIONS_LEFT: &str = "layout_partitions_left";
-/// 1 if the node is a member that is not evicted.
+/// 1 if the node is a member that has not been evicted (declared dead).
 pub(crate) const IS_MEMBER: &str = "member";
 /// The number of days until the node's certificate expires.
 pub const CERTIFICATE_DAYS: &str = "certificate_days_left";
@@ -48,11 +48,11 @@ pub const DISK_LOW: &str = "disk_low";
 pub const DISK_FREE: &str = "disk_free_bytes";
 /// The free disk space in bytes below which the node rejects writes.
 pub const DISK_NEEDED: &str = "disk_needed_bytes";
-/// The node's capacity for hints in bytes, which is divided among its lanes.
+/// The node's capacity for hints in bytes, which is divided among its lanes (the tasks that each run one shard).
 pub const HINT_BYTES_MAX: &str = "hint_bytes_max";
-/// The share of its hint capacity that the fullest lane uses, in thousandths.
+/// The share of its own hint capacity that the fullest lane (the task that runs one shard) uses, in thousandths.
 pub const HINTS_FULLEST: &str = "hints_fullest_lane_permille";
-/// The number of lanes that did not answer the status request. The status includes their last known figures.
+/// The number of lanes (shard tasks) that did not answer the status request. Their last known figures are included.
 pub const LANES_SILENT: &str = "lanes_silent";
 
 /// A certificate that expires in fewer days than this triggers a warning.
@@ -85,7 +85,7 @@ pub struct NodeStatus {
     pub name: String,
     /// The Tidewater version that the node runs.
     pub version: String,
-    /// The node's current incarnation.
+    /// The node's current writer ID. It changes whenever the node may have lost writes.
     pub incarnation: Incarnation,
     /// Milliseconds since the node started.
     pub uptime_ms: u64,
@@ -97,7 +97,7 @@ pub struct NodeStatus {
     pub partitions: u32,
     /// The number of hints that this node stores for other nodes.
     pub hints: u64,
-    /// The size of those hints in bytes.
+    /// The size in bytes of the hints that this node stores for other nodes.
     pub hint_bytes: u64,
     /// The number of hints by the name of the owner that they are for.
     pub hints_for: BTreeMap<String, u64>,
@@ -107,12 +107,12 @@ pub struct NodeStatus {
     pub peer_lag: BTreeMap<String, u64>,
     /// The number of mutations that a peer has reported and this node lacks.
     pub behind: u64,
-    /// The number of partitions for which another owner has not reported its causal context since this node started or
-    /// that owner lost its disk. Their lag is unknown.
+    /// The number of partitions whose lag is unknown, because another owner has not reported its causal context since
+    /// this node started or since that owner lost its disk.
     pub unheard: u64,
     /// The number of rows awaiting garbage collection: tombstones, expired entries and counter reset baselines.
     pub garbage: u64,
-    /// The members that block garbage collection of the oldest of those rows, if any do.
+    /// The members that block garbage collection of the oldest row that awaits it, if any do.
     pub held: Option<HeldStatus>,
     /// The progress of the current or last scrub.
     pub scrub: ScrubStatus,
@@ -147,7 +147,7 @@ pub struct PeerStatus {
     pub up: bool,
     /// True if a connection to the member is open.
     pub connected: bool,
-    /// Set if the member is unreachable or fenced.
+    /// Set if the member is unreachable, or is fenced (excluded for exceeding the maximum downtime).
     pub absence: Option<AbsenceStatus>,
 }
 
@@ -168,7 +168,7 @@ pub struct AbsenceStatus {
 pub struct SyncStatus {
     /// The number of full syncs in progress.
     pub under_way: u64,
-    /// Their average progress, in thousandths.
+    /// The average progress of the full syncs in progress, in thousandths.
     pub permille: u64,
     /// The number of partitions waiting to be pulled, in full or in part.
     pub waiting: u64,
@@ -183,11 +183,11 @@ pub struct SyncStatus {
 pub struct HeldStatus {
     /// The blocked partition.
     pub partition: Partition,
-    /// Milliseconds for which it has been blocked.
+    /// Milliseconds for which garbage collection has been blocked.
     pub for_ms: u64,
-    /// The names of the members that it is waiting for.
+    /// The names of the members that garbage collection is waiting for.
     pub by: Vec<String>,
-    /// True if those members replied that they hold hints or lag behind; false if they have not replied.
+    /// True if the members in `by` replied that they hold hints or lag behind; false if they have not replied.
     pub told: bool,
 }
 
@@ -229,7 +229,7 @@ pub struct KeyStatus {
     pub hints: BTreeMap<String, u64>,
     /// The number of rows in the partition that await garbage collection.
     pub garbage: u64,
-    /// The members that block that garbage collection, if any do.
+    /// The members that block garbage collection of the partition, if any do.
     pub held: Option<HeldStatus>,
     /// True while the node is copying the partition from another owner in a full sync.
     pub syncing: bool,
@@ -238,7 +238,7 @@ pub struct KeyStatus {
 }
 
 impl ScrubStatus {
-    /// Merges in the figures of another lane.
+    /// Merges in the figures of another shard of the same node.
     pub fn add(&mut self, other: &ScrubStatus) {
         self.running |= other.running;
         self.partitions += other.partitions;
@@ -250,7 +250,7 @@ impl ScrubStatus {
 }
 
 impl SyncStatus {
-    /// Merges in the figures of another lane.
+    /// Merges in the figures of another shard of the same node.
     pub fn add(&mut self, other: &SyncStatus) {
         let under_way = self.under_way + other.under_way;
         let come = self.permille * self.under_way + other.permille * other.under_way;

@@ -1,4 +1,4 @@
-//! The requests with which a transaction or a script (a *unit*) takes its key, runs its commands and releases the key.
+//! The requests with which a transaction or a script (a *unit*) locks its key, runs its commands and unlocks the key.
 //!
 //! Each travels as an ordinary [`Request`](crate::data::op::Request) whose operation is an [`Envelope`]. Nodes of the
 //! first release cannot open one, so envelopes need cluster version 6. The types are encoded by position.
@@ -12,23 +12,23 @@ use crate::data::op::Op;
 /// The SHA-1 digest that names a script.
 pub(crate) type ScriptId = [u8; 20];
 
-/// A unit's exclusive use of one key at one node.
+/// The exclusive lock that a transaction or script has on one key at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Hold {
-    /// The random number that identifies the unit.
+    /// The random number that identifies the transaction or script.
     pub unit: u64,
-    /// The node that granted the hold. It coordinates all commands of the unit.
+    /// The node that granted the lock. It coordinates all commands of the transaction or script.
     pub node: NodeId,
 }
 
-/// What an [`Envelope`] asks for.
+/// A step of a transaction or script, or an operation on the stored scripts. It is sent in an [`Envelope`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
-    /// Waits until the key is free and takes it. The receipt's coordinator is the node that granted the hold.
+    /// Waits until the key is free and locks it. The receipt's coordinator is the node that granted the lock.
     Begin { unit: u64 },
-    /// Runs the envelope's operation, provided that the unit still holds the key.
+    /// Runs the envelope's operation, provided that the transaction or script still has the key's lock.
     Run(Hold),
-    /// Reports that the unit is still running, although it has no command in flight.
+    /// Keeps the lock by reporting that the transaction or script is still running, with no command in flight.
     Renew(Hold),
     /// Releases the key.
     End(Hold),
@@ -36,12 +36,12 @@ pub(crate) enum Action {
     StoreScript { id: ScriptId, source: Bytes },
     /// Returns a script from the directory as `Reply::Value`.
     FetchScript { id: ScriptId },
-    /// Empties the directory.
+    /// Removes all scripts from the script directory.
     FlushScripts,
 }
 
 impl Action {
-    /// Returns the hold under which the action runs, if it belongs to a unit that has begun.
+    /// Returns the lock that the action uses, if the action belongs to a transaction or script that has already begun.
     pub fn hold(&self) -> Option<Hold> {
         match self {
             Action::Run(hold) | Action::Renew(hold) | Action::End(hold) => Some(*hold),
@@ -49,7 +49,7 @@ impl Action {
         }
     }
 
-    /// Returns the operation that carries this action alone.
+    /// Encodes this action as an [`Op`], in an envelope that has no operation to run.
     pub fn into_op(self) -> Op {
         Envelope { action: self, op: Op::Exists }.into_op()
     }

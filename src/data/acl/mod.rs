@@ -90,8 +90,8 @@ pub(crate) enum Action<'a> {
 }
 
 impl<'a> Action<'a> {
-    /// Returns the action of one request. A write also needs the read right, unless its reply is known to contain no
-    /// stored data.
+    /// Returns the action that a user must be permitted in order to run `op` on `key`. A write also needs the read
+    /// right, unless its reply is known to contain no stored data.
     pub(crate) fn of(key: &'a Key, op: &Op) -> Self {
         match op {
             op if op.is_read() => Self::Read(&key.bytes),

@@ -11,11 +11,12 @@ use super::{Category, printable};
 
 /// Maximum number of rules in one change.
 const RULES_MAX: usize = 256;
-/// Maximum number of passwords of one user. One change may name twice as many, each of which costs a slow hash.
+/// Maximum number of passwords of one user. Each password in a rule costs a slow hash, so one change may add or remove
+/// at most twice this many.
 const PASSWORDS_MAX: usize = 8;
 const PASSWORD_BYTES_MAX: usize = 512;
 const PATTERN_BYTES_MAX: usize = 256;
-/// Maximum number of one user's readable, writable or channel patterns, and maximum total size of all three kinds.
+/// One user's limits: the number of patterns of each kind (read, write, channel), and the bytes of all its patterns.
 const PATTERNS_MAX: usize = 64;
 const ALL_PATTERNS_BYTES_MAX: usize = 8 << 10;
 
@@ -189,7 +190,7 @@ impl fmt::Display for Rule {
 }
 
 /// Returns `before` with `rules` applied in order. A user that does not exist starts disabled and without rights.
-/// `salt` is used if the user has no password yet. Rules that name a password are slow.
+/// `salt` is used if the user has no password yet. This is slow if a rule contains a password, which must be hashed.
 pub(crate) fn apply(before: &User, rules: &[Rule], salt: Salt) -> Result<User, RuleError> {
     if rules.len() > RULES_MAX {
         return Err(RuleError::TooManyRules);
@@ -243,7 +244,7 @@ impl User {
     }
 }
 
-/// Returns `word` in lower case, truncated to a length that no keyword has.
+/// Returns the first 16 bytes of `word` in lower case. Every keyword is shorter, so a truncated word matches none.
 fn keyword(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(16)]).to_ascii_lowercase()
 }

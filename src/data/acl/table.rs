@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::DEFAULT_USER;
 use super::user::User;
 
-/// The random ID of one process that changes users. It is never resumed, so a wiped node cannot reuse a version.
+/// The random ID of one process that changes users. Each start picks a new one, so a wiped node cannot reuse a version.
 pub(crate) type Writer = u64;
 
 /// The versions of one user. The fields are part of the stored format.
@@ -25,7 +25,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Returns the intersection of the siblings.
+    /// Returns the effective user, which has only the logins and rights that all concurrent versions grant.
     fn user(&self) -> User {
         self.siblings.values().cloned().reduce(|all, one| all.intersect(&one)).unwrap_or_default()
     }
@@ -34,7 +34,8 @@ impl Entry {
         self.context.get(writer).copied().unwrap_or(0)
     }
 
-    /// Returns the siblings that `other` also stores or has not applied.
+    /// Returns the siblings (concurrent versions) that survive a merge: those that `other` also stores or has not
+    /// applied.
     fn survivors<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Writer, User)> + 'a {
         let survives = move |writer: &Writer| {
             let (own, theirs) = (self.count(writer), other.count(writer));

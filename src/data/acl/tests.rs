@@ -233,8 +233,8 @@ proptest! {
         prop_assert_eq!(merged(&a, &a), a);
     }
 
-    /// A user has no password or right that any change lacks, unless a later change had applied that change. It has
-    /// everything that all the remaining changes grant.
+    /// After any merges, a user has exactly the passwords and rights that all of its latest changes grant. A change
+    /// stops being one of the latest once a node that has applied it changes the same user.
     #[test]
     fn no_merge_revives_a_user_a_password_or_a_right(steps in steps()) {
         let (tables, applied, history) = run(&steps);

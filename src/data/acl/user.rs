@@ -11,7 +11,7 @@ use crate::data::glob;
 
 /// The categories of `+@all`, as a bit set.
 pub(super) const ALL_CATEGORIES: u8 = 31;
-/// The matching steps allowed for one pattern and one name. A name that needs more does not match.
+/// The limit on steps when matching one key or channel name against one pattern. Exceeding it counts as no match.
 const STEPS_MAX: usize = 1 << 20;
 const EVERYTHING: &[u8] = b"*";
 

@@ -167,13 +167,13 @@ impl Context {
         other.intervals().for_each(|interval| self.insert_interval(interval));
     }
 
-    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them. It visits every dot after a
-    /// gap.
+    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them. Its cost grows with the
+    /// number of dots that the version vector does not cover.
     pub fn digest(&self) -> u128 {
         self.digest_with(self.cloud().flat_map(|dot| [dot.incarnation.0, dot.counter]))
     }
 
-    /// Like [`Context::digest`], at a cost that depends only on the number of gaps. The two are equal without gaps.
+    /// Like [`Context::digest`], but the cost grows with gaps, not dots. For a set without gaps, both hashes are equal.
     pub(crate) fn digest_of_intervals(&self) -> u128 {
         // No dot has the counter 0, so these words never equal those of `digest` for another set.
         self.digest_with(self.after_gaps().flat_map(|one| [one.incarnation.0, 0, one.first, one.last]))

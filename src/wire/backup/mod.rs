@@ -27,11 +27,12 @@ pub(crate) enum BackupRequest {
 /// A member's steps in a backup, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
-    /// Takes the hint lease, if the node has this name and this cluster record.
+    /// Pauses the member's hinted handoff for a limited time, until its checkpoint is created. Fails unless the node is
+    /// named `member` and its cluster record has this `origin` (hash of the first layout) and `epoch` (revision).
     Begin { member: String, origin: u64, epoch: u64 },
-    /// Starts the checkpoint and the upload. The coordinator sends it once all members have the lease.
+    /// Starts the checkpoint and the upload. The coordinator sends it once all participants have paused hinted handoff.
     Checkpoint,
-    /// Asks for the progress. A member that is not asked for some time abandons the backup.
+    /// Asks for the member's progress. A member that is not polled for some time abandons the backup.
     Poll,
     /// Ends the member's part. If the backup is complete, `began_ms` is its start in Unix milliseconds.
     End { began_ms: Option<u64> },
@@ -92,13 +93,13 @@ pub(crate) enum MemberStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberFiles {
     pub files: Vec<BackupFile>,
-    /// The encoded summary of the checkpoint.
+    /// The file that summarizes the checkpoint's contents. Verification computes the summary again and compares.
     pub inventory: BackupFile,
     /// The bytes that the member had to upload, because the target lacked them or held a damaged copy.
     pub uploaded_bytes: u64,
 }
 
-/// One file, which the target stores under its hash.
+/// One file of a backup. The backup target (a directory or an S3 bucket) stores it under its hash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct BackupFile {
     pub name: String,
@@ -123,7 +124,7 @@ pub(crate) struct BackupSummary {
     pub uploaded_bytes: u64,
 }
 
-/// The contents of a target.
+/// The backups found in a backup target (a directory or an S3 bucket).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Listing {
     /// The backups, oldest first.

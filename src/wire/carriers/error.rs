@@ -1,7 +1,7 @@
-//! Carries a [`Failure`] in a [`RequestError`].
+//! Encodes a [`Failure`] as a [`RequestError`], an enum that has been released and cannot gain variants.
 //!
-//! Of the released variants, only `BadConsistency` has free text, is not retried and reports that nothing was applied.
-//! The newer causes travel as its text, so the texts in this file are part of the protocol and must not change.
+//! Causes without a variant travel as the text of `BadConsistency`: it is the only variant that has free text, is not
+//! retried and reports that nothing was applied. The texts in this file are thus part of the protocol and are fixed.
 
 use crate::data::acl::Denial;
 use crate::data::failure::{ErrorKind, Failure, Feature, Invalid};

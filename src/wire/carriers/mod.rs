@@ -1,4 +1,4 @@
-//! Converts between the engine's own types and the released types that carry them.
+//! Converts between the engine's own types and their *carriers*: the types of earlier releases in which they are sent.
 //!
 //! The released types cannot gain variants or fields, so newer features travel in values that no earlier release
 //! produces. Only this module knows those encodings, apart from the header in `data::extended`.

@@ -17,21 +17,21 @@ use crate::ring::record::RECORD_VERSION;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::unit::{Action, Envelope};
 
-/// The decoded contents of an [`Op`]. The value is empty, and allocates nothing, unless the `Op` carries another one.
+/// The operation that is encoded inside an [`Op`], if any. For an ordinary `Op` this is empty and allocates nothing.
 #[derive(Default)]
 pub(crate) struct Decoded(Option<Box<Carried>>);
 
 enum Carried {
-    /// A released operation that arrived in an envelope.
+    /// An ordinary `Op` that arrived inside the [`Envelope`] of a transaction or script.
     Released(Op),
     Sorted(SortedOp),
     HyperLogLog(SketchOp),
-    /// A carrier whose payload is damaged or understates its access.
+    /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
 }
 
 impl Decoded {
-    /// Decodes the operation that `op` carries, if any. An envelope is not opened.
+    /// Decodes the sorted-set or HyperLogLog operation inside `op`, if any. For transactions, use [`Self::open`].
     pub fn new(op: &Op) -> Self {
         let carried = carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone())));
         Self(carried.map(Box::new))
@@ -85,7 +85,7 @@ fn decode(op: &Op, of: Type) -> Option<Carried> {
     }
 }
 
-/// Returns the operation that a variant of `Op` stands for in the first release.
+/// Converts `op` variant by variant, as the first release interprets it, without decoding any operation inside it.
 fn released(op: &Op) -> Operation<'_> {
     use Operation::{Counter, Flag, Hash, Key, Set, Siblings, String};
     match *op {
@@ -142,14 +142,14 @@ fn carry(of: Type, access: Access, op: &impl Serialize) -> Op {
 }
 
 impl SortedOp {
-    /// Returns the operation that carries this one.
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
     pub(crate) fn into_op(self) -> Op {
         carry(Type::SortedSet, self.access(), &self)
     }
 }
 
 impl SketchOp {
-    /// Returns the operation that carries this one.
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
     pub(crate) fn into_op(self) -> Op {
         carry(Type::HyperLogLog, self.access(), &self)
     }

@@ -1,4 +1,5 @@
-//! Carries the data types that the released `Kind` enum has no variant for, as an extended reply of type codes.
+//! Encodes replies that name a key's types. Sorted sets and HyperLogLogs have no variant in the released `Kind` enum,
+//! so a reply that names one is sent as an extended reply (`data::extended`) with one byte per type.
 
 use crate::data::extended::{self, Tag};
 use crate::data::op::Reply;

@@ -1,21 +1,21 @@
 //! Carries the options that the released scan requests have no field for.
 //!
-//! A scan of a namespace other than 0 carries its selection in the upper half of [`ScanRequest::limit`], which real page
-//! sizes never reach. Every other scan, including all that released clients send, lists namespace 0 only.
+//! A scan selects a non-zero namespace, or all, in the upper 16 bits of [`ScanRequest::limit`], which real page sizes
+//! never reach. Every other scan, including all that released clients send, lists namespace 0 only.
 
 use crate::data::id::Namespace;
 use crate::data::op::{Key, ScanRequest};
 
 /// The top byte of a `limit` whose next byte selects namespaces.
 const SELECTS: u8 = 0xdb;
-/// The selection of every namespace.
+/// The value of the second-highest byte of `limit` that selects every namespace.
 const EVERY: u8 = 0xff;
 /// The most keys in one page of a key scan.
 const PAGE_KEYS_MAX: u32 = 10_000;
 /// The bit in the count of a Redis `SCAN` that restricts the scan to sorted sets.
 const SORTED_SETS: u32 = 1 << 31;
 
-/// Returns the count of a Redis `SCAN` that lists `keys` keys, and only sorted sets if `only_sorted_sets` is set.
+/// Packs the page size `keys` of a Redis `SCAN` and its filter for sorted sets (`TYPE zset`) into one number.
 pub(crate) fn pack_count(keys: u32, only_sorted_sets: bool) -> u32 {
     if only_sorted_sets { keys | SORTED_SETS } else { keys }
 }

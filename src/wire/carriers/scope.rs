@@ -30,8 +30,8 @@ pub(crate) struct Window {
     pub after: Option<Position>,
     /// The window ends before this position.
     pub before: Option<Position>,
-    /// The TTL generations that the coordinator considers expired. Replicas use this list instead of their clocks, so
-    /// that they evaluate the same scores.
+    /// The TTL generations (parts of the key's history that share one expiry) that the coordinator considers expired.
+    /// Replicas use this list instead of their clocks, so that they compute the same scores.
     pub expired: Vec<Generation>,
     /// The maximum number of members.
     pub limit: u32,
@@ -40,7 +40,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Returns the window that `scope` carries, or `None` for an ordinary scope.
+    /// Decodes the sorted-set read that is encoded in `scope`. Returns `None` for an ordinary scope.
     pub fn of(scope: &Scope) -> Option<Self> {
         let Scope::Fields(fields) = scope else { return None };
         let [name] = &fields[..] else { return None };
@@ -73,7 +73,7 @@ impl Window {
     }
 }
 
-/// A replica's description of the members that it found in a window.
+/// A replica's summary of the sorted-set members that it found in the range that a read asked for ([`Window`]).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub count: u64,

@@ -1,6 +1,6 @@
 //! Carries the [`Envelope`] of a transaction or script as an extended operation (`data::extended`).
 //!
-//! The payload is one byte, which is 1 if the unit has already begun, followed by the encoded envelope.
+//! The payload is a flag byte, then the encoded envelope. The flag is 1 if the transaction or script has already begun.
 
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::op::{Op, RequestError};
@@ -8,17 +8,17 @@ use crate::wire::codec;
 use crate::wire::unit::{Action, Envelope};
 
 impl Envelope {
-    /// Returns true if `op` carries an envelope.
+    /// Returns true if `op` is an encoded step of a transaction or script.
     pub fn is_in(op: &Op) -> bool {
         Extended::of(op).is_some_and(|extended| extended.tag == Tag::TRANSACTION)
     }
 
-    /// Returns true if `op` belongs to a unit that has begun. This reads only the first byte of the payload.
+    /// Returns true if `op` is a step of a transaction or script that has already begun. Reads only one payload byte.
     pub fn continues_unit(op: &Op) -> bool {
         Extended::of(op).is_some_and(|extended| extended.tag == Tag::TRANSACTION && extended.payload.starts_with(&[1]))
     }
 
-    /// Returns the operation that carries this envelope.
+    /// Encodes this envelope inside an [`Op`], so that it can be sent as an ordinary request.
     pub fn into_op(self) -> Op {
         let payload = [&[u8::from(self.action.hold().is_some())][..], &codec::encode(&self)[..]].concat();
         Extended { tag: Tag::TRANSACTION, access: self.access(), payload: &payload }.into_op()
@@ -27,7 +27,7 @@ impl Envelope {
     /// Returns the envelope that `op` carries, or `None` if it carries none.
     ///
     /// # Errors
-    /// The envelope is damaged, contains another envelope, or understates what its operation does.
+    /// The envelope is damaged, contains another envelope, or misstates its operation's access (read, remove, write).
     pub(super) fn open(op: &Op) -> Result<Option<Self>, RequestError> {
         let Some(extended) = Extended::of(op).filter(|extended| extended.tag == Tag::TRANSACTION) else {
             return Ok(None);
