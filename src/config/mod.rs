@@ -48,7 +48,7 @@ pub struct Loaded {
 /// Settings that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot gain fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExtraSettings {
-    /// `resp.retry_prefixes`: errors that applied nothing start with a word on which Redis cluster clients retry.
+    /// `resp.retry_prefixes`: if a failed command had no effect, its error code is one on which cluster clients retry.
     pub resp_retry_prefixes: bool,
     /// `resp.allow_flush`: `FLUSHDB` and `FLUSHALL` are allowed.
     pub resp_allow_flush: bool,
@@ -236,8 +236,8 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
     Some(Member { id, name: own_name, zone, weight, quic: quic?, resp: resp?, http: http? })
 }
 
-/// Reads the `[member]` section of a node that joins, as the layout that [`NodeConfig::layout`] describes for that
-/// case.
+/// Reads the `[member]` section of a node that has the `join` setting. Returns a placeholder for [`NodeConfig::layout`]
+/// whose only member is this node; the real layout comes from the cluster.
 fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &str) -> Layout {
     let section = reader.section(root, "member");
     let zone = reader.or(&section, "zone", name(), "default".into());

@@ -40,7 +40,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, log: &Sectio
     };
 }
 
-/// A collector's URL, or `none`. A URL without a path gets the standard one.
+/// An OTLP/HTTP trace collector's URL, or `none`. A URL without a path gets [`TRACES_PATH`].
 fn endpoint() -> Kind<Option<Url>> {
     let text = text_kind(|_| true, "").read;
     let read = move |raw: Raw| {
@@ -66,7 +66,7 @@ fn endpoint() -> Kind<Option<Url>> {
     }
 }
 
-/// A share from 0 to 1, in millionths.
+/// A fraction, written as a number from 0 to 1 and stored in millionths.
 fn share() -> Kind<u32> {
     let read = |raw: Raw| {
         let text = match raw {

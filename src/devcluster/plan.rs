@@ -72,8 +72,8 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Returns a copy of this stored plan, or a usage error if the requested parameters conflict with it. A resized
-    /// cluster also accepts its present number of nodes and replicas, which `roster` has.
+    /// Returns a copy of this stored plan, or a usage error if `spec` conflicts with it. For a resized cluster, `spec`
+    /// may give the node and replica counts either as at creation or as they are now (in `roster`).
     pub(super) fn matching(&self, spec: &ClusterSpec, roster: &Roster, data: &Path) -> Result<Self, CliError> {
         let differs = |requested: Option<u16>, made: u16| requested.is_some_and(|requested| requested != made);
         let nodes = spec.nodes.filter(|nodes| usize::from(*nodes) != roster.nodes.len());

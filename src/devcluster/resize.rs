@@ -33,8 +33,8 @@ pub struct Resized {
     pub partitions: u16,
     /// The number of partition copies that got a new owner.
     pub copies_moved: u32,
-    /// The number of copies that any placement must move to give each joining node its share by weight, and to empty each
-    /// departing node.
+    /// The lower bound for `copies_moved`: the partition copies that any placement must move to give each joining node
+    /// its share by weight, and to empty each departing node.
     pub copies_min: f64,
     /// The encoded rows and log entries that all nodes received by anti-entropy during the change, in bytes.
     pub bytes_received: u64,
@@ -42,9 +42,9 @@ pub struct Resized {
     pub took: Duration,
 }
 
-/// Changes the set of nodes of a running local cluster. It works beside the cluster's supervisor, if there is one.
+/// Changes the set of nodes of a running local cluster. The cluster's supervisor process may run at the same time.
 ///
-/// The `show` argument of its methods receives the finished share of a change in thousandths, and a description.
+/// The `show` callback of its methods receives the progress of a change in thousandths, and a description.
 pub struct Resizer {
     data: PathBuf,
     plan: Plan,
@@ -79,7 +79,7 @@ impl Resizer {
         Ok(self.operator.finalize(&survey).await?)
     }
 
-    /// Finalizes like [`Self::finalize`], and waits up to `timeout` until every node uses the new cluster version.
+    /// Raises the cluster version like [`Self::finalize`], then waits up to `timeout` until every node uses it.
     pub(crate) async fn finalize_everywhere(&mut self, timeout: Duration) -> Result<(), CliError> {
         let until = entropy::instant() + timeout;
         self.finalize().await?;
@@ -155,8 +155,8 @@ impl Resizer {
         Ok(resized)
     }
 
-    /// Makes the running nodes `add` members and takes the nodes `remove` out, in one layout change. Returns when the
-    /// cluster is stable. The caller must then stop the removed nodes.
+    /// In one layout change, adds the running nodes numbered in `add` to the cluster and removes those in `remove`.
+    /// Returns when the cluster is stable. The caller must then stop the removed nodes.
     pub async fn change(
         &mut self,
         add: &[u16],

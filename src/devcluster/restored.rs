@@ -13,8 +13,8 @@ use crate::host::options::Limits;
 use crate::net::entropy;
 use crate::node::backup::restored_record;
 
-/// This file exists while the restore runs. `dev.toml` is written last, so `tidewater dev` refuses the directory after an
-/// interruption, and another restore may start over in it.
+/// The name of a file that exists while a restore runs. The restore writes `dev.toml` last. If this file exists without
+/// `dev.toml`, `tidewater dev` refuses the directory, and another restore may start over in it.
 const INCOMPLETE: &str = "dev-restore-incomplete";
 
 /// The use of a restored local cluster.
@@ -26,8 +26,8 @@ pub(crate) enum Purpose {
     Drill,
 }
 
-/// Fills the new directory `data`, which [`LocalCluster::open`](super::LocalCluster::open) can then open. Only the
-/// ports of `spec` are used. `advance` receives the number of bytes of each download step.
+/// Restores a backup into the new directory `data`, for [`LocalCluster::open`](super::LocalCluster::open) to open. Only
+/// the ports of `spec` are used. `advance` receives the number of bytes of each download step.
 pub(crate) async fn create_restored(
     data: &Path,
     spec: &ClusterSpec,
@@ -108,7 +108,7 @@ fn begin(data: &Path) -> Result<FolderLock, CliError> {
     Ok(lock)
 }
 
-/// Fails if a restore has begun in `data`. The caller has found no `dev.toml` there.
+/// Fails if `data` holds an unfinished restore. Call it only if `data` has no `dev.toml`.
 pub(super) fn refuse_incomplete(data: &Path) -> Result<(), CliError> {
     match data.join(INCOMPLETE).exists() {
         true => Err(CliError::failed(format!("the restore into {} has not finished: repeat it", data.display()))),
@@ -116,8 +116,8 @@ pub(super) fn refuse_incomplete(data: &Path) -> Result<(), CliError> {
     }
 }
 
-/// Returns the roster of members with these names. A member called `nK` gets the number K, and the others get the lowest
-/// free numbers.
+/// Returns the node list for members with these names. A member called `nK` gets the number K, and the others get the
+/// lowest free numbers.
 fn roster(plan: &Plan, names: Vec<&str>) -> Roster {
     let own_number = |name: &str| {
         let number = name.strip_prefix('n')?.parse::<u16>().ok()?;

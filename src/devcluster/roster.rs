@@ -12,13 +12,13 @@ use crate::admin::CliError;
 const FILE: &str = "nodes.toml";
 const DEFAULT_REPLICAS: u8 = 3;
 
-/// The nodes whose processes should run. It has its own file, because the first release rejects new keys in `dev.toml`.
+/// The nodes whose processes should run. Stored in `nodes.toml`, as the first release rejects new keys in `dev.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Roster {
     /// The highest number that a node has ever had.
     pub last_number: u16,
     pub replicas: u8,
-    /// The replica count that the cluster gets once it has that many members.
+    /// The target replica count. While the cluster has fewer members than this, it has one replica per member.
     pub replicas_wanted: u8,
     pub nodes: Vec<Entry>,
 }
@@ -96,8 +96,8 @@ impl Roster {
         at_most(if was_set { replicas } else { self.replicas_wanted }, members)
     }
 
-    /// Appends a joining node with the next number. Each of its ports is the first one, from the port that its number
-    /// implies, that no other node has and that `is_free` accepts.
+    /// Appends a joining node with the next number. For each protocol, the search for a port starts at the plan's first
+    /// port + number - 1, and takes the first port that no other node has and that `is_free` accepts.
     pub(super) fn add(&mut self, plan: &Plan, is_free: impl Fn(u16) -> bool) -> Result<Entry, CliError> {
         let number = self.last_number.checked_add(1).filter(|_| self.nodes.len() < usize::from(NODES_MAX));
         let number = number.ok_or_else(|| CliError::usage(format!("a local cluster has at most {NODES_MAX} nodes")))?;
@@ -124,8 +124,8 @@ impl Roster {
     }
 }
 
-/// Returns the QUIC addresses of the members of the local cluster in `data`. Returns none if `data` holds no cluster that
-/// differs from its parameters at creation.
+/// Returns the QUIC addresses of the members of the local cluster in `data`. The list is empty if `data` holds no
+/// readable cluster, or if the cluster's nodes are still exactly those that `dev.toml` implies.
 pub(crate) fn resized_addresses(data: &Path) -> Vec<String> {
     let Ok(plan) = Plan::existing(data) else { return Vec::new() };
     let roster = Roster::load(data, &plan).ok().filter(|roster| *roster != Roster::first(&plan));

@@ -8,7 +8,7 @@ use super::roster::Roster;
 use super::{LocalNode, Plan};
 use crate::admin::CliError;
 
-/// Writes the file of each node that has none. `nodes` are the nodes of `roster`.
+/// Writes a `node.toml` for each node that has none. `nodes` are the nodes of `roster`.
 pub(super) fn write_missing(plan: &Plan, roster: &Roster, nodes: &[LocalNode]) -> Result<(), CliError> {
     let is_resized = roster.nodes != Roster::first(plan).nodes;
     for node in nodes.iter().filter(|node| !node.config.exists()) {
@@ -22,8 +22,8 @@ pub(super) fn write_missing(plan: &Plan, roster: &Roster, nodes: &[LocalNode]) -
     Ok(())
 }
 
-/// Makes every node's file name the present nodes in `join`, in place of `[layout]`. A node whose data directory is
-/// emptied then learns the current layout from them.
+/// Rewrites every node's `node.toml` so that it lists the current nodes in `join` and has no `[layout]`. A node whose
+/// data directory is emptied then learns the current layout from those nodes.
 pub(super) fn follow(plan: &Plan, nodes: &[LocalNode]) -> Result<(), CliError> {
     for node in nodes {
         let text = fs::read_to_string(&node.config).map_err(CliError::io(node.config.display().to_string()))?;
@@ -32,7 +32,7 @@ pub(super) fn follow(plan: &Plan, nodes: &[LocalNode]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the file of a node whose store already has the cluster record.
+/// Returns the `node.toml` text for a node whose store already has the cluster record, and so needs no `[layout]`.
 pub(super) fn of_member(node: &LocalNode, zone: &str, nodes: &[LocalNode]) -> String {
     joining(&own_settings(node, nodes.len()), zone, &seeds(node, nodes))
 }

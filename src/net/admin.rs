@@ -23,10 +23,10 @@ const CLOSE_WAIT_MS: u64 = 200;
 /// The reason why a node did not reply to an [`AdminRequest`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    /// The request was not sent.
+    /// The node runs a release that has no admin requests, so the request was not sent.
     #[error("{name} at {address} runs a release that speaks only protocol 5")]
     OldRelease { name: String, address: String },
-    /// The request was not sent.
+    /// No connection could be opened, so the request was not sent.
     #[error(transparent)]
     Unreachable(#[from] NetError),
     /// The node may have carried out the request.
@@ -49,8 +49,8 @@ impl AdminClient {
     /// Sends one request to the node whose QUIC address is `address`, and waits up to `timeout` for the reply. The node
     /// need not be a member. Each call has its own connection, so a restart of the node affects no later call.
     ///
-    /// A node that listens on all interfaces and advertises no address does not know its host. In its status, the host
-    /// of `address` takes that place.
+    /// A node that listens on all interfaces and advertises no address reports a wildcard host, such as `0.0.0.0`, in
+    /// its status. This method replaces that wildcard with the host of `address`.
     pub(crate) async fn call(
         &self,
         address: &str,

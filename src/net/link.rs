@@ -38,15 +38,16 @@ use crate::wire::transit::TransitDelay;
 /// dialler's handshake completes before the acceptor has checked the dialler's certificate.
 pub(super) const WELCOME: &[u8; 8] = b"welcome\n";
 
-/// The number of streams per direction on a peer link of version 6. Other links lack the last one.
+/// The number of streams per direction on a link between nodes from protocol version 6 on: one per [`Class`] and one
+/// for bulk transfers. Other links have no bulk stream.
 pub(super) const STREAMS_MAX: usize = Class::COUNT + 1;
 
 /// The stream on which a frame is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
     Class(Class),
-    /// Pages of bulk transfers. A peer link of version 6 has a stream for them, with the lowest priority. On other
-    /// links they share the background stream. The receiver sees them as [`Class::Background`].
+    /// Pages of bulk transfers. Peer links of version 6 or later give them their own stream, with the lowest priority.
+    /// On other links they share the background stream. The receiver sees them as [`Class::Background`].
     Bulk,
 }
 
@@ -174,7 +175,7 @@ struct Inner {
     bytes_received: AtomicU64,
     reads: AtomicU64,
     opened: Instant,
-    /// Used only on links that were accepted from native clients.
+    /// Estimates how long requests were delayed in transit. Used only on links accepted from native clients.
     transit: Mutex<TransitDelay>,
 }
 
@@ -368,8 +369,8 @@ impl Link {
         }
     }
 
-    /// Starts the tasks of a link after its handshake. The dialler passes the peer's foreground stream, positioned
-    /// after the welcome, as `welcomed`. The acceptor passes `None` and sends the welcome.
+    /// Starts the tasks of a link after its handshake. The dialler passes the peer's foreground stream as `welcomed`,
+    /// having read the [`WELCOME`] bytes from it. The acceptor passes `None` and sends those bytes.
     pub(super) fn start(
         id: u64,
         connection: Connection,
@@ -516,7 +517,7 @@ struct Stream {
     /// The batch being written; `pieces[at..]` remains.
     batch: Gathered,
     at: usize,
-    /// quinn accepts no more data now and will wake the writer when it does.
+    /// True while quinn accepts no more data on this stream. quinn wakes the writer when it accepts data again.
     blocked: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Starts tasks without a copy of Tokio's task code for each type of future.
 //!
-//! The compiler generates that code twice for every future that is spawned, once for each scheduler. Boxed futures with
-//! the same output share it. The box costs one allocation, so tasks that start once per request do not use this module.
+//! The compiler generates that code twice for each spawned future type, once per scheduler. Boxed futures with the same
+//! output type share one copy. Boxing costs an allocation, so tasks that start once per request do not use this module.
 
 use std::pin::Pin;
 

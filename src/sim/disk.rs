@@ -161,7 +161,7 @@ impl Storage for SimDisk {
         Some(Arc::new(Snapshot(self.live.borrow().clone())))
     }
 
-    /// The tables are durable at once, even if earlier batches are not.
+    /// Adds `tables` to the disk. They are durable at once, even if earlier batches are not.
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
         self.check_broken("ingesting", false)?;
         self.commits.set(self.commits.get() + 1);

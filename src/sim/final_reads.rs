@@ -5,9 +5,9 @@
 //! exposes leaked locks, and as a possible retry it writes a no-op entry that a quorum must accept. It changes no
 //! value, so the checks of the final state are unaffected.
 //!
-//! A fenced node must answer too, because it has rejoined with an empty disk by now. The only exception is a node that
-//! promised a GC watermark while its clock was far ahead: its timestamps must exceed that promise, so its peers refuse
-//! them.
+//! A fenced node (one excluded for being down too long) must answer too, because it has rejoined with an empty disk by
+//! now. The only exception is a node that, while its clock was far ahead, promised garbage collection to create no
+//! writes below some time: its timestamps must exceed that time, so its peers refuse them.
 
 use std::collections::BTreeSet;
 

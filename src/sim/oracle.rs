@@ -67,7 +67,7 @@ pub struct Oracle {
     /// The (node, partition) pairs whose stored state says that a full sync left rows with dots outside the causal
     /// context.
     unsure: BTreeSet<(usize, Partition)>,
-    /// The partitions whose leftover full-sync rows the most recent commit finished adding to the causal context.
+    /// The partitions in which the latest commit finished adding the dots of full-synced rows to the causal context.
     pub sure: Vec<Partition>,
     /// The join of the causal contexts that came with the full-sync pages each node received.
     sync_contexts: BTreeMap<(usize, Partition), Context>,
@@ -285,7 +285,8 @@ impl Oracle {
         self.sync_contexts.entry((node, partition)).or_default().join(seen);
     }
 
-    /// Records that `node` receives a snapshot from `sender`, and so lacks the same rows as the sender does.
+    /// Records that `node` receives a snapshot from `sender`. Rows that the sender still lacks after a full sync are
+    /// missing from the snapshot too, so `node` inherits the sender's full-sync contexts.
     pub(crate) fn saw_snapshot(&mut self, node: usize, partition: Partition, sender: usize) {
         if let Some(seen) = self.sync_contexts.get(&(sender, partition)).cloned() {
             self.saw_page(node, partition, &seen);

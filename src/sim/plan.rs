@@ -5,7 +5,7 @@ use super::load::KINDS;
 use super::random::Random;
 use super::typed_load;
 
-/// The kinds of key in a run with transactions and scripts.
+/// The key letters (see `sim::load`) of a run with transactions and scripts. A repeated letter is drawn more often.
 const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
 
 /// Defines an enum, its `ALL` and its `name` from one list, so that they cannot disagree.
@@ -59,8 +59,7 @@ impl Kind {
 
 named_enum! {
     /// A family of simulator plans. The default family covers everything, some of it rarely; each other family
-    /// concentrates
-    /// on one mechanism.
+    /// concentrates on one mechanism.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
     pub enum Aim {
         /// Any combination of faults and operations.
@@ -99,15 +98,16 @@ named_enum! {
         Moves = "moves",
         /// Transactions and scripts compete with plain commands for a few keys, in a healthy cluster or under faults.
         Units = "units",
-        /// The same workload during layout changes.
+        /// Transactions and scripts compete with plain commands for a few keys, during layout changes.
         UnitMoves = "unit_moves",
         /// A backup under faults, the loss of every disk, and a restore.
         Backups = "backups",
         /// Sorted sets and HyperLogLogs, under the faults of the other families.
         SortedSets = "sorted_sets",
-        /// The same workload during an upgrade and layout changes.
+        /// Sorted sets and HyperLogLogs, during an upgrade and layout changes.
         SortedSetMoves = "sorted_set_moves",
-        /// Nodes return, some with an empty disk, from long outages during which one partition took every write.
+        /// Nodes return from long outages, some with an empty disk. All keys are in one partition, so it gets every
+        /// write.
         Outages = "outages",
     }
 }
@@ -497,8 +497,8 @@ impl Plan {
         }
     }
 
-    /// Picks a plan whose checkpoints differ in a way that a restore must reconcile: by hints in transit, by removals and
-    /// their garbage collection, by fences, or by any fault.
+    /// Picks a plan in which the nodes' backup checkpoints differ, so that a restore must reconcile them. The causes
+    /// are hints in transit, removals and their garbage collection, fenced (excluded) members, or any fault.
     fn of_backups(self, draw: &mut Random) -> Self {
         let plan = match draw.below(6) {
             0 | 1 => self.of_hints(draw),
@@ -520,7 +520,7 @@ impl Plan {
         plan.with_sorted_sets(draw)
     }
 
-    /// Replaces the workload. A set with more than `entries_max` rows is read through its score index.
+    /// Switches to the sorted-set workload. A set with more than `entries_max` rows is read through its score index.
     fn with_sorted_sets(self, draw: &mut Random) -> Self {
         let kinds = *draw.pick(&[typed_load::KINDS, typed_load::KINDS, &b"z"[..], &b"y"[..]]);
         Self { kinds, keys: self.keys.min(2), entries_max: *draw.pick(&[2, 2, 6, 20_000]), ..self }

@@ -24,7 +24,7 @@ pub(super) const KINDS: &[u8] = b"zwpgy";
 
 /// The number of distinct members of a sorted set, except a queue.
 const MEMBERS: u64 = 6;
-/// The scores of `z` keys are below this many times `SPACING`. The operation's number makes each unique.
+/// A score in a `z` key is a random number below this, times `SPACING`, plus the operation's number for uniqueness.
 const LEVELS: u64 = 16;
 const SPACING: u64 = 1 << 20;
 
@@ -32,7 +32,7 @@ fn member(random: &mut Random) -> Bytes {
     format!("m{}", random.below(MEMBERS)).into()
 }
 
-/// Draws a selection among scores of about `0..scale`.
+/// Draws a random range query for a sorted set whose scores lie roughly in `0..scale`.
 fn selection(random: &mut Random, scale: u64) -> Selection {
     let range = match random.below(6) {
         0 | 1 => Range::ALL,

@@ -28,7 +28,7 @@ struct Change {
     is_deletion: bool,
     /// The passwords that the change removed. Every password is added only once.
     revoked: BTreeSet<PasswordHash>,
-    /// The changes that its node had applied.
+    /// The changes that the node making this change had already applied.
     past: Known,
     is_acknowledged: bool,
 }
@@ -38,7 +38,7 @@ struct Node {
     sync: UserSync,
     /// The changes in the stored table.
     known: Known,
-    /// After a wipe: the changes that every other node had, which this one must have before it serves again.
+    /// After a wipe: the changes that every other node had, which this node must regain before it serves again.
     owed: Known,
     /// A wiped node does not know the cluster version until this time.
     finalized_us: u64,
@@ -61,7 +61,7 @@ struct Coverage {
     acknowledged: u64,
     unconfirmed: u64,
     wipes: u64,
-    /// Deletions that another change of the same user was concurrent with.
+    /// The number of deletions that were concurrent with another change of the same user.
     contested_deletions: u64,
 }
 
@@ -109,7 +109,8 @@ impl World {
         }
     }
 
-    /// Does the host's part after a call that applied the changes `learned`, unless the node crashes first.
+    /// Does what a real host does after node `at` has applied the changes `learned`: stores the node's state, then
+    /// reports the outcomes and sends the messages in `out`. During faults, the node sometimes crashes instead.
     fn act_on(&mut self, at: usize, learned: Known, out: UsersOutbox) {
         if self.has_faults && self.random.chance(if out.must_store { 30_000 } else { 500 }) {
             return self.restart(at);

@@ -11,7 +11,7 @@ use super::contract::{Batch, Space, StoreError};
 /// Encodes a sequence of keys and values. A key omits the bytes that it shares with the previous key.
 ///
 /// ```text
-/// pair = | space u8 | shared key bytes | other key bytes | value bytes | rest of the key | value |     lengths are LEB128
+/// pair = | space u8 | shared key bytes | other key bytes | value bytes | rest of the key | value |  lengths are LEB128
 /// ```
 #[derive(Default)]
 pub(crate) struct Pairs {
@@ -87,9 +87,9 @@ pub trait Staging: Send {
 
     fn discard(&mut self, stream: u64);
 
-    /// Builds tables from whole streams, which stay staged. Taken in the given order, the keys of the rows must ascend,
-    /// and so must the other keys that share a first byte. `rest` is called between short parts of the work,
-    /// and cancels it by returning false.
+    /// Builds tables from whole streams, which stay staged. With the streams taken in the given order, the row keys
+    /// must ascend, and so must each group of other keys with the same first byte. `rest` is called between short parts
+    /// of the work, and cancels the build by returning false.
     fn build(&mut self, streams: &[u64], rest: &mut dyn FnMut() -> bool) -> Result<Tables, StoreError>;
 }
 

@@ -12,7 +12,7 @@ pub struct EngineStats {
     pub(crate) compaction_debt_bytes: u64,
     /// The number of compactions in progress.
     pub(crate) compactions: u64,
-    /// The most unsorted tables in any space.
+    /// The highest number of level-0 (not yet compacted) tables in any one key space.
     pub(crate) level0_tables: u64,
     pub(crate) write_buffer_bytes: u64,
 }

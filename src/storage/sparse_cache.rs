@@ -249,7 +249,7 @@ impl Cached {
         self.ranges.range::<[u8], _>(within(from, to)).next().map(|(start, _)| start.as_slice())
     }
 
-    /// Visits the rows in `from..to`, which lies within one cached range. Returns `to`, or `None` if the visitor stopped.
+    /// Visits the rows in `from..to`, which lies in one cached range. Returns `to`, or `None` if the visitor stopped.
     fn scan(&self, engine: &impl Rows, from: &[u8], to: &[u8], visit: Visitor) -> Result<Option<Vec<u8>>, StoreError> {
         for (key, value) in self.rows.range::<[u8], _>(within(from, to)) {
             let keep_going = match value {
@@ -263,7 +263,7 @@ impl Cached {
         Ok(Some(to.to_vec()))
     }
 
-    /// Adds the range from the chunk's start to `to`, which must not overlap a cached one, and joins it to its neighbours.
+    /// Caches the range from the chunk's start to `to`, merging it with adjacent ranges. It must overlap no cached one.
     fn insert(&mut self, chunk: &Chunk, to: &[u8]) {
         let mut data = chunk.data.as_slice();
         for &(key_bytes, value_bytes) in &chunk.lengths {

@@ -31,16 +31,18 @@ use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
-/// What follows the sequence number of an ingestion note: no operations, and the tag and length of 8 bytes of log data.
+/// The bytes after the sequence number in an [`ingestion_note`] batch: an operation count of 0, then the tag and the
+/// length (8) of its log data.
 const NOTE_HEADER: [u8; 6] = [0, 0, 0, 0, 3, 8];
-/// The bytes that are read of each batch, which are those of a whole ingestion note.
+/// How many leading bytes of each batch are read: enough for a whole [`ingestion_note`] batch.
 const BATCH_START_BYTES: usize = 8 + NOTE_HEADER.len() + 8;
 
 /// The write-ahead log record types that RocksDB uses only when it reuses log files. This store never does, so such a
 /// record is damage.
 const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
-/// Returns the log data of the batch that follows an ingestion. `first` was the next sequence number before the ingestion.
+/// Returns the log data for the empty batch that follows an ingestion and shows that the skipped sequence numbers are
+/// not lost batches. `first` was the next sequence number before the ingestion.
 pub(super) fn ingestion_note(first: u64) -> [u8; 8] {
     first.to_le_bytes()
 }
@@ -138,7 +140,7 @@ fn end_log(path: &Path, at: u64) -> io::Result<u64> {
 struct Log {
     /// The offset of the first record that RocksDB cannot have written.
     damaged_at: Option<u64>,
-    /// The sequence number of the first batch, or of the ingestion if that batch is its note.
+    /// The sequence number of the first batch. If that batch is an [`ingestion_note`], the number that the note names.
     first: Option<u64>,
     /// The sequence number after the last batch. `None` if that batch is incomplete, where replay stops anyway, or
     /// empty: RocksDB starts a log with an empty batch after damage and may then skip sequence numbers.

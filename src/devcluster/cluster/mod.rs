@@ -22,7 +22,7 @@ pub struct LocalCluster {
     pub allow_faults: bool,
     program: PathBuf,
     roster: Roster,
-    /// The nodes of the roster, and removed nodes whose process has not ended yet.
+    /// The nodes that the cluster now has (`roster`), and removed nodes whose process has not ended yet.
     nodes: Vec<LocalNode>,
     _lock: FolderLock,
 }

@@ -12,8 +12,8 @@
 //! | `tidewater/5` | nodes and clients | a client link of version 5 |
 //!
 //! `ORIGIN` and `HASH` are both the placement hash of the cluster's first layout. A node of version 5 treats every node
-//! certificate as a peer's, whichever string was selected. The third string therefore stays after finalization: without
-//! it, such a node would get a link through the last string.
+//! certificate as a peer's, whichever string was selected. Nodes therefore still offer `tidewater/5 layout` after an
+//! upgrade is finalized: without it, a version 5 node would select `tidewater/5` and use that link as a peer link.
 
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,7 @@ pub(crate) enum Protocol {
     PeerV6,
     PeerV7,
     ClientV5,
-    /// A node that asks for the cluster record before it joins has such a link too.
+    /// A client link of version 6. A node that fetches the cluster record before it joins also uses this kind.
     ClientV6,
 }
 
@@ -63,7 +63,7 @@ impl Identity {
         protocol.version() < self.peer_version_min.load(Ordering::SeqCst)
     }
 
-    /// Returns the strings to offer or accept, most preferred first. `listens` is false for a dial-only endpoint.
+    /// Returns the ALPN strings to offer or accept, most preferred first. `listens` is false for a dial-only endpoint.
     pub(super) fn protocols(&self, listens: bool) -> Vec<Vec<u8>> {
         let strings = match self.layout {
             Some(origin) => {
@@ -78,7 +78,7 @@ impl Identity {
         strings.into_iter().map(String::into_bytes).collect()
     }
 
-    /// Interprets the string that was selected for a link with `peer`. Fails if the link must be refused.
+    /// Returns the protocol that the ALPN string `selected` means for a link with `peer`, or an error to refuse it.
     pub(in crate::net) fn negotiated(&self, peer: &PeerIdentity, selected: &[u8]) -> Result<Protocol, TlsError> {
         let are_nodes = peer.role() == Role::Node && self.bearer().role() == Role::Node;
         let is = |string: String| selected == string.as_bytes();

@@ -215,8 +215,8 @@ impl Identity {
     }
 
     /// Returns the key that signs QUIC stateless resets. Peers accept a restarted node's reset only under the key it
-    /// used before, so the key is derived from the private key. A renewal keeps the key, because open links depend
-    /// on it; peers then notice the first crash after a renewal by timeout instead.
+    /// used before, so the reset key is derived from the private key. Renewing the certificate keeps the old reset key,
+    /// because open links depend on it; peers therefore notice the first crash after a renewal only by timeout.
     pub(in crate::net) fn reset_key(&self) -> Arc<::ring::hmac::Key> {
         self.reset_key.clone()
     }

@@ -55,7 +55,7 @@ const SECONDS_A_DAY: u64 = 86_400;
 /// Certificates are valid from two days before their creation, because clocks can differ by many hours when local time
 /// is mistaken for UTC.
 const BACKDATE_SECONDS: u64 = 2 * SECONDS_A_DAY;
-/// A hundred years. A longer validity is a typing mistake, and the bound keeps dates from overflowing.
+/// The longest validity, 100 years. Anything longer is a typing mistake, and the bound keeps dates from overflowing.
 const VALID_DAYS_MAX: u32 = 36_525;
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Checks that replies between nodes are true when they are sent, and cannot be mistaken for replies to other requests.
 //!
-//! 1. A member that stores a hint for a partition neither promises a GC watermark for it nor claims to store no hints.
+//! 1. A member that stores a hint for a partition neither promises a GC watermark for it (a time below which no write
+//!    can still appear) nor claims to store no hints.
 //! 2. An owner that holds a newer write reports it when acknowledging an older one. A differing expiry is reported
 //!    separately and not checked here.
-//! 3. A ticket identifies one request across all processes of a node.
+//! 3. A ticket (the ID that matches a reply to its request) is never reused after the node restarts.
 //!
 //! A batch handles several inputs, so only state that is on disk both before and after the batch is checked, and rule 2
 //! applies only to a write that is alone in its batch. Also unchecked: writes whose removal arrived first, a node's
@@ -27,7 +28,8 @@ const FIRST: Stamp = Stamp { hlc: Hlc(0), incarnation: Incarnation(0) };
 /// The disk state before a batch, against which the batch's replies are checked.
 #[derive(Default)]
 pub struct Facts {
-    /// The storage keys of the hints in each partition that a GC question in the batch asks about.
+    /// The storage keys of the hints in each partition for which the batch has a request for a GC watermark or asks
+    /// whether hints are stored.
     hints: BTreeMap<Partition, Vec<Vec<u8>>>,
     newer: Vec<Newer>,
 }

@@ -1,4 +1,4 @@
-//! A sloppy request succeeds whenever its node can reach enough nodes.
+//! Checks that a request with a sloppy quorum succeeds whenever the node that received it can reach enough nodes.
 //!
 //! A write that does not depend on the stored value needs W reachable nodes. A read needs R reachable nodes, one of
 //! them an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the

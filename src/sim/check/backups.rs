@@ -13,8 +13,8 @@ use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
 use super::floors;
 
-/// Returns the dots that a backup must contain, each with the index of its call. `held` is the knowledge of each disk
-/// when the backup began.
+/// Returns the dots that a backup must contain, each with the index of its operation in the history. `held` lists the
+/// dots that each disk had when the backup began.
 pub(crate) fn due(
     world: &World,
     held: &[Knowledge],
@@ -40,7 +40,7 @@ pub(crate) fn due(
     due
 }
 
-/// Checks rules 1 and 2 on the `restored` disks.
+/// Checks that every dot in `due`, the writes that the backup must contain, is on at least one `restored` disk.
 pub(crate) fn contains(world: &World, restored: &[Knowledge], due: &[(GlobalDot, usize)]) -> Result<(), String> {
     match due.iter().find(|(dot, _)| !restored.iter().any(|disk| disk.has(*dot))) {
         Some((dot, call)) => Err(format!("no restored disk has {dot:?} of {:?}", world.history.calls[*call])),
@@ -48,7 +48,7 @@ pub(crate) fn contains(world: &World, restored: &[Knowledge], due: &[(GlobalDot,
     }
 }
 
-/// Checks rule 3.
+/// Checks that a write of the old cluster that is missing from the backup never reaches the restored cluster.
 pub(crate) struct RestoreChecker {
     /// The dots that the old cluster held and the backup lacks.
     abandoned: BTreeSet<GlobalDot>,

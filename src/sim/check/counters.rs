@@ -4,8 +4,8 @@
 //! One known limit is tolerated. If the only disk that knew an increment's operation ID is lost after the running total
 //! reached other nodes, a retry counts the increment again.
 //!
-//! Reads during the fault phase must stay within the same bounds, widened by the increments that their receipt reports
-//! as possible duplicates. A read must include an increment only if their quorums intersect.
+//! Reads during the fault phase must stay within the same bounds, widened by the increments that the read's receipt
+//! reports as possible duplicates. A read must include an increment only if the quorums of the two intersect.
 //!
 //! For keys that are also deleted, the value must only lie between zero and the upper bound, because the history does
 //! not show which increments a delete observed.
@@ -88,8 +88,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks counters that the workload sets to 0: increments that certainly preceded such a write are gone, and
-/// increments after the last one count.
+/// Checks counters that the workload resets by writing 0: increments that certainly preceded a reset are gone, and
+/// increments after the last reset count.
 fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     let mut counted: BTreeMap<(Key, Option<bytes::Bytes>), Counted<'_>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b't').chain(world.history.mutations(b'u')) {

@@ -1,10 +1,12 @@
 //! Checks that garbage collection is safe, by inspecting all disks when an owner starts collecting.
 //!
-//! 1. Every member has promised at least the GC watermark, or all other members have fenced it.
-//! 2. Every write below the watermark that is not lost is in the stable frontier, including writes held only in a hint
-//!    or by one owner.
+//! 1. Every member has promised to create no more writes below the GC watermark (a timestamp), or all other members
+//!    have fenced it (excluded it for being down too long).
+//! 2. Every write below the watermark that is not lost is in the stable frontier (the join of all owners' causal
+//!    contexts), including writes held only in a hint or by one owner.
 //! 3. Every owner has applied the whole frontier.
-//! 4. TTL generation 0 is reused only when no owner still holds an entry whose removal the reusing node has applied.
+//! 4. A node reuses a key's TTL generation 0 (its initial expiry period) only when no owner still holds an entry whose
+//!    removal that node has applied.
 //!
 //! The oracle checks in every batch that no write falls below a promise. Not checked: members that lost data during the
 //! GC round (which disables rule 2 entirely), members that were ever fenced, and whether more could have been

@@ -1,4 +1,4 @@
-//! No request creates a write after its deadline, however long it waited in a link or a queue.
+//! Checks that no request creates a write after its deadline, however long it waited in a link or a queue.
 //!
 //! A write that is created before the deadline has a timestamp before the deadline, so it cannot replace a write that
 //! began afterwards. The check allows for the largest difference between two clocks, and skips runs in which a clock

@@ -1,17 +1,18 @@
-//! Checks layout changes. All other checkers apply during a change too.
+//! Checks layout changes. All other checkers apply during a change too. An epoch is a revision of the cluster record,
+//! which holds the layout. An old copy is a node's data for a partition that the node no longer owns.
 //!
 //! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release.
-//! 2. A vote is on disk before it is sent, and a node that lost its disk never falls behind a vote that it has sent.
-//! 3. A phase ends only when every active member has reached it and has no earlier request in flight.
-//! 4. When reads move, the new owners have every write that an owner acknowledged before the catch-up began, and
-//!    its operation ID.
-//! 5. While two layouts count, a write with `owners_only` reaches its consistency level in both.
-//! 6. A node that lost its record gets no acknowledgement from other nodes, and must catch up again afterwards. An evicted
-//!    node is not heard.
-//! 7. A copy is deleted only when every holder has fsynced its writes, a hint only after it was passed on, and a member
-//!    leaves without hints.
-//! 8. A node with an old copy promises no GC watermark. Of two successive first owners, only the earlier one may add an
-//!    increment with a client's operation ID to its running total.
+//! 2. A Paxos vote is on disk before it is sent, and a node that lost its disk never falls behind a vote it has sent.
+//! 3. A phase of a change ends only when every active member has reached it and has no earlier request in flight.
+//! 4. When reads move to the new owners, those have every write that an owner acknowledged before the catch-up phase
+//!    began, and the write's operation ID.
+//! 5. While the old and the new layout both apply, a write with `owners_only` reaches its consistency level in both.
+//! 6. A node that lost its record gets no acknowledgement from other nodes, and must catch up again afterwards. No node
+//!    accepts messages from an evicted node.
+//! 7. An old copy is deleted only when every current owner has fsynced its writes. A hint is deleted only after it was
+//!    sent on or applied. A member has no hints when it leaves.
+//! 8. A node with an old copy promises no GC watermark. If a partition's first owner changes while an increment with a
+//!    client's operation ID is in flight, only the earlier first owner may add the increment to its running total.
 //! 9. After healing, the change ends, every node has the last record, and no old copy remains.
 
 use super::super::history::{Call, End};
@@ -255,8 +256,8 @@ pub(crate) fn hints_deleted(world: &World, at: usize, batch: &Batch) -> Result<(
 }
 
 /// Checks a message that node `at` is sending (rule 8). The node must not let garbage collection proceed while it has a
-/// copy of a partition that it no longer owns, nor add to its sum of increments one that the previous first owner may
-/// have counted.
+/// copy of a partition that it no longer owns. If it became the first owner after an increment began, it must not add
+/// that increment to its running total, because the previous first owner may have counted it.
 pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &PeerMessage) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
     let me = world.nodes[at].id;

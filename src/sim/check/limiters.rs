@@ -1,8 +1,8 @@
-//! A rate limiter's key always expires.
+//! Checks that a rate limiter's key always expires.
 //!
-//! Clients add to a key, and a client that receives the reply 1 sets the key's TTL. After the last window has passed, the
-//! key must be gone. A key is exempt if one of its requests failed, was retried or had a degraded quorum: the client that
-//! should have set the TTL may then have missed its reply, or the TTL may have missed the write.
+//! Clients increment a key, and a client that receives the reply 1 sets its TTL. After the last window has passed, the
+//! key must be gone. A key is exempt if one of its requests failed, was retried or had a degraded quorum: the client
+//! that should have set the TTL may then have missed its reply, or the TTL may have missed the write.
 //!
 //! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
@@ -13,7 +13,7 @@ use super::super::world::World;
 use super::Objects;
 use crate::data::op::{Key, Op, Reply};
 
-/// The time after a key's first TTL by which every owner knows of that TTL.
+/// The time allowed for a key's first TTL to reach every owner.
 const SPREAD_US: u64 = 100_000;
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
@@ -39,7 +39,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a TTL was set between any two additions that found the key empty.
+/// Checks that a TTL was set between any two increments that started a rate-limit window (got the reply 1).
 fn one_start_per_window(calls: &[&Call]) -> Result<(), String> {
     let ttls = || calls.iter().filter(|call| matches!(call.op(), Op::SetDeadline { .. }));
     let Some(first_us) = ttls().map(|call| call.ended_us).min() else { return Ok(()) };

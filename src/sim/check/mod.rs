@@ -102,8 +102,8 @@ impl<'a> Look<'a> {
         self.read.is_none_or(|read| call.begun_us <= read.ended_us)
     }
 
-    /// Returns true if this observation must reflect every operation in `all` that may have removed `victim` before
-    /// `removal` ended.
+    /// Returns true if this observation must reflect every operation in `all` that may have removed the write `victim`
+    /// before `removal` ended. Always true for the final state.
     ///
     /// A removal lists only the dots that it observed. If another operation removed the victim first, a replica that
     /// missed that operation still holds the victim.
@@ -126,10 +126,10 @@ impl<'a> Look<'a> {
     }
 }
 
-/// Returns true if the read must reflect the write, because an owner that answered the read had acknowledged the write.
+/// Returns true if `read` must reflect the write `call`, because an owner that answered the read had acknowledged it.
 ///
-/// The rule survives the loss of one node's data after the write: until that node has caught up, a receipt must not
-/// list it as an owner unless every owner answered.
+/// This holds even if one node loses its data after the write: until that node has caught up, a receipt must not list
+/// it as an owner unless every owner answered.
 pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
         && call.ended_us < read.begun_us

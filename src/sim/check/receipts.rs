@@ -2,7 +2,7 @@
 //! acknowledgements satisfy the requested consistency level.
 //!
 //! The required counts are recomputed here from the request. For a deduplicated retry only the counts are checked,
-//! because its effect was transferred as rows.
+//! because replicas received the earlier attempt's effect as rows, not as an operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -98,8 +98,8 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
     kept.map_or(Ok(()), |(kept, _)| Err(format!("is absent but should hold the value of {kept:?} or a later one")))
 }
 
-/// Checks that a write that started after another was acknowledged has a later timestamp, even with skewed clocks. A
-/// field is exempt if its earlier value was removed in between.
+/// Checks that if write B started after write A was acknowledged, B has the later timestamp, even with skewed clocks. A
+/// hash field is exempt if its earlier value was removed in between.
 fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Result<(), String> {
     let mut writes: Vec<&Call> = story.iter().map(|(call, _)| *call).filter(|call| call.end == End::Acked).collect();
     writes.sort_by_key(|call| call.begun_us);

@@ -2,8 +2,8 @@
 //!
 //! 1. Owners with equal causal contexts hold equal rows. This is checked after writes, ignoring values that expire
 //!    soon.
-//! 2. Once a full sync and its leftover rows are finished, every dot in a row is in the causal context. Anti-entropy
-//!    would never spread a dot outside it.
+//! 2. After a full sync, once the dots of the rows it left behind have been added to the causal context, every dot in a
+//!    row is in that context. Anti-entropy would never spread a dot outside it.
 //!
 //! Owners in the middle of a full sync are skipped. Rule 1 also skips an owner that has not yet applied everything that
 //! its sync source had at the last page: the owner may lack a row whose removal is still in flight. `convergence`

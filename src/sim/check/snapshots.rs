@@ -1,4 +1,4 @@
-//! Checks that a snapshot's causal context describes its rows: every dot in a row of any chunk is in the context that came
+//! Checks that a snapshot's causal context describes its rows: every dot in a row of any chunk is in the context sent
 //! with the first chunk. The receiver would otherwise hold writes that anti-entropy never spreads or removes.
 
 use std::collections::BTreeMap;

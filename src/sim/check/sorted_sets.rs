@@ -7,8 +7,9 @@
 //! 4. A HyperLogLog contains every acknowledged element, and no element that was never added.
 //! 5. After convergence, every node's score index is the one that its rows imply.
 //!
-//! Rule 2 checks omissions only for written scores. A range of a large set may omit a member whose increments are
-//! split between the owners that answered, and a range that takes several pages may omit a member that is being written.
+//! Rule 2 checks omissions only for scores that are set, not incremented. A range of a large set may omit a member
+//! whose increments are split between the owners that answered, and a range that takes several pages may omit a member
+//! that is being written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,8 +72,8 @@ fn may_show_written(look: &Look, story: &Story, score: Option<f64>) -> Result<()
     registers::may_show(look, true, &writes, score.map(sorted::encode_score).as_ref())
 }
 
-/// Checks that the increments in `story` allow the observation `look` to see this score. `doubted` increments may count
-/// twice.
+/// Checks that the increments in `story` allow the observation `look` to see this score. `doubted` is the number of
+/// retried increments that the read's receipt reports as possibly counted twice.
 fn may_show_sum(look: &Look, story: &Story, score: Option<f64>, doubted: u32) -> Result<(), String> {
     let slack = f64::from(doubted) * LARGEST;
     let (mut low, mut high) = (-slack, slack);
@@ -173,7 +174,7 @@ fn in_order(selection: &Selection, members: &[Scored]) -> Result<Vec<Position>, 
     if is_valid { Ok(positions) } else { Err(format!("{members:?} is no valid reply to {selection:?}")) }
 }
 
-/// Returns true if a reply to `selection` that lists `listed` may omit `member`.
+/// Returns true if the writes in `story` allow `member` to be missing from `listed`, the reply to `selection`.
 fn may_omit(look: &Look, selection: &Selection, listed: &[Position], member: &Bytes, story: &Story) -> bool {
     let has_ranks = matches!(selection.range, Range::Rank(..)) && selection.range != Range::ALL;
     let (has_start, has_end) =
@@ -235,7 +236,7 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the additions to `key` allow the observation `look` to see `seen`.
+/// Checks that the additions to the HyperLogLog `key` allow the observation `look` to see the registers `seen`.
 fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> {
     let mut possible = BTreeMap::new();
     for (_, call) in look.world.history.mutations(b'g') {

@@ -1,8 +1,8 @@
-//! Checks transactions and scripts (*units*).
+//! Checks transactions and scripts (*units*). A unit locks its key at one node, and then runs its commands.
 //!
-//! Under any faults, the node at which a unit holds its key coordinates all commands of the unit, and no other command on
-//! that key in between. In a healthy cluster every unit completes, a counter that scripts read and write is exact, and a
-//! rate limiter's key never loses its expiry.
+//! Under any faults, that node coordinates all commands of the unit, and no other command on the key in between. In a
+//! healthy cluster every unit completes, a counter that scripts read and write is exact, and a rate limiter's key never
+//! loses its expiry.
 //!
 //! Not checked: isolation from commands that other nodes coordinate, which is not promised. The checkers of the data
 //! types verify each command's effect.
@@ -52,7 +52,8 @@ fn coordinator(call: &Call) -> Option<NodeId> {
     call.receipt.as_ref()?.coordinator
 }
 
-/// Checks the time from the reply that gave `unit` its key until it sent its last successful command.
+/// Checks that the node that granted `unit` (a transaction or script) its key lock coordinated all its successful
+/// commands, and no other command on that key between the grant and the last of those commands.
 fn is_isolated(world: &World, unit: &Unit) -> Result<(), String> {
     let calls = &world.history.calls;
     let begin = &calls[unit.begin];

@@ -1,5 +1,5 @@
-//! Runs a lane's background work under the real scheduler: its slices, their fsyncs, the jobs of its worker thread and
-//! the installation of snapshots. Steps and jobs take random amounts of time.
+//! Runs the background work of a lane (the task that runs one shard) under the real scheduler: time slices, their
+//! fsyncs, worker-thread jobs and the installation of snapshots. Steps and jobs take random amounts of time.
 
 use super::World;
 use super::control::NewMessage;
@@ -17,34 +17,34 @@ use crate::storage::{Batch, Op, Storage, StoreError, Tables};
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::snapshot::SnapshotBody;
 
-/// The rate, in parts per million, at which a node crashes at each point between the steps of an installation.
+/// The rate, in parts per million, at which a node crashes at each point between the steps of installing a snapshot.
 const INSTALL_CRASH_PPM: u32 = 60_000;
 
-/// An event of something that a lane has started outside its batches.
+/// Progress of a job or an fsync that a lane (the task that runs one shard) has started outside its batches.
 #[derive(Clone, Copy)]
 pub(super) enum Background {
     /// The worker thread finishes its next job.
     Job,
-    /// An fsync reaches the disk. It does not cover the batches that are committed before the lane learns of its end.
+    /// An fsync reaches the disk. Batches committed between this event and `SyncEnds` are not made durable by it.
     SyncBegins,
     SyncEnds,
 }
 
 impl World {
-    /// Queues an input for a later slice of a lane.
+    /// Queues an input to be handled in a later time slice of the lane's background work.
     pub(super) fn defer(&mut self, at: usize, lane: usize, work: Work, input: Deferred) {
         let now_us = self.now_of(at).mono_us;
         self.nodes[at].lanes[lane].backlog.push(work, input, 0, now_us);
         self.want_turn(at, lane);
     }
 
-    /// Returns the monotonic time from which the lane's next slice may run, and its kind of work.
+    /// Returns the monotonic time from which the lane's next slice of background work may run, and the kind of work.
     pub(super) fn next_slice(&self, at: usize, lane: usize) -> Option<(u64, Work)> {
         let (node, held) = (&self.nodes[at], &self.nodes[at].lanes[lane]);
         held.backlog.next_slice(held.shard.steps_due_us(), node.budget.ready_us())
     }
 
-    /// Runs one slice. Each of its steps is a batch of its own, so that the checkers see the state between the steps.
+    /// Runs one time slice of background work. Each step is its own batch, so the checkers see the state between steps.
     pub(super) fn run_slice(&mut self, at: usize, lane: usize, work: Work) {
         let (now_us, mut elapsed_us) = (self.now_of(at).mono_us, 0);
         while self.is_working(at) {
@@ -60,7 +60,8 @@ impl World {
         self.charge(at, work, elapsed_us);
     }
 
-    /// Charges the node's budget, checks that the work does not starve, and returns how long the work must rest.
+    /// Charges `cost_us` to the node's budget for background work, and returns how long this kind of work must now
+    /// pause. A pause longer than `REST_US_MAX` is reported as a violation, because the work would starve.
     fn charge(&mut self, at: usize, work: Work, cost_us: u64) -> u64 {
         let now_us = self.now_of(at).mono_us;
         let rest_us = self.nodes[at].budget.charge(now_us, work, cost_us).saturating_sub(now_us);
@@ -103,7 +104,7 @@ impl World {
         }
     }
 
-    /// Runs and commits one step, and sends or parks its output.
+    /// Runs and commits one step of background work. Sends its output, or holds it back until an fsync it needs ends.
     fn run_background(
         &mut self,
         at: usize,
@@ -181,7 +182,8 @@ impl World {
         Some(())
     }
 
-    /// Sends the output of a step, unless the epoch has changed since.
+    /// Sends the output of a background step, unless the shard's epoch (revision of the cluster record) has changed
+    /// since the step. Reports a violation if commit number `relies_on` is not durable yet.
     fn send_output(&mut self, at: usize, lane: usize, (output, relies_on): (Output, u64)) {
         if self.nodes[at].disk.commits().1 < relies_on {
             return self.violate("scheduler", format!("node {at} sends {:?} before its fsync", output.sends));

@@ -23,7 +23,7 @@ use crate::storage::{Space, Storage};
 
 /// The number of backups that the operator attempts before the run continues without a restore.
 const ATTEMPTS_MAX: u32 = 4;
-/// The time for which clients use the restored cluster at least.
+/// The minimum time for which clients use the restored cluster.
 const AFTERMATH_US: u64 = 2_000_000;
 
 /// A finished backup.

@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// While the node's disk is nearly full, refuses the inputs that would need room. Returns the others.
+    /// While the node's disk is nearly full, refuses the inputs that would use more disk space. Returns the others.
     pub(super) fn refuse_without_room(&mut self, at: usize, inputs: Vec<Input>) -> Vec<Input> {
         if self.nodes[at].low_until <= self.now_us {
             return inputs;
@@ -121,7 +121,8 @@ impl World {
         rest
     }
 
-    /// Shows the checkers the inputs that node `at` is about to handle.
+    /// Reads the disk state against which the replies to `inputs` will be checked, before node `at` handles them. Also
+    /// reports the full-sync pages among them to the oracle.
     pub(super) fn gather_facts(&mut self, at: usize, inputs: &[Input]) -> Facts {
         for input in inputs {
             if let Input::Message { message: PeerMessage { partition, body: Body::SyncPage { seen, .. } }, .. } = input
@@ -136,7 +137,7 @@ impl World {
         facts
     }
 
-    /// Collects the writes and the output of `run`.
+    /// Calls `run` on one shard of node `at`, and returns its writes and output without committing or sending them.
     pub(super) fn prepare(
         &mut self,
         at: usize,

@@ -63,7 +63,8 @@ impl Moves {
 #[derive(Clone, Debug)]
 pub(super) enum NewMessage {
     Control(ControlMessage),
-    /// A message about a partition that is changing owners or is sent as a snapshot, with the revision of the sender's cluster record.
+    /// A message about a partition that is changing owners or is sent as a snapshot. The number is the revision of the
+    /// sender's cluster record.
     Handover(u64, HandoverMessage),
 }
 
@@ -202,7 +203,7 @@ impl World {
     }
 
     /// Returns true if the shard of node `at` accepts a message that `from` sent under revision `epoch` of the cluster
-    /// record. Otherwise the node contacts the sender, which brings the one with the older record up to date.
+    /// record. Otherwise node `at` contacts the sender, so that whichever of them has the older record is updated.
     pub(super) fn admits(&mut self, at: usize, from: NodeId, epoch: u64, message: &PeerMessage) -> bool {
         let Some(shard) = self.nodes[at].shard(message.partition) else { return false };
         if !shard.admits(from, epoch, Some(&message.body)) {
@@ -229,7 +230,7 @@ impl World {
         }
     }
 
-    /// Returns the placement by which a node handles a partition.
+    /// Returns the placement (the owners of each partition) that the shard of node `at` for `partition` currently uses.
     pub(crate) fn view_of_shard(&self, at: usize, partition: Partition) -> &View {
         let epoch = self.nodes[at].shard(partition).map(|shard| shard.epoch());
         self.moves.as_ref().zip(epoch).map_or(&self.nodes[at].placement, |(moves, epoch)| &moves.epochs[&epoch].view)
@@ -248,7 +249,7 @@ impl World {
         near.map(|layout| layout.replicas.min(layout.members.len() as u8)).min().unwrap_or(self.plan.replicas)
     }
 
-    /// Returns the placement of the latest agreed layout, without liveness.
+    /// Returns the placement (the owners of each partition) of the latest agreed layout, ignoring which nodes are up.
     pub(crate) fn placement(&self) -> &View {
         self.moves.as_ref().map_or(&self.base, |moves| &moves.latest().view)
     }

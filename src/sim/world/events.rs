@@ -51,7 +51,7 @@ pub(super) enum Event {
         node: usize,
         process: u64,
     },
-    /// Something that a lane has started outside its batches makes progress.
+    /// A worker-thread job or an fsync, started by one shard's background work, makes progress.
     Background {
         node: usize,
         lane: usize,

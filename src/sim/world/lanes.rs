@@ -21,12 +21,12 @@ pub struct Lane {
     /// The latest view that the shard has handled.
     pub(super) view: Arc<View>,
     pub(super) backlog: Backlog,
-    /// Each output comes with the number of the disk's commit that must be durable before the output is sent.
+    /// Output of background work that waits for an fsync, each with the number of the commit that must become durable.
     pub(super) parked: Parked<(Output, u64)>,
-    /// The queue of the worker thread, and its staging area.
+    /// The jobs queued for the worker thread. `staging` holds the data from which those jobs build tables.
     pub(super) jobs: VecDeque<Job>,
     pub(super) staging: Box<dyn Staging>,
-    /// The shard's progress as the control plane knows it.
+    /// The shard's progress through a layout change, as the node's control plane knows it.
     pub(super) progress: Progress,
     pub(super) turn_due: bool,
     pub(super) wake_at: u64,

@@ -77,7 +77,7 @@ pub struct Node {
     budget: Budget,
     /// The control plane, which agrees on layout changes. Set only while the process runs in a scenario that has them.
     pub(crate) control: Option<Control>,
-    /// The placement of the layout that this node has stored, without liveness.
+    /// The owners of each partition in the layout that this node has stored, ignoring which nodes are up.
     pub(crate) placement: View,
     /// The incarnation (writer ID) with which the node's shards start.
     incarnation: Incarnation,
@@ -538,8 +538,8 @@ impl World {
     }
 }
 
-/// Returns the cluster record with which a run starts. Most runs with a fixed layout use the latest cluster version. If the
-/// layout changes, the operator finalizes the upgrade during the run.
+/// Returns the cluster record with which a run starts. Most runs with a fixed layout use the latest cluster version. If
+/// the layout changes, the operator finalizes the upgrade during the run.
 fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Random) -> Record {
     let needs_record = plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
     let version = match has_moves {

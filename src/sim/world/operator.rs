@@ -105,8 +105,8 @@ impl World {
         self.wipe(at);
     }
 
-    /// Gives the `join` setting to the only node of the first layout if it has lost its record and was then evicted. It
-    /// knows no peer, and would stay a cluster of its own.
+    /// Wipes node 0 and restarts it with the `join` setting, if it was the only member of the first layout, lost its
+    /// cluster record and was then evicted. Such a node knows no peer, and would otherwise stay a cluster of its own.
     pub(super) fn rejoin_lone_founder(&mut self) {
         let Some(moves) = self.moves.as_ref().filter(|moves| moves.configured.contains(&0)) else { return };
         let (node, is_lone) = (&self.nodes[0], moves.epochs[&0].record.layout.members.len() == 1);

@@ -1,5 +1,5 @@
-//! Simulated transactions and scripts (*units*), driven as the Redis frontend drives them: take the key, send commands
-//! one by one without retries, stop at a failure, and release the key.
+//! Simulated transactions and scripts (*units*), driven as the Redis frontend drives them: lock the key, send commands
+//! one by one without retries, stop at a failure, and unlock the key.
 //!
 //! Each step is a call in the history, with its plain operation, so the checkers of the data types also verify the
 //! effects of units. In runs with faults, a client sometimes pauses beyond its lease or never releases its key.
@@ -16,15 +16,15 @@ use crate::sim::load;
 use crate::sim::plan::NetworkConditions;
 use crate::wire::unit::{Action, Envelope, Hold};
 
-/// The first letter of a counter that scripts raise with `GET` and `SET`.
+/// The first letter of the keys of counters that scripts increment with `GET` and `SET`.
 pub(crate) const COUNTER: u8 = b'q';
-/// The first letter of a rate limiter that transactions raise with `SET NX PX` and `INCR`.
+/// The first letter of the keys of rate limiters that transactions increment with `SET NX PX` and `INCR`.
 pub(crate) const LIMITER: u8 = b'n';
 const WINDOW_MS: u64 = 60;
-/// The rate at which a client stalls, or vanishes, between two steps of a unit.
+/// The rate, in parts per million, at which a client stalls or vanishes between two steps of a transaction or script.
 const STALL_PPM: u32 = 5_000;
 
-/// One unit and its calls, as indices into the history.
+/// One transaction or script. `begin` (the call that locks the key) and `commands` are indices into the history.
 pub(crate) struct Unit {
     pub key: Key,
     pub begin: usize,
@@ -36,9 +36,9 @@ pub(crate) struct Unit {
 #[derive(Default)]
 pub(crate) struct Units {
     pub all: Vec<Unit>,
-    /// The unit that each client is running, as an index into `all`.
+    /// The transaction or script that each client is running, as an index into `all`.
     open: BTreeMap<usize, usize>,
-    /// The action and the unit of every call that belongs to a unit.
+    /// For each call of a transaction or script, by history index: its step (lock, run or unlock) and index in `all`.
     actions: BTreeMap<usize, (Action, usize)>,
 }
 
@@ -47,7 +47,7 @@ impl Units {
         !self.open.is_empty()
     }
 
-    /// Returns the operation that is sent for `call`, whose plain operation is `op`.
+    /// Returns the operation to send for `call`: `op`, wrapped with its step if the call is in a transaction or script.
     pub(super) fn enclose(&self, call: usize, op: Op) -> Op {
         match self.actions.get(&call) {
             Some((action, _)) => Envelope { action: action.clone(), op }.into_op(),
@@ -55,7 +55,7 @@ impl Units {
         }
     }
 
-    /// If `call` belongs to a unit, gives its request the options of a Redis client and returns true.
+    /// If `call` is in a transaction or script, gives its request the options of a Redis client and returns true.
     pub(super) fn adapt(&self, call: usize, request: &mut Request) -> bool {
         let Some((_, unit)) = self.actions.get(&call) else { return false };
         request.consistency = self.all[*unit].consistency;
@@ -63,7 +63,7 @@ impl Units {
         true
     }
 
-    /// Returns false for a call that only takes or releases a key.
+    /// Returns false for a call that only locks or unlocks the key of a transaction or script.
     pub fn is_command(&self, call: usize) -> bool {
         matches!(self.actions.get(&call), None | Some((Action::Run(_), _)))
     }
@@ -76,8 +76,8 @@ impl World {
         self.plan.faults.is_empty() && self.plan.weather == fair && self.moves.is_none()
     }
 
-    /// Returns a client's next call in a run with units: a step of a unit, or a plain command. Returns `None` in other
-    /// runs, and once the workload is over.
+    /// Returns a client's next call in a run with transactions and scripts: a step of one, or a plain command. Returns
+    /// `None` in other runs, and once the workload is over.
     pub(super) fn draw_among_units(&mut self, client: usize) -> Option<(Key, Op)> {
         if !self.plan.kinds.contains(&COUNTER) {
             return None;
@@ -109,7 +109,7 @@ impl World {
         Some((key, Op::Exists))
     }
 
-    /// Returns the next step of the client's unit, or `None` if it has none.
+    /// Returns the next step of the client's transaction or script, or `None` if it has none or abandons it.
     fn continue_unit(&mut self, client: usize) -> Option<(Key, Op)> {
         let index = self.units.open.remove(&client)?;
         let (unit, number) = (&self.units.all[index], self.history.calls.len());
@@ -145,7 +145,7 @@ impl World {
         load::draw(&mut self.load, &[kind], 1, number, wall_ms, &self.clients[client].read).1
     }
 
-    /// Returns the pause before the client's next call, if the client is in the middle of a unit.
+    /// Returns the pause in microseconds before the client's next call, if it is in a transaction or script.
     pub(super) fn pause_in_unit(&mut self, client: usize) -> Option<u64> {
         self.units.open.get(&client)?;
         let stalls = !self.is_healthy() && self.load.chance(STALL_PPM);
@@ -153,7 +153,7 @@ impl World {
     }
 }
 
-/// Returns true if the cluster could not run a command. An error about the data does not end a unit.
+/// Returns true if the cluster could not run `call`, which ends its transaction or script. A data error does not.
 fn ends_unit(call: &Call) -> bool {
     call.end == End::Unknown || call.end != End::Acked && call.refused.as_ref().is_none_or(|error| error.retryable())
 }

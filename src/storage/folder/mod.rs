@@ -48,8 +48,8 @@ pub const FORMAT: u64 = 6;
 /// The format of a directory whose cluster has finalized version 6. Its cluster record, not the configured layout,
 /// determines which keys it holds, so the first release must refuse it.
 pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
-/// The format of a directory whose cluster has finalized version 7. Its checkpoints encode causal contexts as intervals,
-/// and it may hold a partly installed snapshot.
+/// The format of a directory whose cluster has finalized version 7. Its partition checkpoints encode causal contexts as
+/// intervals, and it may hold a partly installed snapshot.
 pub(crate) const LATEST_FORMAT: u64 = 8;
 
 /// Returns the format of a data directory whose cluster runs at this version.
@@ -95,7 +95,7 @@ pub struct DataFolder {
     path: PathBuf,
     node_name: String,
     cluster_name: String,
-    /// The marker as it was written when the directory was opened.
+    /// The contents of `tidewater.toml` as they were written when the directory was opened.
     marker: Marker,
     /// Holds the lock for as long as it is open.
     _lock: File,
@@ -235,13 +235,13 @@ impl DataFolder {
         Ok((folder, Start { clean, stopped_ms, first, starts }))
     }
 
-    /// Returns the placement that the marker records, or an empty text if it records none.
+    /// Returns the layout settings that `tidewater.toml` records, or an empty text if it records none.
     pub(crate) fn placement(&self) -> &str {
         &self.marker.placement
     }
 
-    /// Durably raises the directory to the format of this cluster version. Call it before a record of that version is
-    /// stored.
+    /// Durably raises the directory's format number to the one that `cluster_version` needs. Call it before storing a
+    /// cluster record of that version.
     pub(crate) fn raise_format(&self, cluster_version: u16) -> Result<(), FolderError> {
         let format = format_at(cluster_version);
         if self.marker.format >= format {

@@ -1,7 +1,7 @@
 //! A data directory that a restore is filling.
 //!
-//! The file `restore-incomplete` is created first and removed after the marker is written. A node refuses a directory
-//! that has this file and no marker, and another restore may start over in it.
+//! The file `restore-incomplete` is created first, and removed after `tidewater.toml` is written. A node refuses a
+//! directory that has only the former, and another restore may start over in it.
 
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,7 +15,7 @@ use crate::storage::wipe::WIPE;
 
 const INCOMPLETE: &str = "restore-incomplete";
 
-/// Fails if a restore has begun in `path`. The caller has found no marker there.
+/// Fails if `path` holds an unfinished restore. Call it only if `path` has no `tidewater.toml`.
 pub(super) fn refuse_incomplete(path: &Path) -> Result<(), FolderError> {
     if !path.join(INCOMPLETE).exists() {
         return Ok(());
@@ -24,15 +24,15 @@ pub(super) fn refuse_incomplete(path: &Path) -> Result<(), FolderError> {
     Err(FolderError::Io { doing: "opening", path: path.to_owned(), message })
 }
 
-/// A locked data directory that has a store but no marker yet.
+/// A locked data directory that a restore is filling. It has a store but no `tidewater.toml` yet.
 pub(crate) struct RestoreFolder {
     path: PathBuf,
     _lock: File,
 }
 
 impl RestoreFolder {
-    /// Locks `path` and creates an empty store directory in it. `path` must be missing, be empty, or hold an interrupted
-    /// restore, whose files are discarded.
+    /// Locks `path` and creates an empty store directory in it. `path` must be missing, be empty, or hold an
+    /// interrupted restore, whose files are discarded.
     pub(crate) fn begin(path: &Path) -> Result<Self, FolderError> {
         create(path)?;
         // Check before taking the lock, so that no lock file is created in an unrelated directory.
@@ -54,8 +54,8 @@ impl RestoreFolder {
         self.path.join(STORE)
     }
 
-    /// Makes the directory that of a node which has run before and did not shut down cleanly. The files of the store must
-    /// be fsynced and closed. `version` is the cluster version in its record.
+    /// Completes the restore. The directory then looks as if the node had run before and not shut down cleanly. The
+    /// store's files must be fsynced and closed. `version` is the cluster version in the restored cluster record.
     pub(crate) fn finish(self, node_name: &str, cluster_name: &str, version: u16) -> Result<(), FolderError> {
         check_name("node", node_name)?;
         check_name("cluster", cluster_name)?;

@@ -10,7 +10,7 @@ use super::snapshot::scan_in_total_order;
 use super::{failed, family};
 use crate::storage::contract::{Batch, Space, Storage, StoreError};
 
-/// The most table files that a reader keeps open. A node shares its file descriptors with its own store.
+/// The most table files that a checkpoint reader keeps open, since the node's own store needs file descriptors too.
 const OPEN_FILES_MAX: i32 = 64;
 
 /// Flushes the write buffers, links the table files into the new directory `to`, and copies the rest of the log.

@@ -80,8 +80,8 @@ impl Default for RocksOptions {
 pub struct RocksStore {
     db: Arc<DB>,
     space_options: Arc<[Options; Space::ALL.len()]>,
-    /// Held during a checkpoint and during an ingestion. A checkpoint lists the tables before it copies the log, so it
-    /// could otherwise hold a batch that follows an ingestion, without the ingested tables.
+    /// Locked during a checkpoint and during an ingestion. A checkpoint lists the tables before it copies the log, so
+    /// without the lock it could miss ingested tables and yet contain a batch that was committed after them.
     table_list: Mutex<()>,
     sparse: SparseCache,
     path: PathBuf,
@@ -89,7 +89,7 @@ pub struct RocksStore {
     throttled: AtomicBool,
     /// Held by the one writer that is waiting for RocksDB to accept its batch.
     throttled_writer: Mutex<()>,
-    /// Shared by the writes that do not take `throttled_writer`. An ingestion holds both, and so excludes all writes.
+    /// Read-locked by the writes that do not take `throttled_writer`. An ingestion takes both locks to stop all writes.
     prompt_writers: RwLock<()>,
     /// The size of the last accepted batch.
     last_bytes: AtomicUsize,
@@ -113,8 +113,8 @@ impl RocksStore {
         Self::open_for_node(path, options, 0, Arc::new(|_| ()))
     }
 
-    /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors that the rest of the process leaves to
-    /// the store.
+    /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors that the rest of the process leaves
+    /// to the store. Compactions call `pacer` at intervals, which may sleep to slow them down.
     pub(crate) fn open_for_node(
         path: &Path,
         options: RocksOptions,

@@ -8,7 +8,7 @@ use rocksdb::{DB, ReadOptions, Snapshot};
 use super::{failed, family};
 use crate::storage::contract::{Batch, Space, Storage, StoreError};
 
-/// The state of a database at one moment. Its reads do not fill the block cache, which holds the data of requests.
+/// A database's state at one moment. Its reads do not fill the block cache, so they evict no data that requests need.
 pub(super) struct PinnedStore {
     /// Borrows from `db`, and is declared first so that it is dropped first.
     snapshot: Snapshot<'static>,

@@ -1,7 +1,7 @@
 //! Stages streams of keys and values in files, builds RocksDB tables from them, and ingests those.
 //!
-//! All files are in the directory `staging` inside the store, which is emptied whenever the store opens. Streams are not
-//! kept in memory, because one may hold a whole partition.
+//! All files are in the directory `staging` inside the store, which is emptied whenever the store opens. Streams are
+//! not kept in memory, because one may hold a whole partition.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -19,11 +19,12 @@ use crate::storage::bulk::{Pairs, Staging, Tables};
 use crate::storage::contract::{Batch, Op, Space, StoreError};
 
 const FOLDER: &str = "staging";
-/// Fewer bytes than this are committed as a batch. Each table costs an fsync and counts toward RocksDB's write stalls.
+/// The minimum data for a table; less is committed as a batch. Each table costs an fsync and can cause write stalls.
 const TABLE_BYTES_MIN: usize = 256 << 10;
 /// A table ends at this size, like those that RocksDB writes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
-/// While compaction has a backlog, building waits for up to this many pauses, because more tables would stall writes.
+/// The most times that a table build sleeps for `BACKLOG_PAUSE` while compaction has a backlog. It waits because more
+/// tables would stall writes.
 const BACKLOG_PAUSES_MAX: u32 = 200;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,13 +50,13 @@ pub(super) fn ingest(db: &DB, files: &[(Space, TempPath)]) -> Result<(), StoreEr
     Ok(())
 }
 
-/// The staging area of one lane.
+/// The files in which one lane (the task that runs one shard) collects keys and values for bulk loading.
 pub(super) struct FileStaging {
     db: Arc<DB>,
     /// The options of each space, so that the tables have the same filters and format as the store's own.
     options: Arc<[Options; Space::ALL.len()]>,
     folder: PathBuf,
-    /// Each stream's file, with the size of each sequence in it.
+    /// Each stream's file, with the size in bytes of each encoded sequence of pairs that was appended to it.
     streams: BTreeMap<u64, (TempPath, Vec<usize>)>,
 }
 
@@ -118,7 +119,7 @@ struct Section<'a> {
     space: Space,
     options: &'a Options,
     folder: &'a Path,
-    /// The keys and values since the last table, while they are too few for another.
+    /// The keys and values added since the last table ended, buffered until they reach `TABLE_BYTES_MIN`.
     few: Batch,
     table: Option<(SstFileWriter<'a>, TempPath)>,
 }

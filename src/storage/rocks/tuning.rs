@@ -54,8 +54,8 @@ pub(super) fn lower_compaction_priority() {
     }
 }
 
-/// Paces compactions with a compaction filter that keeps every row and calls the pacer at intervals. RocksDB's own rate limiter
-/// has one fixed rate and would also slow the flushes that lanes wait for.
+/// Paces compactions with a compaction filter that keeps every row and calls the pacer at intervals. RocksDB's own rate
+/// limiter has one fixed rate and would also slow the flushes that writers wait for.
 pub(super) struct PacerFactory {
     pub(super) backlog: Arc<AtomicBool>,
     pub(super) pacer: CompactionPacer,

@@ -14,7 +14,8 @@ use crate::storage::torn_log::ingestion_note;
 
 /// The minimum pause between attempts of a write that RocksDB refused because flushes or compactions are behind.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
-/// The cap on the exponential backoff of a throttled write, unless twice its share of the write rate takes longer.
+/// The cap on the exponential backoff of a throttled write. For a large write the cap is higher: twice the time
+/// budgeted for its bytes at RocksDB's throttled write rate.
 const BACKOFF_US_MAX: u64 = 200_000;
 /// How often a throttled writer checks whether the throttling has ended.
 const THROTTLE_POLL: Duration = Duration::from_millis(10);
@@ -44,7 +45,7 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Repeats `write`, which writes about `bytes` bytes, until RocksDB accepts it. The caller holds `throttled_writer`.
+    /// Repeats `write`, of about `bytes` bytes, until RocksDB accepts it. The caller must hold `throttled_writer`.
     pub(super) fn write_when_accepted(
         &self,
         _waiting: &MutexGuard<()>,
@@ -120,8 +121,8 @@ impl RocksStore {
         }
     }
 
-    /// Ingests table files. An ingestion can use sequence numbers that no log records, which `torn_log` would take for
-    /// lost batches. The next batch in the log is therefore a note that accounts for those numbers.
+    /// Ingests table files. An ingestion can use sequence numbers that no log records, which `torn_log` would mistake
+    /// for lost batches. This method therefore logs an empty batch next, which names the first of those numbers.
     pub(super) fn ingest_files(&self, files: &[(Space, TempPath)]) -> Result<(), StoreError> {
         let waiting = self.throttled_writer.lock().expect("no code under this lock panics");
         let _alone = self.prompt_writers.write().expect("no code under this lock panics");
@@ -248,7 +249,8 @@ mod tests {
         }
     }
 
-    /// A new log begins during the ingestion if the table overlaps a write buffer, and otherwise with the flush after it.
+    /// Covers both times at which RocksDB can start a new log: during the ingestion, if the table overlaps a write
+    /// buffer, and otherwise at the flush after the ingestion.
     #[test]
     fn a_crash_after_an_ingestion_loses_no_batch() {
         for (is_flushed_before, is_flushed_after) in [(false, false), (true, true), (false, true), (true, false)] {
