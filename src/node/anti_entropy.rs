@@ -85,9 +85,8 @@ pub struct FullSync {
     pub seen: Context,
     /// The sender's pre-removed dots: writes whose removal reached the sender before the writes themselves did.
     pub dead: Vec<Dot>,
-    /// True if the full sync leaves rows over: rows whose dots are outside the causal context that came with its first
-    /// page, written by this sync or an earlier unfinished one. Those dots must be added to the local context
-    /// afterwards.
+    /// True if this full sync, or an earlier unfinished one, has written rows with dots that `seen` lacks. Those dots
+    /// must be added to the local causal context after the sync.
     pub left: bool,
     /// The row key after which the requested page starts. `None` for the first page.
     pub after: Option<Bytes>,
@@ -467,9 +466,9 @@ impl AntiEntropy {
         self.seen_by(peer, partition).or_else(|| self.withdrawn.get(&(partition, peer)))
     }
 
-    /// Returns the number of dots that the local context `mine` is known to lack, judging by one other owner: those in the
-    /// owner's last report, and those in the gaps of `mine`. A gap is left out once the owner has reported the dot above
-    /// it without the dots in it, because such dots may have been lost with a disk.
+    /// Counts the dots that the local causal context `mine` is known to lack: the missing dots in `peer`'s last report,
+    /// plus the dots in gaps of `mine` (4 and 5, if it has 1-3 and 6). If that report includes the dot just after a
+    /// gap, the gap's unreported dots are not counted, because they may have been lost with a disk.
     pub(crate) fn known_missing(&self, peer: NodeId, partition: Partition, mine: &Context) -> u64 {
         let nothing = Context::default();
         let theirs = self.last_said(peer, partition).unwrap_or(&nothing);
@@ -478,8 +477,8 @@ impl AntiEntropy {
         mine.lacks(theirs) + unreported.map(Interval::count).sum::<u64>()
     }
 
-    /// Returns true if this replica has evidence that it has missed writes which are no longer in flight: it pulls or will
-    /// pull the partition, or `mine` has a gap that one of the other owners, `peers`, may be able to fill.
+    /// Returns true if this replica seems to have missed writes: a pull of the partition is queued or running, or the
+    /// local causal context `mine` has a gap and is known to lack dots that one of the other owners, `peers`, may have.
     pub(crate) fn is_lagging(
         &self,
         partition: Partition,

@@ -59,9 +59,9 @@ pub struct Fences {
     /// therefore agrees to fence (exclude) the member only after the full maximum downtime by its own clock, even if
     /// the node that proposes the fence lost contact much earlier.
     seen_up: BTreeSet<NodeId>,
-    /// For each member, the other members that were fenced (excluded for being down too long) or wiped since this node
-    /// last caught up with it. The member may now hold the only copy of writes that it acknowledged together with them.
-    /// The `u16` is the index of the shard that recorded the entry, because a shard catches up only on its own
+    /// For each member M, the other members that were fenced (excluded for being down too long) or wiped since this
+    /// node last caught up with M. M may now hold the only copy of writes that it acknowledged together with them. The
+    /// `u16` is the index of the shard that recorded the entry, because each shard catches up only on its own
     /// partitions.
     lost_since_sync: BTreeMap<NodeId, BTreeSet<(NodeId, u16)>>,
     lane: u16,
@@ -389,7 +389,7 @@ pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, Store
     Ok(fences.all().into_iter().map(|fence| (fence.node, fence.store)).collect())
 }
 
-/// Adds the deletion of all fences, known store IDs and catch-up marks to `batch`.
+/// Adds to `batch` the deletion of all fencing state: fences, known store IDs and records of pending catch-ups.
 pub(crate) fn delete_all(batch: &mut Batch) {
     for tag in [TAG, STORE_TAG, AWAY_TAG] {
         batch.delete_range(Space::Meta, vec![tag], upper_bound(&[tag]));

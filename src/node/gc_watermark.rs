@@ -57,8 +57,8 @@ pub struct GcBounds {
 /// The steps of a GC round, in order. The module documentation explains each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Step {
-    /// Every member confirms that the members to be excluded from the GC round are down from its view too, before any
-    /// member fences them (refuses them until their disk is wiped).
+    /// Every member confirms that it too sees the members to be left out of the GC round as down. Only then does any
+    /// member fence them (refuse their messages until their disk is wiped).
     ConfirmDown,
     #[default]
     Watermark,
@@ -291,8 +291,8 @@ impl GcRounds {
         questions
     }
 
-    /// Sets the members that GC rounds leave out for being down too long to `without`. A round restarts, with the rest
-    /// of `members`, if it is waiting for a newly excluded member or if a member that it excluded has returned.
+    /// Restarts each GC round that is waiting for a member newly listed in `without` (the members excluded for being
+    /// down too long), or that left out a member no longer listed. A restarted round asks the rest of `members`.
     pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
         for round in self.rounds.values_mut() {
             let back = round.without.iter().any(|fence| !without.contains(fence));
@@ -306,8 +306,8 @@ impl GcRounds {
     }
 
     /// Returns a partition that is ready for garbage collection, with its bounds, and starts the pause before its next
-    /// round. A partition is ready when its round is complete and the local context, which `mine` returns, covers the
-    /// contexts that the owners confirmed.
+    /// round. A partition is ready when its GC round is complete and the local causal context, which `mine` returns,
+    /// includes every dot that the owners reported in the round's last step.
     pub fn next_cut<'a>(
         &mut self,
         now_us: u64,

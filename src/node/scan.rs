@@ -19,7 +19,7 @@ const DISPUTED_MAX: usize = 256;
 #[derive(Debug)]
 pub struct PageCollector {
     needed: usize,
-    /// Number of owners to ask for a scan page beyond a majority, because those already asked are slow.
+    /// How many owners beyond a majority to ask for a scan page, because the owners already asked are slow.
     spare: usize,
     /// Owners not asked yet, with the most preferred last.
     unasked: Vec<NodeId>,

@@ -14,7 +14,7 @@ const CACHE_SCRIPTS_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct ScriptCache {
-    /// Each script with the number of its latest use.
+    /// Each script's source, with the value that the counter `uses` had when the script was last used.
     scripts: BTreeMap<ScriptId, (Bytes, u64)>,
     by_use: BTreeMap<u64, ScriptId>,
     uses: u64,

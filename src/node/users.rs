@@ -6,9 +6,10 @@
 //! Meta 'U'  ->   UsersState
 //! ```
 //!
-//! A node that starts with an empty store cannot tell a new cluster from the loss of its disk. Its table is
-//! *incomplete*, and the node refuses requests that depend on it, until it equals the table of a complete member or the
-//! cluster proves to be new. The caller fsyncs and publishes the state before it sends the messages of an outbox.
+//! A node that starts with an empty store cannot tell a new cluster from the loss of its disk, so its table counts as
+//! *incomplete*, and the node refuses requests that depend on the table. That ends when the table equals another
+//! member's complete table, or when the cluster proves to be new. The caller fsyncs and publishes the state before it
+//! sends the messages of an outbox.
 
 use std::collections::BTreeSet;
 
@@ -22,22 +23,22 @@ use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::users::UsersMessage;
 
-/// The first release never reads this key, so a store that has it can still be rolled back.
+/// The storage key of [`UsersState`]. Tidewater's first release never reads it, so it does not prevent a downgrade.
 const KEY: &[u8] = b"U";
 /// The interval of [`UserSync::tick`], at which unconfirmed changes are resent.
 pub(crate) const TICK_US: u64 = 250_000;
-/// The interval at which a node with a complete table sends its summary.
+/// The interval at which a node sends its peers the hash of its user table, once that table is known to be complete.
 const SUMMARY_INTERVAL_US: u64 = 1_000_000;
-/// How long a change waits for confirmations.
+/// How long a change to the user table waits for the other members to confirm that they have stored it.
 const CONFIRM_WAIT_US: u64 = 3_000_000;
 /// The encoded size of the table above which a change may only remove rights.
 pub(crate) const TABLE_BYTES_MAX: usize = 1 << 20;
-/// The size at which a message of entries ends. It leaves capacity for one more entry in the smallest frame.
+/// A message of user entries ends once it reaches this size, so that with its last entry it fits the smallest frame.
 const PAGE_BYTES: usize = 16 << 10;
-/// Maximum number of changes that wait for confirmations.
+/// Maximum number of changes to the user table that may wait for other members' confirmations at once.
 const PENDING_MAX: usize = 256;
 
-/// The part of the replication that survives a restart.
+/// The stored state of user replication: the table of users, and whether that table is known to be complete.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UsersState {
     pub table: Table,
@@ -95,7 +96,7 @@ pub(crate) enum WriteError {
     Busy,
 }
 
-/// The effects of one call.
+/// The work that a [`UserSync`] call leaves to its caller: store the state, send messages and report finished changes.
 #[derive(Debug, Default)]
 pub(crate) struct UsersOutbox {
     pub must_store: bool,
@@ -104,7 +105,7 @@ pub(crate) struct UsersOutbox {
     pub outcomes: Vec<(u64, Confirmed)>,
 }
 
-/// A change that waits for confirmations.
+/// A change to the user table that waits for the other members to confirm that they have stored it.
 struct PendingChange {
     ticket: u64,
     entries: Vec<(String, Entry)>,
@@ -130,12 +131,12 @@ pub(crate) struct UserSync {
     next_ticket: u64,
     next_summary_us: u64,
     pending: Vec<PendingChange>,
-    /// The members that have reported an incomplete table equal to this node's.
+    /// The members that have reported the same user table as this node's, but started empty and may lack users too.
     incomplete_peers: BTreeSet<NodeId>,
 }
 
 impl UserSync {
-    /// `writer` must be random, and new for each process.
+    /// Resumes from `state`. `writer` identifies this node's changes; it must be random and new for each process.
     pub(crate) fn new(state: UsersState, writer: Writer) -> Self {
         let mut sync = Self {
             state,
@@ -166,7 +167,8 @@ impl UserSync {
         (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
     }
 
-    /// Replaces users, and returns the ticket under which an outbox will report the outcome.
+    /// Writes `users` to the table and sends the change to the other members. Returns the ticket under which
+    /// [`UsersOutbox::outcomes`] will report how many members stored the change.
     pub(crate) fn write(
         &mut self,
         now_us: u64,
@@ -292,7 +294,8 @@ impl UserSync {
         out.must_store = true;
     }
 
-    /// Completes the table if the cluster proves to be new, and reports the changes that need no longer wait.
+    /// Marks the user table as complete if the cluster proves to be new. Also reports each pending change that has
+    /// timed out, or that a majority and all live members have stored.
     fn settle(&mut self, now_us: u64, members: &Members, out: &mut UsersOutbox) {
         let all = members.others.len() + 1;
         if !self.state.is_complete {

@@ -132,8 +132,8 @@ impl Replica {
         }
     }
 
-    /// Returns true if the partition holds every mutation that this incarnation created for it. That is not so after
-    /// acting as a fallback node for the partition or after discarding it.
+    /// Returns true if the local copy of the partition holds every mutation that this incarnation created for it. Some
+    /// may be missing if this node coordinated writes as a fallback node (stored only as hints) or discarded its copy.
     pub fn holds_its_own(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
         let me = self.incarnation;
         let state = self.state(turn, partition)?;

@@ -16,7 +16,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
-/// A growing log gets a checkpoint after this many entries, so that a start need not read the older ones.
+/// A partition's state is checkpointed each time its log grows by this many entries, so start-up can skip older ones.
 const CHECKPOINT_ENTRIES: u64 = 256;
 
 /// The result of applying a delta to a replica.
@@ -121,8 +121,8 @@ impl Replica {
         Ok(outcome)
     }
 
-    /// Adds a dot to the causal context and the log. Dots that its mutation removes and that have not arrived yet are
-    /// recorded, so that their values are not written when they arrive.
+    /// Adds a dot to the causal context and the log. If the dot's mutation removes writes that have not arrived yet,
+    /// their dots are recorded as pre-removed, so that their values are not stored when they do arrive.
     pub(super) fn log_dot(
         &mut self,
         turn: &mut Turn,

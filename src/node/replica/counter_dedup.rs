@@ -48,7 +48,7 @@ impl Replica {
 
     /// Returns the increments that may count twice after `dot` wrote the row at `path`: once in a tally (one node's sum
     /// of its own increments), and once in the row that a retry stored under the operation ID. If `again` is true, the
-    /// retry's row is sought under every expiry that the key has had, not only the tally's.
+    /// retry's row is sought in every TTL generation (entries that share one expiry), not only in the tally's.
     fn duplicates_of_write(
         &self,
         turn: &Turn,
@@ -184,7 +184,7 @@ impl Replica {
         self.link_duplicates(turn, now, &entry.key, duplicates)
     }
 
-    /// Makes the retried increment at `path`, if it is one, count only once, after its row arrived without a log entry.
+    /// If the row at `path`, which arrived without a log entry, is a retried increment, makes it count only once.
     pub(super) fn deduplicate_row(
         &mut self,
         turn: &mut Turn,

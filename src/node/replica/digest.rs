@@ -110,10 +110,9 @@ impl Replica {
 
     /// Discards a partition's rows, log and causal context, so that the other owners send it again.
     ///
-    /// The highest allocated dot and the timestamp below which this node has promised not to write are kept, so no dot
-    /// is reused and the promise holds. This also requests a new incarnation: without the stored sums of its own
-    /// increments, the current one would need a separate row for each increment until those sums return (see
-    /// [`Replica::holds_its_own`]).
+    /// The highest allocated dot is kept, so that no dot is reused. So is the timestamp below which this node has
+    /// promised not to write. This also requests a new incarnation: the current one has lost the running totals of its
+    /// increments, and would need a separate row for each increment until they return (see [`Replica::holds_its_own`]).
     pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;

@@ -52,8 +52,8 @@ const CLOSED_MAX: usize = 64;
 /// The delay in milliseconds before garbage collection looks again at a row that is old enough to collect but still
 /// needed.
 const RETRY_AFTER_MS: u64 = 60_000;
-/// The maximum number of keys in [`Position::removed_from`]. Once that set is full, this garbage-collection round
-/// clears no expired TTL from any key's generation 0 (the entries created without an expiry).
+/// The maximum number of keys in [`Position::removed_from`]. Once that set is full, the garbage-collection round leaves
+/// the expired TTL on every key's generation 0 (the entries created without an expiry).
 const REMOVED_FROM_MAX: usize = 4096;
 
 /// A GC index entry, which points to a row that may be collectable: its storage key and an optional mark. The mark is
@@ -67,8 +67,8 @@ pub struct Position {
     after: Option<Vec<u8>>,
     closing: Option<Closing>,
     /// Keys from which this garbage-collection round removed expired entries by dot. Other owners have not seen those
-    /// removals yet, so the expired TTL of these keys' generation 0 (the entries created without an expiry) must not be
-    /// cleared, even if that generation was found empty earlier.
+    /// removals yet. So the round must not clear the expired TTL of these keys' generation 0 (the entries created
+    /// without an expiry), even if it was found empty earlier: the removed entries would be live again on those owners.
     removed_from: BTreeSet<Key>,
     /// True once this round has examined all GC index entries that are due.
     notes_done: bool,
@@ -109,8 +109,7 @@ enum NoteAction {
     Keep,
     /// Reschedule the GC index entry to this time, in Unix milliseconds.
     Later(u64),
-    /// Close this TTL generation of the key (a group of entries that expire together): scan its rows to drop, remove or
-    /// just look for them.
+    /// Scan the rows of this TTL generation of the key (entries that expire together), and treat them as the mode says.
     Close(Key, Generation, CloseMode),
 }
 
@@ -232,8 +231,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the times by which expiry is evaluated in a partition: the wall clock and, if the clock may be behind
-    /// it, the agreed GC watermark (the time before which expired values may already have been collected).
+    /// Returns the times against which a partition's expiries are checked: the wall clock and the agreed GC watermark
+    /// (values that expired before it may be collected already). The watermark is 0 unless the clock may be behind it.
     pub fn as_of(&mut self, turn: &Turn, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
         let wall_ms = now.wall_ms;
         // The clock is normally past every promised watermark, and then no store read is needed.

@@ -1,4 +1,4 @@
-//! The replica's side of a change of owners: the state that a full sync does not carry, and the deletion of a copy.
+//! The replica's side of a change of owners: transfers operation IDs and GC timestamps, and deletes old copies.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -13,10 +13,10 @@ use crate::wire::control::{HandoverState, OperationDigests};
 
 /// The approximate size of one operation ID with its dot in a message.
 pub(crate) const OPERATION_BYTES: usize = 40;
-/// One question compares this many ranges of operation IDs. A range that differs is sent whole.
+/// The maximum number of operation ID ranges hashed for one request. The peer returns every range that differs.
 const RANGES_MAX: usize = 16;
 
-/// A stored operation ID with its dot, and with true if a tally contains the operation.
+/// A stored operation ID, its dot, and whether the operation is an increment included in a per-node counter total.
 type Operation = (OpId, Dot, bool);
 
 /// Returns up to `count_max` stored operation IDs in `from..to`, and the next one if there are more.
@@ -52,8 +52,8 @@ fn digest(operations: &[Operation]) -> u64 {
     operations.iter().fold(0, |sum, (op_id, _, tally)| xxh3_64_with_seed(&op_id.0, u64::from(*tally)).wrapping_add(sum))
 }
 
-/// Returns the digests of about one page of this node's operation IDs from `from` on, for
-/// [`Replica::differing_operations`] on another node.
+/// Splits about half a page (`bytes_max`) of the stored operation IDs, starting at `from`, into ranges and hashes each
+/// range. Another node compares the hashes with its own in [`Replica::differing_operations`].
 pub(crate) fn operation_digests(
     turn: &Turn,
     partition: Partition,
@@ -68,7 +68,7 @@ pub(crate) fn operation_digests(
 }
 
 impl Replica {
-    /// Marks every partition as not caught up with its other owners, so that its replies stop counting toward strict quorums.
+    /// Marks every loaded partition as bootstrapping, so that its replies stop counting toward strict quorums.
     pub(crate) fn restart_bootstrap(&mut self) {
         let in_sync = self.partitions_loaded().filter(|(_, state)| !state.novice).map(|(partition, _)| partition);
         for partition in in_sync.collect::<Vec<_>>() {
@@ -79,9 +79,9 @@ impl Replica {
         }
     }
 
-    /// Returns the state of a partition that a full sync does not carry, for another node that stores the partition
-    /// during a change of owners. If `operations_from` is set, the state includes about `bytes_max` bytes of the stored
-    /// operation IDs from that one on.
+    /// Returns a partition's causal context and garbage-collection timestamps, for another node that stores the
+    /// partition during a change of owners. If `operations_from` is set, also returns about `bytes_max` bytes of stored
+    /// operation IDs, starting at that ID. A full sync carries neither the timestamps nor the IDs.
     pub(crate) fn handover_state(
         &mut self,
         turn: &Turn,
@@ -156,8 +156,8 @@ impl Replica {
 
     /// Deletes the copy of a partition that this node no longer holds.
     ///
-    /// The highest allocated dot is kept, so the node can go on under its incarnation. A new incarnation for each
-    /// deleted partition would enlarge every causal context.
+    /// The highest allocated dot is kept, so the node can keep its incarnation without reusing a dot. A new incarnation
+    /// for each deleted partition would enlarge every causal context.
     pub(crate) fn discard_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let had_lost_data = self.amnesia;
         self.forget_partition(turn, partition)?;

@@ -1,14 +1,15 @@
-//! The kind index: the row kinds of the keys that are more than a plain string, in four bytes of memory per key.
+//! The kind index: records which kinds of rows (counter, member, ...) each non-plain key has, in four bytes per key.
 //!
 //! The object cache holds only recently used keys, and the bitmap of `type_filter` fills up in a store of mixed types.
-//! Without this index, every write to an uncached key would scan the store on every owner, only to learn the key's type.
+//! Without this index, every write to an uncached key would scan the store on every owner, only to learn the key's
+//! type.
 //!
 //! A partition's key hashes are divided into four million buckets. The index lists each bucket that has a row other
-//! than a register. It is not stored: lookups build it a little at a time, in hash order, so it covers the buckets below
-//! a bound.
+//! than a register (a plain string value). The index is kept only in memory. Lookups build it a little at a time, in
+//! hash order, so it *covers* only the buckets below a bound.
 //!
-//! Invariant: the mask of a covered bucket omits no kind that has rows. Every new row updates the mask through
-//! [`KindIndex::note`]. Deletions do not, so a partition's index is built again whenever it has doubled.
+//! Invariant: a covered bucket's mask (its set of row kinds) includes every kind that has rows. Every new row updates
+//! the mask through [`KindIndex::note`]. Deletions do not, so a partition's index is rebuilt whenever it has doubled.
 
 use super::Turn;
 use super::keys::upper_bound;
@@ -17,7 +18,7 @@ use crate::data::id::Partition;
 use crate::data::path::{Component, split_row_key};
 use crate::storage::{Space, StoreError};
 
-/// An entry holds a bucket number above one bit for each component.
+/// The number of low bits of an index entry that flag row kinds, one bit per kind. The high bits are the bucket number.
 const KIND_BITS: u32 = Component::ALL.len() as u32;
 const BUCKETS: u32 = 1 << (32 - KIND_BITS);
 /// The kind bits of a bucket that was too large to examine.
@@ -25,13 +26,13 @@ const UNKNOWN: u32 = (1 << KIND_BITS) - 1;
 
 /// The maximum number of entries of one partition, which bounds the cost of an insertion.
 const PARTITION_ENTRIES_MAX: usize = 1 << 16;
-/// The number of entries that a partition may gain, beyond doubling, before its index is built again.
+/// A partition's index is rebuilt once writes have doubled its number of entries and then added this many more.
 const GROWTH_MIN: usize = 1_024;
 
 /// One step of building the index reads about this many bytes of rows.
 const STEP_BYTES: usize = 16 << 10;
 
-/// One shard's kind index.
+/// One shard's in-memory index of the row kinds (counter, set member and so on) that exist in each key-hash bucket.
 pub(super) struct KindIndex {
     /// The index of each partition, by partition number.
     partitions: Vec<Buckets>,
@@ -47,7 +48,7 @@ struct Buckets {
     covered: u32,
     /// The number of entries that writes have added.
     added: usize,
-    /// The number of lookups to let pass before the next step, because the last one met a large row.
+    /// How many failed lookups to skip before the index is extended again, because the last extension read a large row.
     pause: usize,
 }
 
@@ -124,8 +125,8 @@ impl KindIndex {
         self.entries -= dropped.map_or(0, |buckets| buckets.entries.len());
     }
 
-    /// Extends the index of a key's partition by one step, after a lookup of the key has failed. Building stops short of
-    /// the size limits, so that writes can add entries.
+    /// Indexes the next few buckets of a key's partition, after the index could not answer a lookup of that key. Does
+    /// nothing once the index has reached three quarters of a size limit, so that writes can still add entries.
     pub fn extend(&mut self, turn: &Turn, prefix: &[u8]) -> Result<(), StoreError> {
         if self.entries >= self.entries_max / 4 * 3 {
             return Ok(());

@@ -30,8 +30,8 @@ const READ_FOR_SENT: usize = 8;
 /// The maximum number of mutations that are searched, per log page, for those that removed the page's writes. The
 /// search takes about 20 ms at this limit and blocks the shard's requests.
 const SEARCHED_MAX: u64 = 20_000;
-/// The approximate byte limit for the chain of later mutations that overwrote a retried operation's writes and are sent
-/// with its log entries.
+/// A retried operation's log entries are sent with the mutations that removed its writes, those that removed theirs,
+/// and so on. If that chain exceeds about this many bytes, only its first level is sent.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
 /// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
@@ -77,10 +77,10 @@ impl Replica {
     /// about `bytes_max` bytes if the log had to be searched for the mutations that removed its writes, otherwise an
     /// eighth of that.
     ///
-    /// Each page is self-contained: it includes the entries of all missing dots in its rows, and the mutation that
-    /// removed each removed dot. If this node lost its data between two pages, no other node could supply them. The
-    /// peer is told to run a full sync if one such group exceeds `whole_max`, the message size limit, or if the search
-    /// would be too long.
+    /// Each page is self-contained, because no other node could supply the rest if this one lost its data between two
+    /// pages. So an entry is sent with the entries of all other missing dots in its rows, and with the mutation that
+    /// removed its write. The peer is told to run a full sync if one such group exceeds `whole_max`, the message size
+    /// limit, or if the search would be too long.
     pub fn log_page(
         &mut self,
         turn: &Turn,
@@ -394,9 +394,9 @@ fn was_collected(entry: &LogRow) -> bool {
     entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && is_never_removed_by_dot(path.component))
 }
 
-/// Returns true if the entry's garbage-collected rows are all tallies (per-node sums of increments) of which the peer,
-/// whose causal context is `have`, has a later version. A later tally includes the earlier one, so the peer only missed
-/// a message and needs no full sync.
+/// Returns true if every garbage-collected row of the entry is a tally (one node's sum of its own increments) and the
+/// peer, whose causal context is `have`, has a later version of each. A later tally includes the earlier one, so the
+/// peer only missed a message and needs no full sync.
 fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
     let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);

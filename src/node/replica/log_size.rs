@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::data::id::Partition;
 
-/// The bytes of each partition's log. Entries are deleted without being read, so each counts as one of average size.
+/// The approximate bytes of each partition's log. Entries are deleted unread, so a deletion subtracts the average size.
 pub(super) struct LogSize {
     partitions: Vec<u64>,
     total: u64,

@@ -1,7 +1,7 @@
 //! Looks up the row kinds and single rows of one key, from memory where possible.
 //!
-//! Every owner asks these for every write, so they avoid range scans, which cost several times as much as a point
-//! lookup. The sources are the bitmap of `type_filter`, the object cache and the kind index.
+//! Every owner makes these lookups for every write, so they avoid range scans, which cost several times as much as a
+//! point lookup. The in-memory sources are the bitmap of `type_filter`, the object cache and `kind_index`.
 
 use bytes::Bytes;
 
@@ -64,7 +64,7 @@ impl Replica {
         Some(mask)
     }
 
-    /// Returns the row kinds that the key may have, apart from a register that the current batch has written.
+    /// Returns the key's possible row kinds, if known in memory. May omit a string value written in the current batch.
     fn remembered_mask(&self, prefix: &[u8]) -> Option<Mask> {
         self.objects.get(prefix).map(|known| known.mask).or_else(|| self.kinds.mask(prefix))
     }
@@ -133,8 +133,8 @@ impl Replica {
         partition.and_then(|partition| self.loaded(partition)).is_none_or(|state| state.mixed.has(prefix))
     }
 
-    /// Returns the encoded row with the storage key `at`, or `Some(None)` if that row is absent. Returns `None` if memory
-    /// has no answer.
+    /// Returns the encoded row with the storage key `at`, or `Some(None)` if that row is absent. Returns `None` if
+    /// memory has no answer.
     fn remembered_row(&self, turn: &Turn, at: &[u8]) -> Option<Option<&[u8]>> {
         let (prefix, component, member) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at))?;
         match self.objects.get(prefix) {
@@ -149,8 +149,8 @@ fn decode_row(row: Option<&[u8]>) -> Result<Option<Row>, StoreError> {
     row.map(|row| decode(row, "a row")).transpose()
 }
 
-/// Returns the cached rows of the key with this row-key prefix as the current batch has changed them, or `None` if the
-/// changes are too many or too large.
+/// Applies the current batch's changes to a copy of `cached`, the rows of the key with this row-key prefix. Returns
+/// `None` if the changes are too many or too large, or if the batch has deleted a range of rows.
 pub(super) fn with_changes(cached: &Packed, turn: &Turn, prefix: &[u8]) -> Result<Option<Packed>, StoreError> {
     if turn.deleted_ranges(Space::Rows).next().is_some()
         || turn.written_keys(Space::Rows, prefix).nth(SMALL_ROWS).is_some()

@@ -1,8 +1,9 @@
 //! Detects misplaced writes: writes that land in the wrong TTL generation (the part of a key's history that shares one
 //! expiry).
 //!
-//! A coordinator does not read other replicas before it adds to a key, so it may have missed an expiry, or the deletion and
-//! re-creation of the key. Each owner checks the delta against its own rows and reports a mismatch in its acknowledgement.
+//! A coordinator does not read other replicas before it adds to a key, so it may have missed an expiry, or the deletion
+//! and re-creation of the key. Each owner checks the delta against its own rows and reports a mismatch in its
+//! acknowledgement.
 
 use std::cmp::Reverse;
 
@@ -153,8 +154,8 @@ impl Replica {
         Ok(if stands { EntryHeld::Stands } else { EntryHeld::Nothing })
     }
 
-    /// Returns true if everything that `entries`, the mutations of one operation, wrote had adopted an expiry that had
-    /// already passed at the time of the write, as far as this replica knows. Call it before applying them.
+    /// Returns true if the operation with the mutations `entries` wrote only into TTL generations (entries that share
+    /// one expiry) that had expired before the write, as far as this replica knows. Call it before applying them.
     pub fn came_too_late(&mut self, turn: &mut Turn, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
         let mut late = false;
         for entry in entries {

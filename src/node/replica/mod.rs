@@ -90,7 +90,7 @@ pub type Turn<'a> = Overlay<'a, dyn Storage + 'a>;
 /// Size limit for decoding a stored value. It stops a corrupt length field from causing a huge allocation.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
-/// The kind index may take one part in this many of the size of the object cache, in addition to that cache.
+/// The [`KindIndex`] may use the object cache's capacity divided by this, on top of the cache's own memory.
 const KIND_INDEX_DIVISOR: u64 = 8;
 
 /// The local copy of all partitions served by one lane (the task that runs one shard).
@@ -117,7 +117,7 @@ pub struct Replica {
     /// The latest monotonic time passed to this replica, in microseconds. Operation IDs loaded from the log are aged
     /// from it.
     pub now_us: u64,
-    /// The wall-clock time of the first request that this incarnation handled in this process.
+    /// The wall-clock time of the first request since the process started, or the incarnation or layout epoch changed.
     pub began_ms: Option<u64>,
     /// The bug injected by a simulator test, if any.
     pub planted: InjectedBug,

@@ -1,8 +1,8 @@
 //! Reports the entries that a new value replaces on this owner: counter contributions and entries of other types.
 //!
-//! The coordinator of a `SET` or `HSET` does not read other replicas first, so it may not know these entries. Each owner
-//! lists the ones that it had when the value arrived, and the coordinator then removes them. Contributions added after
-//! the value are not listed and survive.
+//! The coordinator of a `SET` or `HSET` does not read other replicas first, so it may not know these entries. Each
+//! owner lists the ones that it had when the value arrived, and the coordinator then removes them. Contributions added
+//! after the value are not listed and survive.
 
 use bytes::Bytes;
 
@@ -152,9 +152,9 @@ impl Replica {
         Ok(is_current.then_some(counted))
     }
 
-    /// Returns the entries that an operation's value replaced on arrival and that have not been removed yet. A second
-    /// coordinator that finds the value already written uses this to finish removing them. Returns `None` if this
-    /// replica kept no list of those entries.
+    /// Returns the entries that operation `op_id` replaced with its value on arrival here, but that are not removed
+    /// yet. If the coordinator of a retry finds the value already written, it uses this list to finish removing them.
+    /// Returns `None` if this replica kept no list for the operation.
     pub fn counts_left(&self, turn: &Turn, key: &Key, op_id: Option<OpId>) -> Result<Option<Counted>, StoreError> {
         let Some(Some(report)) = op_id.and_then(|op_id| self.resets.get(&op_id)) else { return Ok(None) };
         let mut left = report.clone();

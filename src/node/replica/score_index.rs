@@ -12,10 +12,10 @@
 //!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
 //! ```
 //!
-//! The store scans in one direction only, hence the two sections. Entries are grouped by TTL generation, so a read skips
-//! an expired generation without visiting it. If a member has rows in several generations, its score depends on which
-//! of them have expired. Such a member has a *tentative* entry for each possible score, which a read checks against the
-//! rows.
+//! The store scans in one direction only, hence the two sections. Entries are grouped by TTL generation, so a read
+//! skips an expired generation without visiting it. If a member has rows in several generations, its score depends on
+//! which of them have expired. Such a member has a *tentative* entry for each possible score, which a read checks
+//! against the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,24 +42,24 @@ const DESCENDING: u8 = 1;
 const UNSORTED: u8 = 2;
 const SKETCH: u8 = 3;
 
-/// The value of an entry whose score holds only while certain TTL generations have not expired.
+/// Marks an index entry whose score depends on which of the member's rows have expired, so a read must check the rows.
 pub(super) const TENTATIVE: &[u8] = &[1];
 
-/// A member with rows in more TTL generations than this is listed as unsorted, and every read checks it. The number of
-/// possible scores doubles with each generation.
+/// A member whose rows span more TTL generations (groups that each share one expiry) than this is indexed without a
+/// score, so every read checks its rows. The number of possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
-/// The maximum number of empty stretches that are remembered, and the bytes of a key that each keeps beyond its start.
+/// The maximum number of cached empty index ranges. Each end key is cut to its start key's length plus `GAP_END_BYTES`.
 const GAPS_MAX: usize = 1_024;
 const GAP_END_BYTES: usize = 64;
 
-/// The index's state in memory.
+/// The in-memory state of the score index, the stored list of each sorted set's members in score order.
 #[derive(Default)]
 pub(super) struct ScoreIndex {
     /// For each partition that was examined: false if it certainly has no sorted set and no HyperLogLog.
     in_use: BTreeMap<Partition, bool>,
-    /// Stretches of keys without an entry, as start and end. A queue deletes the first entries of its index, and the
-    /// engine would step over all their tombstones in every read until it compacts them.
+    /// Index key ranges known to be empty, as start and end. A sorted set used as a queue keeps deleting its first
+    /// entries, and every read would otherwise step over their tombstones until the storage engine compacts them.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
     pub failure: Option<StoreError>,
@@ -77,7 +77,7 @@ impl ScoreIndex {
         Ok(first)
     }
 
-    /// Shortens the empty stretches in which the new entry `key` lies. `prefix` is the row-key prefix of its set.
+    /// Shortens each cached empty range that contains the new index entry `key`. `prefix` is its set's row-key prefix.
     fn fill_gaps(&mut self, prefix: &[u8], key: &[u8]) {
         for (from, end) in self.gaps.range_mut(section_start(prefix, ASCENDING)..) {
             if from.as_slice() > key {
@@ -89,13 +89,14 @@ impl ScoreIndex {
         }
     }
 
-    /// Drops what is remembered about partitions whose entries were replaced.
+    /// Drops the cached facts about `partitions`, whose index entries were replaced, and all cached empty ranges.
     pub fn forget(&mut self, partitions: &[Partition]) {
         self.in_use.retain(|partition, _| !partitions.contains(partition));
         self.gaps.clear();
     }
 
-    /// Records that a row is being written at `path`, so that the rest of the batch sees the key's type.
+    /// Marks the partition as having sorted sets or HyperLogLogs if the row being written at `path` belongs to one, so
+    /// that the rest of the batch sees the key's type.
     pub fn note(&mut self, partition: Partition, path: &Path) {
         if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog)) {
             self.in_use.insert(partition, true);
@@ -128,7 +129,7 @@ impl Replica {
         }
     }
 
-    /// Replaces the index entries of one reserved field, whose rows at `paths` the batch has changed.
+    /// Re-indexes one sorted-set member or HyperLogLog block, whose rows at `paths` the current batch has changed.
     fn index_field(
         &mut self,
         turn: &mut Turn,
@@ -178,8 +179,8 @@ fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, Sto
     Ok(first)
 }
 
-/// Returns the reserved fields whose rows the batch has changed, so that the index does not reflect them yet. Each is
-/// listed by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
+/// Returns the sorted-set members and HyperLogLog blocks that the batch has changed and the index does not reflect yet,
+/// by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
 pub(super) fn pending(turn: &Turn, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
     let mut changed: BTreeMap<(Vec<u8>, Bytes), Vec<Path>> = BTreeMap::new();
     for at in turn.written_keys(Space::Rows, within) {
@@ -217,8 +218,8 @@ pub(super) fn member_rows(turn: &Turn, prefix: &[u8], field: &Bytes, may_count: 
     Ok(object)
 }
 
-/// Returns the position that a member has once the TTL generations `expired` have expired. `rows` holds the member's
-/// rows and no expiry rows.
+/// Returns a member's place in score order if its entries in the TTL generations `expired` are ignored, or `None` if
+/// the member is then absent. `rows` holds the member's rows and no expiry rows.
 pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generation]) -> Option<Position> {
     if expired.is_empty() {
         return sorted::position(rows, field, 0);
@@ -231,7 +232,7 @@ pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generati
     sorted::position(&object, field, 0)
 }
 
-/// Returns the index entries for the rows of one reserved field.
+/// Returns the index entries for one sorted-set member or HyperLogLog block, which is stored as the hash field `field`.
 fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'static [u8]> {
     let mut lives = BTreeSet::new();
     for (path, row) in &rows.rows {
@@ -288,7 +289,7 @@ pub(super) fn sorted_section(prefix: &[u8], reverse: bool) -> Vec<u8> {
     section_start(prefix, if reverse { DESCENDING } else { ASCENDING })
 }
 
-/// Returns the start of the keys that list a sorted set's unsorted members.
+/// Returns the index key prefix of the members that are listed without a score, because they have too many expiries.
 pub(super) fn unsorted_section(prefix: &[u8]) -> Vec<u8> {
     section_start(prefix, UNSORTED)
 }

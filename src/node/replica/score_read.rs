@@ -1,4 +1,4 @@
-//! Reads one window of a sorted set through the score index.
+//! Reads a window of a sorted set (a limited number of members from a range by score or name) through the score index.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,8 +21,8 @@ use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{PAGE_BYTES, Scope};
 
-/// The maximum number of index entries that one read examines in each TTL generation. It bounds the time for which a
-/// read occupies the lane.
+/// The maximum number of index entries that one read examines in each TTL generation (entries that share one expiry).
+/// It bounds the time for which a read blocks the shard.
 const EXAMINED_MAX: usize = 32_768;
 
 /// In a range by name, the scan seeks to the next possible member after this many entries outside the range.
@@ -32,7 +32,7 @@ const MISSES_MAX: usize = 16;
 #[derive(Default)]
 struct Found {
     positions: Vec<Position>,
-    /// The fields of the members whose position only their rows can show.
+    /// The field names of the members whose score must be read from their rows, because the index may not have it.
     unsure: BTreeSet<Bytes>,
     /// For each scan that stopped before the end of the window, the last position that it examined.
     ends: Vec<Position>,
@@ -161,8 +161,8 @@ impl Found {
     }
 }
 
-/// For a position outside a range by name, returns where the range starts among the members with the same score.
-/// Returns `None` if the position is beyond that start.
+/// Returns where to seek after a scan by member name meets `position`, which is outside the range: the start of the
+/// range among the members with the same score. Returns `None` if the scan is already past that start.
 fn first_name(window: &Window, position: &Position) -> Option<Position> {
     let Range::Name(min, max) = &window.range else { return None };
     let (Bound::Included(name) | Bound::Excluded(name)) = (if window.reverse { max } else { min }) else { return None };

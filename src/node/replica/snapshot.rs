@@ -1,13 +1,13 @@
-//! The replica's side of a snapshot transfer: reading a partition's stored keys, and replacing the local copy by them.
+//! The replica's side of a snapshot transfer: reads a partition's stored keys, or installs a peer's copy of them.
 //!
-//! The store cannot ingest tables atomically, and the replica has gone on accepting writes while the snapshot arrived. An
-//! installation therefore has three steps, between which the shard handles no input:
+//! The store cannot ingest tables atomically, and the replica has gone on accepting writes while the snapshot arrived.
+//! An installation therefore has three steps, between which the shard handles no input:
 //!
-//! 1. [`Replica::begin_installation`] deletes the local copy and stores a *marker*, which holds the copy's writes as log
-//!    entries. The host fsyncs that batch.
+//! 1. [`Replica::begin_installation`] deletes the local copy and stores a *marker*, which holds the copy's writes as
+//!    log entries. The host fsyncs that batch.
 //! 2. The host ingests the tables.
-//! 3. [`Replica::finish_installation`] adopts the snapshot's causal context, applies the marker's entries as if a peer had
-//!    sent them, and deletes the marker.
+//! 3. [`Replica::finish_installation`] adopts the snapshot's causal context, applies the marker's entries as if a peer
+//!    had sent them, and deletes the marker.
 //!
 //! A node that starts with a marker deletes whatever was ingested and applies the marker's entries, which restores the
 //! copy from before step 1.
@@ -29,11 +29,11 @@ use crate::wire::control::HandoverState;
 use crate::wire::message::LogRow;
 use crate::wire::snapshot::Cursor;
 
-/// The first byte of a marker's key in the metadata space.
+/// The first byte of the metadata key of a marker: the record that saves local writes while a snapshot is installed.
 const MARKER: u8 = b'p';
-/// A snapshot does not replace a copy with more log entries than this, because applying them again blocks the lane.
+/// A snapshot replaces a local copy only if it has at most this many log entries, as reapplying them blocks the shard.
 const OWN_ENTRIES_MAX: u64 = 8_192;
-/// The limit on the rows of those entries, for all markers of one installation together.
+/// The maximum bytes of local writes that are saved for reapplying, over all partitions of one snapshot installation.
 pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the space and key prefix of each section of a partition's snapshot: its rows, GC index, operation IDs and
@@ -43,7 +43,7 @@ fn sections(partition: Partition) -> [(Space, Vec<u8>); 4] {
     [(Space::Rows, partition.0.to_be_bytes().to_vec()), index(b'g'), index(b'o'), index(score_index::TAG)]
 }
 
-/// The state of a partition at its snapshot, apart from the stored keys of the sections.
+/// A partition's replication state (causal context, timestamps and flags) when its snapshot was taken.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub seen: Context,
@@ -59,8 +59,8 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Reads the head from a snapshot of a store. Returns `None` if the snapshot has nothing to offer, or if an unfinished
-    /// full sync has left rows that its causal context does not describe.
+    /// Reads a partition's replication state from a snapshot of a store. Returns `None` if its causal context is empty,
+    /// or if an unfinished full sync has left rows with dots outside that context.
     pub(crate) fn read(
         store: &dyn Storage,
         partition: Partition,
@@ -99,8 +99,8 @@ impl Head {
     }
 }
 
-/// Reads about `bytes_max` bytes of a partition's snapshot, starting at `from`. Returns them with the position of the next
-/// chunk, or with `None` at the end.
+/// Reads about `bytes_max` bytes of a partition's snapshot, starting at `from`. Returns them with the position of the
+/// next chunk, or with `None` at the end.
 pub(crate) fn read_chunk(
     store: &dyn Storage,
     partition: Partition,
@@ -140,16 +140,16 @@ pub(crate) fn check_chunk(partition: Partition, pairs: &[u8]) -> Result<u64, Sto
     Ok(rows)
 }
 
-/// The contents of a marker: everything that the replica held of a partition before the installation.
+/// Everything that the replica held of a partition before installing a snapshot, saved on disk to be applied again.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct OwnWrites {
     entries: Vec<LogRow>,
-    /// The stored operation IDs and the agreed GC watermark. Its causal context is empty.
+    /// The stored operation IDs and the garbage-collection timestamps. The causal context in this value is left empty.
     state: HandoverState,
 }
 
 impl OwnWrites {
-    /// Returns the approximate size of the marker. Each entry has its own copy of a row that was written repeatedly.
+    /// Returns the approximate bytes of the saved writes. A row written several times counts once per log entry.
     pub(crate) fn bytes(&self) -> usize {
         let entry_bytes = |entry: &LogRow| {
             let rows = entry.rows.iter().map(|(path, row)| path.member.len() + row.as_ref().map_or(0, row_bytes));
@@ -160,17 +160,17 @@ impl OwnWrites {
 }
 
 impl Replica {
-    /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its short
-    /// log still describes everything that it holds.
+    /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its
+    /// short log still describes everything that it holds.
     pub(crate) fn is_replaceable(&self, partition: Partition) -> bool {
         self.loaded(partition).is_some_and(|state| {
             state.novice && !state.unsure && state.log_start.is_empty() && state.log_entries <= OWN_ENTRIES_MAX
         })
     }
 
-    /// Returns the writes that must be applied again after `head` has replaced the local copy, or `None` if it must not
-    /// replace the copy. If `head` has writes of this incarnation that were never allocated here, this also sets
-    /// [`Replica::amnesia`].
+    /// Returns the local writes to apply again after the snapshot that `head` describes has replaced the local copy.
+    /// Returns `None` if the snapshot must not replace the copy. Also sets [`Replica::amnesia`] if the snapshot has
+    /// dots of this incarnation that were never allocated here, which proves local data loss.
     pub(crate) fn own_writes(
         &mut self,
         turn: &Turn,
@@ -187,7 +187,8 @@ impl Replica {
         Ok(is_whole.then_some(OwnWrites { entries: log.entries, state }))
     }
 
-    /// Replaces the local copy of a partition by a marker. The batch must be fsynced before any table is ingested.
+    /// Deletes the local copy of a partition and saves its writes, `own`, in a marker record. The batch must be fsynced
+    /// before any of the snapshot's tables is ingested.
     pub(crate) fn begin_installation(
         &mut self,
         turn: &mut Turn,
@@ -285,12 +286,12 @@ impl Replica {
     }
 }
 
-/// Returns true if a store holds the marker of an unfinished installation, as a checkpoint may.
+/// Returns true if a store, such as a backup's checkpoint, holds an unfinished snapshot installation of the partition.
 pub(crate) fn is_installing(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
     Ok(store.get(Space::Meta, &tagged(MARKER, partition))?.is_some())
 }
 
-/// Returns the dots that a store holds only in the marker of an unfinished installation, for the simulator's checkers.
+/// Returns the dots of the local writes saved by an unfinished snapshot installation, for the simulator's checkers.
 pub(crate) fn dots_in_marker(store: &dyn Storage, partition: Partition) -> Result<Vec<Dot>, StoreError> {
     let Some(marker) = store.get(Space::Meta, &tagged(MARKER, partition))? else { return Ok(Vec::new()) };
     Ok(decode::<OwnWrites>(&marker, "a marker")?.entries.iter().map(|entry| entry.dot).collect())

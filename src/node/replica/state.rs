@@ -13,7 +13,7 @@ use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::storage::{Space, Storage, StoreError};
 
-/// Loading reads at least this many of each incarnation's newest log entries.
+/// Loading a partition reads at least this many of each incarnation's newest log entries.
 const RECENT_ENTRIES_MIN: u64 = 64;
 
 /// The in-memory replication state of one partition.
@@ -71,7 +71,7 @@ pub struct PartitionState {
     pub version: u64,
     /// Incremented by every batch that changes rows. Not persisted.
     pub rows_version: u64,
-    /// How many times the local copy of this partition was discarded since the process started.
+    /// How many times this process has discarded the local copy of the partition or replaced it with a snapshot.
     pub forgotten: u64,
     /// True if the current batch must write a checkpoint, because state changed that cannot be rebuilt from the log.
     pub checkpoint_due: bool,

@@ -171,8 +171,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Merges a peer's row with the local one, `before`, using the local causal context `mine` and the peer's, `theirs`. Returns
-    /// the locally applied dots that the merge removed.
+    /// Merges a peer's row with the local one, `before`, using the local causal context `mine` and the peer's,
+    /// `theirs`. Returns the locally applied dots that the merge removed.
     #[allow(clippy::too_many_arguments)]
     fn merge_row(
         &mut self,
@@ -270,7 +270,7 @@ impl Replica {
         self.advance_log_start(turn, partition, &stable)
     }
 
-    /// Adds `dots` to those that the log no longer has, and deletes their entries. Returns the number of entries deleted.
+    /// Marks `dots` as trimmed from the log, and deletes their entries. Returns the number of entries deleted.
     fn advance_log_start(&mut self, turn: &mut Turn, partition: Partition, dots: &Context) -> Result<u64, StoreError> {
         let state = self.state(turn, partition)?;
         let mut dropped = 0;
@@ -423,10 +423,10 @@ impl Replica {
         Ok(deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
-    /// Completes a full sync by adopting what the peer had when the sync began: its causal context (`seen`), and the
-    /// dots whose removal reached it before they did (`dead`). Without `dead`, a write that the peer had already
-    /// removed would be applied when it arrives. `left` is true if an earlier interrupted sync has left rows outside
-    /// the causal context, as returned by [`Replica::begin_sync`].
+    /// Completes a full sync by adopting the peer's state from when the sync began: its causal context (`seen`) and the
+    /// dots of writes whose removal reached it first (`dead`). Without `dead`, such a write would be applied on
+    /// arrival. `left` is true if this sync or an earlier interrupted one (see [`Replica::begin_sync`]) has written
+    /// rows whose dots are still outside the causal context.
     pub fn finish_sync(
         &mut self,
         turn: &mut Turn,
@@ -460,8 +460,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns true, and sets [`Replica::amnesia`], if a peer's causal context has dots of this incarnation that were never
-    /// allocated here. The context must not be adopted then.
+    /// Returns true, and sets [`Replica::amnesia`], if a peer's causal context has dots of this incarnation that were
+    /// never allocated here. The context must not be adopted then.
     pub(super) fn has_lost_own_writes(
         &mut self,
         turn: &Turn,

@@ -21,7 +21,7 @@ use crate::wire::packed_log::PackedLog;
 
 use super::{Shard, background};
 
-/// A page of rows has this fraction of `page_bytes`, so that reading or merging it is a short step.
+/// A full-sync page holds about `page_bytes` divided by this, so that reading or merging it barely delays requests.
 const ROW_PAGE_DIVISOR: usize = 8;
 /// A bootstrapping replica that lacks this many dots asks for a snapshot, even if the log might still have them.
 const SNAPSHOT_DOTS_MIN: u64 = 256;
@@ -327,8 +327,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Applies a page of a peer's replication log, and pulls the next one. `more` is true if the peer has further pages.
-    /// If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
+    /// Applies a page of a peer's replication log, and pulls the next one. `more` is true if the peer has further
+    /// pages. If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn handle_log_page(
         &mut self,

@@ -18,10 +18,10 @@ use super::{Shard, background};
 
 /// A hint that is not acknowledged within this time is sent again.
 const HINT_RETRY_US: u64 = 3_000_000;
-/// Maximum number of hint pages (one per partition) in flight to one owner. An owner that is short of time must still
+/// Maximum number of hint pages (one per partition) in flight to one owner. It is small, so that even a busy owner can
 /// acknowledge them all within [`HINT_RETRY_US`].
 const HINT_PAGES_MAX: usize = 4;
-/// A page of hints has this fraction of `page_bytes`, so that reading it is a short step.
+/// A page of hints holds about `page_bytes` divided by this, so that reading it delays requests only briefly.
 const HINT_PAGE_DIVISOR: usize = 4;
 /// Approximate limit on the bytes of hints in flight to a partition's other owners in place of the intended owner. It
 /// bounds the work of one batch, so that requests are not delayed.
@@ -61,7 +61,7 @@ pub(super) struct Deliveries {
     last_offloaded: Option<(NodeId, Partition)>,
     /// The owner and partition whose hints were delivered most recently. Round-robin selection resumes after this pair.
     last_delivered: Option<(NodeId, Partition)>,
-    /// The owners that have refused a hint in this anti-entropy round, with the partition. They get it again in the next.
+    /// The (owner, partition) pairs with a hint refused in this anti-entropy round. They are retried in the next round.
     pub refused: BTreeSet<(NodeId, Partition)>,
     /// The monotonic time since which there may be hints to send; `None` if there are none.
     pub due_us: Option<u64>,
@@ -73,7 +73,7 @@ impl Deliveries {
         self.due_us.get_or_insert(now.mono_us);
     }
 
-    /// Records an owner's answer to a hint. If that completes a page, the next one is due.
+    /// Records whether an owner accepted a hint. If no other hint of its page is in flight, schedules the next page.
     pub fn finish(&mut self, now: Now, delivery: &Delivery, is_taken: bool) {
         let page = (delivery.owner, delivery.partition);
         self.refused.extend((!is_taken).then_some(page));
@@ -120,7 +120,7 @@ impl Deliveries {
 }
 
 impl Shard {
-    /// Makes the shard keep its hints whenever `lease` is held.
+    /// Sets the lease that a backup takes on hints. While it is held, the shard neither sends nor deletes hints.
     pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
         self.hint_lease = lease;
     }
@@ -273,7 +273,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Sends one page of hints to its owner. If no owner can take one, offloads the hints that have no other way out.
+    /// Sends one page of hints to its intended owner. If no page can be sent now, sends eligible hints to their
+    /// partitions' other owners instead (see [`Shard::offload_next`]).
     pub(super) fn step_handoff(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let may_deliver = |(owner, partition): &(NodeId, Partition)| {
             self.view.is_up(*owner)

@@ -1,10 +1,12 @@
-//! The shard's side of a layout change: installs a new epoch, catches up on new partitions, and deletes old copies.
+//! The shard's side of a layout change: adopts each new phase, catches up on new partitions, and deletes old copies.
 //!
-//! Anti-entropy moves the rows. This file decides when enough has moved:
+//! Anti-entropy moves the rows. This file decides when the *holders* (a partition's old and new owners) have enough:
 //!
-//! - **Catch-up.** A new owner asks the other holders for their causal contexts, and waits until it has applied them all.
+//! - **Catch-up.** A new owner asks the other holders for their causal contexts, and waits until it has applied them
+//!   all.
 //! - **Release.** A node with a copy of a partition that it does not hold offers its causal context to the holders. It
-//!   deletes the copy once each holder has fsynced all of it. This rule applies in every phase, and also without a change.
+//!   deletes the copy once each holder has fsynced all of it. This rule applies in every phase, and also without a
+//!   change.
 
 use std::collections::BTreeMap;
 
@@ -75,8 +77,8 @@ struct Peer {
     /// The operation ID at which the next page of stored operation IDs to fetch from this peer starts. `None` if there
     /// is none to fetch.
     operations_from: Option<OpId>,
-    /// The dots to fetch from this peer: those in its first answer of this layout-change phase that it still had in its
-    /// latest. `None` until it answers.
+    /// The dots to fetch from this peer: the intersection of the causal contexts in all its answers in this phase of
+    /// the layout change, so that dots it has lost are not awaited. `None` until the peer answers.
     target: Option<Context>,
 }
 
@@ -206,8 +208,8 @@ impl Shard {
         )
     }
 
-    /// Returns true if this node is a new owner whose copy of the partition is still empty. No request depends on it yet,
-    /// so it refuses writes: a snapshot is cheapest to install in an empty partition.
+    /// Returns true if this node is a new owner whose copy of the partition is still empty. No request depends on that
+    /// copy yet, so the node refuses writes to it: a snapshot is cheapest to install in an empty partition.
     pub(super) fn awaits_copy(&self, partition: Partition) -> bool {
         self.view.phase() == Some(Phase::Copy)
             && self.handover.incoming.contains_key(&partition)
@@ -251,8 +253,8 @@ impl Shard {
         self.ask_holders(now, turn, out)
     }
 
-    /// Returns true if no request that started before the current phase of the layout change is in flight and, in the
-    /// last phase, no data is left to hand over.
+    /// Returns true if all requests and scans that started before the current phase of the layout change have ended. In
+    /// the last phase, the old copies of partitions and a departing member's hints must also have been handed over.
     fn has_finished_phase(&self) -> bool {
         let (epoch, bug) = (self.view.epoch(), self.options.planted);
         let has_older =

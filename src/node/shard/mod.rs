@@ -65,7 +65,7 @@ use snapshots::Snapshots;
 pub(crate) use snapshots::{Job, Outcome};
 pub use status::ShardStatus;
 
-/// The bit that separates the shard's own tickets from its coordinator's.
+/// The bit that is set in the tickets (message IDs) that the shard itself issues, and clear in its coordinator's.
 const SHARD_TICKET: Ticket = 1 << 47;
 /// The size of a node's replication log, in bytes, beyond which it is no longer kept for unreachable owners.
 const LOG_BYTES_MAX: u64 = 2 << 30;
@@ -110,7 +110,7 @@ pub struct Shard {
     scrub_at_us: u64,
     /// Earliest monotonic time at which the next page of any transfer may be requested. Enforces the sync rate limit.
     transfer_at_us: u64,
-    /// This shard's part of [`LOG_BYTES_MAX`].
+    /// This shard's share of [`LOG_BYTES_MAX`], the log size beyond which entries are not kept for unreachable owners.
     pub(crate) log_bytes_max: u64,
     snapshots: Snapshots,
     scans: BTreeMap<Ticket, PendingScan>,
@@ -232,7 +232,8 @@ impl Shard {
         }
     }
 
-    /// Returns the client requests that began, during the current batch, to wait for a transaction or script on their key.
+    /// Returns the client requests that began, during the current batch, to wait for a transaction or script on their
+    /// key.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
         self.coordinator.take_waiting_requests()
     }

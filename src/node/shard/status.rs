@@ -35,8 +35,8 @@ pub struct ShardStatus {
     pub log_entries: u64,
     /// Per peer, the number of dots that this replica has applied and the peer's last report lacks.
     pub peer_lag: BTreeMap<NodeId, u64>,
-    /// Number of dots that this replica is known to lack, from its peers' reports and from the gaps in its causal contexts,
-    /// summed over partitions.
+    /// Number of dots that this replica is known to lack, from its peers' reports and from the gaps in its causal
+    /// contexts, summed over partitions.
     pub behind: u64,
     /// Number of partitions for which at least one other owner has not yet reported its causal context.
     pub unheard: u64,

@@ -1,7 +1,7 @@
 //! Divides the shard's background work into short steps, and classifies it for the scheduler (`node::scheduler`).
 //!
-//! No step pauses on its own account: a step that has more to do is due again at once, and the budget decides when it
-//! runs.
+//! A task does not pause between its own steps: if it has more to do, it is due again at once, and the scheduler's time
+//! budget decides when it runs.
 
 use super::{SHARD_TICKET, Shard};
 use crate::data::clock::Now;
@@ -52,8 +52,8 @@ impl Task {
 }
 
 impl Shard {
-    /// Returns the kind of background work that handling a message is, or `None` if the message must be handled at once:
-    /// a request waits for it, or it costs less than queueing it would.
+    /// Returns the class of background work under which a peer's message is scheduled. Returns `None` if the message
+    /// must be handled at once, because a request waits for it or because queueing it would cost more than handling it.
     pub(crate) fn work_of(body: &Body) -> Option<Work> {
         match body {
             Body::Pull { .. }
@@ -79,8 +79,8 @@ impl Shard {
         due_us
     }
 
-    /// Runs the step of this kind of work that has been due for the longest time, if one is due. An error means that the
-    /// store failed, as in [`Shard::handle`].
+    /// Runs the step of this kind of work that has been due for the longest time, if one is due. An error means that
+    /// the store failed, as in [`Shard::handle`].
     pub(crate) fn step(&mut self, now: Now, work: Work, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         let task = Task::ALL.into_iter().filter(|task| task.work() == work).min_by_key(|task| self.due_us(*task));
         task.map_or(Ok(()), |task| self.run_if_due(now, task, turn, out))

@@ -85,8 +85,8 @@ impl Shard {
         }
     }
 
-    /// Handles a peer that came up or whose link was restored: sends it its hints and the list of stores excluded for
-    /// being down too long, and starts a whole anti-entropy round in which missing dots are pulled from it immediately.
+    /// Handles a peer that came up or whose link was restored. Sends it the list of stores excluded for being down too
+    /// long, schedules its hints, and starts a whole anti-entropy round that pulls missing dots from it without delay.
     pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
         if !self.view.is_up(peer) {
             return;

@@ -1,4 +1,4 @@
-//! Installs fully staged snapshots. Each ingestion stops the store's writers briefly, so partitions are grouped.
+//! Installs fully received snapshots. Each ingestion briefly stops the store's writers, so partitions go in groups.
 
 use super::jobs::Job;
 use super::receive::Stage;
@@ -12,13 +12,13 @@ use crate::node::shard::Shard;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::Ticket;
 
-/// A group is complete once it has this many chunks' worth of bytes, 32 MiB by default.
+/// A group of snapshots that are installed together is full at this many times `page_bytes`, 32 MiB by default.
 const GROUP_CHUNKS: usize = 128;
-/// A group is also complete with this many partitions, or with this many local log entries to apply again.
+/// A group of snapshots is also full at this many partitions, or at `GROUP_ENTRIES` local log entries to apply again.
 const GROUP_PARTITIONS: usize = 128;
 const GROUP_ENTRIES: u64 = 1_024;
 
-/// A group of partitions whose markers are written, and whose snapshots are not adopted yet.
+/// A group of partitions whose snapshots are being installed: their local writes are saved, to be applied again after.
 pub(super) struct Installation {
     /// `None` once the host has taken the tables.
     tables: Option<Tables>,
@@ -26,14 +26,15 @@ pub(super) struct Installation {
 }
 
 impl Shard {
-    /// Returns true if another transfer may start. The staging area holds about two groups, beside the running streams.
+    /// Returns true if another transfer may start: less than two full groups of received snapshots await installation.
     pub(super) fn has_staging_room(&self) -> bool {
         let complete = || self.snapshots.incoming.values().filter(|one| one.stage == Stage::Complete);
         complete().count() < 2 * GROUP_PARTITIONS
             && complete().map(|one| one.bytes).sum::<usize>() < 2 * GROUP_CHUNKS * self.options.page_bytes
     }
 
-    /// Has the worker build the tables of the lowest partitions, once they form a group or no stream can add to them.
+    /// Queues a job that builds storage tables from the snapshots of the lowest-numbered incoming partitions. Waits
+    /// until those snapshots have fully arrived, and they either fill a group or are all the incoming ones.
     pub(super) fn build_next_group(&mut self) {
         if self.snapshots.is_building {
             return;
@@ -60,8 +61,8 @@ impl Shard {
         }
     }
 
-    /// Writes the markers of a group whose tables are built. If any partition of the group can no longer take its
-    /// snapshot, the tables are dropped, and built again without it.
+    /// Starts installing a group of snapshots whose tables are built: saves each partition's local writes and deletes
+    /// its copy. If a partition can no longer accept its snapshot, the tables are dropped and later rebuilt without it.
     pub(super) fn begin_installation(
         &mut self,
         now: Now,
@@ -101,9 +102,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns the tables to ingest, if the current batch has begun an installation. Before the shard handles anything
-    /// else, the host must commit that batch as its outbox demands, ingest the tables, and call
-    /// [`Shard::finish_installation`] in a new batch.
+    /// Returns the tables to ingest, if the current batch has begun a snapshot installation. Before the shard handles
+    /// anything else, the host must commit that batch (with an fsync if [`Outbox::sync`] is set), ingest the tables,
+    /// and call [`Shard::finish_installation`] in a new batch.
     pub(crate) fn take_tables(&mut self) -> Option<Tables> {
         self.snapshots.installation.as_mut()?.tables.take()
     }

@@ -1,4 +1,4 @@
-//! The parts of a snapshot transfer that read or write much, and therefore run outside the lane.
+//! The I/O-heavy parts of a snapshot transfer, which run on a worker thread so that they do not block the shard.
 
 use bytes::Bytes;
 
@@ -9,10 +9,10 @@ use crate::storage::{SharedStorage, Staging, StoreError, Tables};
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 
-/// Work for a lane's worker thread. A transfer's ticket also names its staged stream.
+/// Snapshot work for a shard's worker thread. `ticket` identifies both a transfer and its chunks in the staging area.
 pub(crate) enum Job {
     Read(Box<Read>),
-    /// Checks a received chunk and stages it.
+    /// Checks that a received chunk holds only the partition's keys, and appends it to the staging area.
     Stage {
         partition: Partition,
         ticket: Ticket,
@@ -35,13 +35,13 @@ pub(crate) struct Read {
     pub(super) store: SharedStorage,
     /// The ID of the snapshot.
     pub(super) id: u64,
-    /// The cursor that the peer asked for.
+    /// The position at which the requested chunk starts; `None` for the first chunk.
     pub(super) from: Option<Cursor>,
     pub(super) bytes_max: usize,
     pub(super) planted: InjectedBug,
 }
 
-/// The result of a [`Job`]. Only the error of a read means that the store has failed.
+/// The result of a [`Job`]. An error in `Read` means that the store has failed; other errors only end the transfers.
 pub(crate) enum Outcome {
     Read { to: NodeId, partition: Partition, ticket: Ticket, body: Result<SnapshotBody, StoreError> },
     Staged { partition: Partition, ticket: Ticket, rows: Result<u64, StoreError> },
@@ -49,7 +49,7 @@ pub(crate) enum Outcome {
 }
 
 impl Job {
-    /// Runs the job. `rest` is called between the parts of a long one, and cancels it by returning false.
+    /// Runs the job. A table build calls `rest` between its parts, and is cancelled if `rest` returns false.
     pub(crate) fn run(self, staging: &mut dyn Staging, rest: &mut dyn FnMut() -> bool) -> Option<Outcome> {
         match self {
             Job::Read(read) => {

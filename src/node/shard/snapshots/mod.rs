@@ -58,7 +58,7 @@ impl Snapshots {
         self.incoming.contains_key(&partition)
     }
 
-    /// Returns true if the partition is receiving a snapshot or waits for one. It then pulls no log.
+    /// Returns true if a snapshot transfer of the partition is running or queued. No log is pulled for it meanwhile.
     pub(super) fn is_expected(&self, partition: Partition) -> bool {
         self.wanted.contains_key(&partition) || self.is_receiving(partition)
     }

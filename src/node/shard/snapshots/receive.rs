@@ -12,7 +12,7 @@ use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 
 /// The most partitions that one shard streams at once, each with one chunk in flight.
 const STREAMS_MAX: usize = 16;
-/// A question is repeated if it gets no answer within this time, and the transfer fails after [`TRIES_MAX`] questions.
+/// A chunk is requested again if it does not arrive within this time. The transfer fails after [`TRIES_MAX`] attempts.
 const ANSWER_US: u64 = 2_000_000;
 const TRIES_MAX: u32 = 5;
 
@@ -20,7 +20,7 @@ const TRIES_MAX: u32 = 5;
 pub(super) struct Incoming {
     pub from: NodeId,
     pub ticket: Ticket,
-    /// `None` until the first chunk has arrived.
+    /// The sender's replication state of the partition at the snapshot. `None` until the first chunk has arrived.
     pub head: Option<Head>,
     /// The start of the next chunk. `None` before the first chunk and after the last.
     cursor: Option<Cursor>,
@@ -28,10 +28,10 @@ pub(super) struct Incoming {
     pub stage: Stage,
 }
 
-/// What an incoming snapshot waits for.
+/// The state of an incoming snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The next chunk is asked for at `at_us`, unless it arrives before. It has been asked for `tries` times.
+    /// Waiting for a chunk that has been requested `tries` times so far. The next request is due at `at_us`.
     Asking { at_us: u64, tries: u32 },
     /// The worker is staging a chunk.
     Staging,
@@ -55,7 +55,8 @@ impl Incoming {
 }
 
 impl Shard {
-    /// Returns true if a snapshot is the way in which the partition would get the writes that no log has any more.
+    /// Returns true if the partition may catch up by snapshot: the cluster version supports that, the local copy is
+    /// replaceable, and no transfer has failed since the partition's last full sync.
     fn may_take_snapshot(&self, partition: Partition) -> bool {
         self.view.version() >= SNAPSHOTS_VERSION
             && self.replica.is_replaceable(partition)
@@ -67,8 +68,8 @@ impl Shard {
         self.snapshots.is_expected(partition) && self.may_take_snapshot(partition)
     }
 
-    /// Queues a snapshot transfer of the partition, whose copy at `peer` has writes that this replica lacks. Returns false
-    /// if the partition must be pulled or merged instead.
+    /// Queues a snapshot transfer of the partition, because `peer` has writes that this replica lacks. Returns false if
+    /// the partition must catch up from the log or by a row-by-row full sync instead.
     pub(in crate::node::shard) fn expect_snapshot(&mut self, now: Now, peer: NodeId, partition: Partition) -> bool {
         let may_take = self.may_take_snapshot(partition);
         if may_take && !self.snapshots.is_expected(partition) {
@@ -82,7 +83,7 @@ impl Shard {
         self.snapshots.step_at_us = Some(self.snapshots.step_at_us.map_or(now.mono_us, |at_us| at_us.min(now.mono_us)));
     }
 
-    /// Starts transfers, sends the questions that are due, and has the next group of partitions built.
+    /// Starts queued transfers, sends the chunk requests that are due, and queues the next job that builds tables.
     pub(in crate::node::shard) fn step_snapshots(&mut self, now: Now) {
         self.start_transfers(now);
         let (mut asked, mut failed) = (Vec::new(), Vec::new());
@@ -135,7 +136,8 @@ impl Shard {
         }
     }
 
-    /// Returns the least busy of the holders whose reports show about as many writes as any other's.
+    /// Chooses the live peer to copy the partition from. Candidates have reported at least 7/8 as many locally missing
+    /// dots as the best peer. Among them, the one sending this shard the fewest snapshots wins.
     fn choose_sender(&self, partition: Partition) -> Option<NodeId> {
         let mine = &self.replica.loaded(partition)?.seen;
         let is_usable = |peer: &NodeId| {
@@ -207,14 +209,14 @@ impl Shard {
         }
     }
 
-    /// Ends a transfer that cannot succeed, so that the partition is pulled or merged instead.
+    /// Ends a transfer that cannot succeed. The partition catches up from the log or by a row-by-row full sync instead.
     pub(super) fn fail_transfer(&mut self, now: Now, partition: Partition) {
         self.snapshots.failed.insert(partition);
         self.stats.add("snapshots_failed_total", 1);
         self.end_transfer(now, partition);
     }
 
-    /// Forgets a transfer and its staged chunks, and pulls whatever the other holders have beyond the local copy.
+    /// Forgets a transfer and its staged chunks, and queues log pulls from the partition's other old and new owners.
     pub(super) fn end_transfer(&mut self, now: Now, partition: Partition) {
         let Some(incoming) = self.snapshots.incoming.remove(&partition) else { return };
         self.snapshots.jobs.push(Job::Discard { ticket: incoming.ticket });

@@ -11,7 +11,7 @@ use crate::storage::{SharedStorage, StoreError};
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::{Cursor, SnapshotBody};
 
-/// The most snapshots that a shard pins at once. It ignores further questions, which the peers repeat.
+/// The most snapshots that a shard keeps open for peers. Requests for more are ignored, and the peers repeat them.
 const PINNED_MAX: usize = 1_024;
 /// A snapshot is released if no chunk was asked for in this time, because it keeps overwritten data on disk.
 const IDLE_US: u64 = 120_000_000;
@@ -19,17 +19,17 @@ const IDLE_US: u64 = 120_000_000;
 /// A snapshot that a peer is reading.
 pub(super) struct Pinned {
     pub partition: Partition,
-    /// Tells this snapshot from an earlier one of the same transfer, which a duplicate question may have caused.
+    /// Distinguishes this snapshot from others of the same transfer: a duplicate first request can open a second one.
     id: u64,
     store: SharedStorage,
     used_us: u64,
-    /// True while the worker reads a chunk. A repeated question is then ignored.
+    /// True while the worker thread reads a chunk. A repeated request for a chunk is ignored meanwhile.
     is_reading: bool,
 }
 
 impl Shard {
-    /// Has the worker read the chunk that a peer asks for. The first question pins the committed state of the store, from
-    /// which the worker reads both the causal context and the rows.
+    /// Queues a job that reads the chunk that a peer requests. A transfer's first request opens a snapshot of the
+    /// store's committed state, from which the worker thread reads both the causal context and the rows.
     pub(super) fn serve_chunk(
         &mut self,
         now: Now,
