@@ -1,4 +1,4 @@
-//! Decides whether a set of checkpoints is a backup, and derives what a cluster that is restored from them must contain.
+//! Decides whether a set of checkpoints is a backup, and derives what a cluster restored from them must contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -9,7 +9,8 @@ use crate::data::id::{NodeId, Partition};
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 
-/// Fails unless the members of the layout that serves reads hold every acknowledged write.
+/// Fails unless a backup may be taken now. The cluster must be past its first version, and the members of the layout
+/// that serves reads must hold every acknowledged write: no eviction, and no layout change past its copy phase.
 pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
     if record.version == FIRST_VERSION {
         Err("backups need cluster version 6; run `tidewater upgrade finalize` first")
@@ -30,11 +31,11 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// Selects the checkpoints of a backup. Fails with the number of partitions that lack a majority of caught-up owners,
-    /// if a member is missing and there are any.
+    /// Selects the checkpoints that form a backup. If a member is missing, every partition needs checkpoints from a
+    /// majority of its owners, not counting those still catching up. The error counts the partitions that fail this.
     ///
-    /// The checkpoint of a store that any member has fenced is left out. The others may have garbage-collected
-    /// tombstones without it, and a restore clears the fences, so it could bring deleted values back.
+    /// A checkpoint is left out if any member has fenced its store (excluded it after a long absence). It may have
+    /// missed tombstones that are now collected. A restore clears fences, so deleted values could return.
     pub(crate) fn of(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Result<Self, u32> {
         let is_fenced =
             |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));
@@ -53,7 +54,7 @@ impl Coverage {
         Ok(Self { included, is_complete })
     }
 
-    /// Fails with the number of partitions for which `counts` accepts no majority of the owners, if there are any.
+    /// Checks that `counts` is true for a majority of each partition's owners. The error counts the failing partitions.
     pub(crate) fn check_majorities(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
         let is_uncovered = |partition: &Partition| {
             view.owners(*partition).filter(|node| counts(*node, *partition)).count() * 2 <= view.owner_count()

@@ -22,7 +22,7 @@ use crate::storage::{Space, Storage, StoreError};
 const KEY_ROWS_MAX: usize = 1_000;
 const KEY_BYTES_MAX: usize = 16 << 20;
 const ROWS_PER_REST: u64 = 512;
-/// A key that is live at this Unix time in milliseconds has no expiry that matters.
+/// A Unix time in milliseconds so far ahead that a key that is still live then counts as never expiring.
 const FAR_FUTURE_MS: u64 = 1 << 46;
 
 /// The summary of one checkpoint. It is encoded by position, as part of the manifest format.
@@ -31,7 +31,7 @@ pub(crate) struct Inventory {
     /// The Unix time in milliseconds by which expiry was evaluated.
     pub as_of_ms: u64,
     pub store: StoreId,
-    /// The stores that this member had fenced.
+    /// The stores that this member had fenced: excluded from the cluster after too long an absence.
     pub fences: BTreeSet<(NodeId, StoreId)>,
     /// One entry per partition of the cluster, in order.
     pub partitions: Vec<PartitionInventory>,
@@ -45,10 +45,10 @@ pub(crate) struct PartitionInventory {
     /// The dots of the stored hints.
     pub hinted: Context,
     pub is_bootstrapping: bool,
-    /// True if an unfinished full sync or installation of a snapshot has left rows whose dots are not in the causal context.
+    /// True if an unfinished full sync or snapshot installation has left rows with dots outside the causal context.
     pub has_sync_rows: bool,
     pub rows: u64,
-    /// The number of other rows that have a dot outside the causal context. It is 0 in a sound store.
+    /// The number of rows with a dot outside the causal context; 0 if `has_sync_rows` is set or the store is sound.
     pub rows_outside_context: u64,
     /// The number of keys that are certainly live and never expire.
     pub lasting_keys: u64,
@@ -59,12 +59,12 @@ pub(crate) struct PartitionInventory {
 }
 
 impl Inventory {
-    /// Reads and decodes every row, log entry and hint of `store`. Keys that have expired by `as_of_ms` are not counted.
+    /// Reads and decodes every row, log entry and hint of `store`. Keys expired by `as_of_ms` are not counted.
     pub(crate) fn read(store: &dyn Storage, partitions: u16, as_of_ms: u64) -> Result<Self, StoreError> {
         Self::read_with_rests(store, partitions, as_of_ms, &|| ())
     }
 
-    /// Like [`Inventory::read`], and calls `rest` between short parts of the work.
+    /// Like [`Inventory::read`], but calls `rest` every `ROWS_PER_REST` rows, so that the caller can throttle the work.
     pub(crate) fn read_with_rests(
         store: &dyn Storage,
         partitions: u16,

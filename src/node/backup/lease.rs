@@ -1,8 +1,8 @@
 //! The lease under which a member deletes no hints.
 //!
-//! A hint may be the only copy of a write. Without the lease, a fallback node could deliver the hint after the owner's
-//! checkpoint and delete it before its own, and the write would be in neither. So all members take the lease before the
-//! first checkpoint, and each holds it until its own checkpoint is complete.
+//! A hint may be the only copy of a write. Without the lease, a fallback node could deliver a hint after the owner's
+//! checkpoint and delete it before its own checkpoint, so that neither checkpoint has the write. All members therefore
+//! take the lease before the first checkpoint, and each holds it until its own checkpoint is complete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ impl HintLease {
         now_us < self.0.load(Ordering::SeqCst)
     }
 
-    /// Ends the lease, and returns true if it had not expired. A checkpoint is valid only if this returns true after it.
+    /// Ends the lease, and returns true if it was still held. If not, the checkpoint just taken under it is invalid.
     pub(crate) fn release(&self, now_us: u64) -> bool {
         now_us < self.0.swap(0, Ordering::SeqCst)
     }

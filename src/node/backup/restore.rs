@@ -20,11 +20,11 @@ pub(crate) const STORE_ID_KEY: &[u8] = b"i";
 pub(crate) const LAST_BACKUP_KEY: &[u8] = b"B";
 
 /// Returns the cluster record of a restored cluster. `layout` is the backup's layout with the new addresses, and
-/// `epoch` and `version` are the backup's epoch and cluster version. Keeping the version lets the release that wrote the
-/// backup run the restored cluster.
+/// `epoch` and `version` are the backup's epoch and cluster version. Keeping the version lets the release that wrote
+/// the backup run the restored cluster.
 ///
-/// The origin depends on the two IDs and the layout. A node therefore refuses the survivors of the old cluster, the nodes of other
-/// restores, and nodes that were restored from another backup or with other addresses.
+/// The record's `origin`, which identifies the cluster, is a hash of the two IDs and the layout. A node therefore
+/// refuses survivors of the old cluster, and nodes from another restore, another backup or with other addresses.
 pub(crate) fn restored_record(
     backup_id: &str,
     restore_id: &str,
@@ -45,8 +45,8 @@ pub(crate) fn restored_record(
     }
 }
 
-/// Returns the batch that gives `store` the record of the restored cluster. It also deletes the store's ID, votes, fences
-/// and backup time, which describe the old cluster.
+/// Returns the batch that gives `store` the record of the restored cluster. It also deletes the store's ID, votes,
+/// fences and backup time, which describe the old cluster.
 pub(crate) fn restore_batch(store: &dyn Storage, record: Record) -> Batch {
     let mut batch = ControlState::new(record).batch(store);
     batch.delete(Space::Meta, STORE_ID_KEY);

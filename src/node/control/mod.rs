@@ -1,4 +1,5 @@
-//! The control plane: agrees with the other nodes on the cluster record, and advances layout changes.
+//! The control plane: agrees with the other nodes on the cluster record (the layout, its change in progress and the
+//! cluster version), and advances layout changes. The record's revision number is its *epoch*.
 //!
 //! ```text
 //!  operator's command ──┐
@@ -99,7 +100,7 @@ impl Control {
         }
     }
 
-    /// Sets the `[layout]` section of this node's configuration, whose addresses go into the records that this node proposes.
+    /// Sets the `[layout]` section of this node's configuration, which supplies member addresses for proposed records.
     pub(crate) fn with_configured_layout(self, configured: Option<Layout>) -> Self {
         Self { configured, ..self }
     }

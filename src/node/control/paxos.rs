@@ -1,8 +1,8 @@
-//! Single-decree Paxos, which chooses the record of one epoch.
+//! Single-decree Paxos, which chooses one revision (epoch) of the cluster record: the agreed layout and version.
 //!
 //! The caller stores its [`Vote`] durably before it sends any message, and a proposer votes first for its own proposal.
-//! The proposer's disk therefore knows of every vote that another node has cast for it. [`merge`] relies on that to
-//! restore the vote of a node that lost its disk.
+//! Every promise or acceptance that a voter has given is therefore also on the proposer's disk. A node that lost its
+//! disk relies on that: it restores its vote by combining the other members' votes with [`merge`].
 
 use std::collections::BTreeSet;
 

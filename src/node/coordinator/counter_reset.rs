@@ -45,10 +45,9 @@ impl Counts {
         self.more
     }
 
-    /// Returns true if an increment that was reported as replaced by a new value may be newer than that value, and the
-    /// owner that made the increment has not reported yet. An increment made after receiving the value has a later
-    /// timestamp. `again` is true if the value was sent again with a new timestamp, which makes that comparison
-    /// useless.
+    /// Returns true if removing the reported increments is not yet safe: one of them may be newer than the value that
+    /// replaces them, and the owner that made it has not reported yet. An increment may be newer if its timestamp is
+    /// later than the value's. If `again` is true, the value was re-sent with a new timestamp, so any increment may be.
     pub fn has_unconfirmed_counts(&self, again: bool) -> bool {
         self.counts.iter().any(|count| (count.later || again) && !self.reporters.contains(&count.dot.incarnation))
     }

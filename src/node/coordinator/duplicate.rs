@@ -21,9 +21,9 @@ impl Coordinator {
     /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
     /// replicated at the requested consistency level. `owner` is true if this node owns the key.
     ///
-    /// `known` holds the operation's log entries, and `hinted` a hint that contains the operation. If neither exists,
-    /// the key's merged rows (`object`) are replicated with `surplus`: removals for entries that some replicas still
-    /// store although they are removed.
+    /// The data to replicate comes from `known`, the operation's log entries, or from `hinted`, a hint that contains
+    /// the operation. If neither exists, the key's merged rows (`object`) are replicated, together with `surplus`:
+    /// removals that some replicas have missed.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn answer_duplicate(
         &mut self,
@@ -112,8 +112,8 @@ impl Coordinator {
     }
 }
 
-/// Returns true if `hint` contains all of its operation's log entries in `known`, and ends with a mutation that they lack.
-/// A page of the log can end inside an operation, so an owner may have only the operation's first mutations.
+/// Returns true if `hint` holds more of its operation than the log entries `known`: every mutation of theirs, and a
+/// last one that they lack. A log page can end inside an operation, so an owner may have only the first mutations.
 fn extends(hint: &Delta, known: &[LogRow]) -> bool {
     let is_in_hint = |entry: &LogRow| hint.mutations.iter().any(|mutation| mutation.dot == entry.dot);
     known.iter().filter(|entry| entry.op_id == hint.op_id).all(is_in_hint)

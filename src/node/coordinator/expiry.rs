@@ -1,9 +1,9 @@
 //! The expiry time of a forwarded request.
 //!
 //! A request carries only a relative timeout, so the receiver cannot see how long the request waited in a link or a
-//! queue. The forwarding node therefore puts an absolute time into the request's ticket: the wall-clock time at which it
-//! stops waiting for this attempt. The receiver creates no write for the request after that time, because the client may
-//! by then have received an answer and written a newer value.
+//! queue. The forwarding node therefore puts an absolute time into the request's ticket: the wall-clock time at which
+//! it stops waiting for this attempt. The receiver creates no write for the request after that time, because the client
+//! may by then have received an answer and written a newer value.
 //!
 //! ```text
 //! bit 63: set | bits 32 to 62: expiry, in milliseconds since 1970, modulo 2^31 | bits 0 to 31: sequence number

@@ -15,8 +15,8 @@ use crate::data::op::RequestError;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
-/// Pairs each owner that is down with a fallback node. A coordinator that is not an owner comes first, because it
-/// stores the write in any case.
+/// Pairs each owner that is down with a fallback node. If the coordinator is not an owner, it is the first candidate,
+/// because it stores the write in any case.
 pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Partition, quorum: &Quorum) -> StandIns {
     let me = cx.options.me;
     let is_away = |node| node != me && !cx.view.is_up(node);
@@ -25,9 +25,9 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
     quorum.stand_ins(is_away, first.into_iter().chain(others).map(|node| (node, cx.view.zone_of(node))))
 }
 
-/// Returns true if `node` has acknowledged as a fallback node for an owner whose place another node fills too. That
-/// happens when a node that was replaced as slow answers after all. The quorum counts each place once, so `node` is free
-/// for another owner. The owner itself keeps the place, or else a fallback node in the owner's zone.
+/// Returns true if the fallback node `node` is redundant, and so free to replace another owner. The quorum counts one
+/// acknowledgement per owner, but two arrive if a node that was replaced as slow answers after all. The one that is
+/// kept is the owner's own, or else preferably that of a fallback node in the owner's zone.
 fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
     let Some(place) = acks.get(node).and_then(|ack| ack.stand_in_for) else { return false };
     let fillers = acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == place);
@@ -36,8 +36,8 @@ fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> boo
 }
 
 impl Coordinator {
-    /// Returns the delta that a fallback node keeps as a hint for this write. Returns `None` if the write only resends
-    /// stored rows, and the quorum needs no hint or none can be built from them.
+    /// Returns the delta that a fallback node keeps as a hint for this write. A write that only resends stored rows
+    /// gets `None` if its quorum needs no hint, or if no hint can be built from those rows.
     fn hint_for(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -166,7 +166,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns true if `owner` or a fallback node for it has acknowledged, or a responsive fallback node has been asked.
+    /// Returns true if `owner` or a fallback node for it has acknowledged, or a responsive fallback node was asked.
     fn is_covered(&self, replicating: &Replicating, owner: NodeId, now_us: u64) -> bool {
         replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
             || replicating
@@ -175,8 +175,8 @@ impl Coordinator {
                 .any(|(node, place)| *place == Some(owner) && !self.peers.is_silent(node, now_us))
     }
 
-    /// If an acknowledgement has made a fallback node [surplus](is_surplus), offers that node to the owners that needed
-    /// a fallback node and still lack one.
+    /// If a fallback node has become redundant because another node acknowledged for the same owner ([`is_surplus`]),
+    /// reuses it for an owner that still lacks a fallback node. Does nothing once the quorum is met.
     pub(super) fn reuse_surplus_fallbacks(
         &mut self,
         cx: &mut CoordinatorContext,

@@ -337,7 +337,7 @@ impl Coordinator {
     }
 
     /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them
-    /// as asked. A coordinator that is not an owner comes first; it has already read its own hints.
+    /// as asked. If this node is not an owner, it is the first candidate, because it has already read its own hints.
     fn choose_fallbacks(
         &self,
         cx: &CoordinatorContext,
@@ -544,8 +544,8 @@ impl Coordinator {
     }
 }
 
-/// Returns true if any one of several owners can answer a read with this quorum. A zone level never counts, because it
-/// promises not to wait for another zone.
+/// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for
+/// `LocalQuorum` and `EachQuorum`, so that a lagging replica does not make the read wait for another zone.
 fn reads_one_owner(request: &Request, quorum: &Quorum) -> bool {
     let is_zoned = matches!(request.consistency.read, Level::LocalQuorum | Level::EachQuorum);
     !is_zoned && quorum.needed() == 1 && quorum.owner_count() > 1

@@ -1,7 +1,7 @@
 //! The per-key lock that runs writes with a remote pre-read one at a time.
 //!
-//! The lock is local to one coordinator. A request holds it from the start of its pre-read until its delta is stored, so
-//! that the next request's pre-read includes that delta.
+//! The lock is local to one coordinator. A request holds it from the start of its pre-read until its delta is stored,
+//! so that the next request's pre-read includes that delta.
 
 use std::collections::VecDeque;
 

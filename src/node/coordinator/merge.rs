@@ -105,9 +105,9 @@ pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
         .collect()
 }
 
-/// Extends each removal in `delta` to the older entries that the removed entries had superseded, as far as `merged` or
-/// `surplus` (removals that some owner has missed) list them. Otherwise an owner that missed the newer entry would
-/// acknowledge the removal and keep returning the older entry.
+/// Extends each removal in `delta` to the older entries that the removed entries had superseded. Otherwise an owner
+/// that missed the newer entry would acknowledge the removal and keep returning the older one. The older entries are
+/// found in the rows of `merged`, and in `surplus`: the removals that some owner has missed.
 pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     let effects = delta.mutations.iter_mut().flat_map(|mutation| &mut mutation.effects);
     for Effect { path, removes, .. } in effects.filter(|effect| effect.put.is_none()) {
@@ -124,8 +124,7 @@ fn glanced() -> impl Iterator<Item = Component> {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline)
 }
 
-/// Returns true if a read of only a key's first rows (`Scope::Glance`) was cut short by its row limit, so the key may have
-/// further rows.
+/// Returns true if a read of only a key's first rows (`Scope::Glance`) hit its row limit, so the key may have more.
 pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
     let count = |component| rows.keys().filter(|path| path.component == component).count();
     glanced().any(|component| count(component) >= GLANCE)

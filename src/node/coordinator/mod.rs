@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A first attempt of `SET` on a plain string skips the read phase. Other writes that do not depend on the stored value
-//! read only the local replica. Writes that must read other replicas queue behind each other per key.
+//! read only the local replica. Writes that must first read other replicas (a *pre-read*) run one at a time per key.
 //! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
 //!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
@@ -86,14 +86,15 @@ pub mod leaning {
 /// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which
 /// expiry of its key applies to it.
 const ROUNDS_MAX: u8 = 5;
-/// For this long after a request arrives, its sender certainly still waits and has not retried elsewhere. A quarter of
-/// the request's timeout is used if that is less. This time plus `admit::FRESH_MAX_MS`, the age at which an arriving
-/// request is treated as a retry, stays within the shortest retry interval, unless the sender's clock is ahead.
+/// The time after a request's arrival during which its sender certainly still waits and has not retried elsewhere. A
+/// quarter of the request's timeout is used if that is less. A request that counts as a first attempt may already be
+/// `admit::FRESH_MAX_MS` old on arrival. The sum of the two times stays within the shortest retry interval, unless the
+/// sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
 
-/// The clock skew allowed for an increment's operation ID. A possibly retried increment is added to this node's sum of
-/// its own increments only if the ID's timestamp is at most this far ahead of the local clock, and more than this long
-/// after the node started. Otherwise the node may have counted the ID before a restart and forgotten it.
+/// The clock skew allowed for an increment's operation ID. A node may have counted an ID before a restart and forgotten
+/// it. The node therefore adds a possibly retried increment to its own counter total only if the ID's timestamp is more
+/// than this long after the node's start, and at most this far ahead of the local clock.
 const OP_ID_AHEAD_MS: u64 = 1_000;
 
 /// The memory limit for the entries of a key that one request deletes or replaces. `ShardOptions::entries_max` limits

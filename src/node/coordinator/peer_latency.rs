@@ -14,7 +14,7 @@ const HEDGE_MIN_US: u64 = 2_000;
 const HEDGE_MAX_US: u64 = 100_000;
 /// The assumed 99th-percentile latency of a peer that has not replied yet.
 const HIGH_FIRST_US: u64 = 20_000;
-/// A peer is unresponsive if it has sent nothing for this long since a request that it did not answer in time.
+/// A peer that missed a reply becomes unresponsive this long after the request was sent, unless it has sent anything.
 pub(super) const SILENT_US: u64 = 50_000;
 /// A peer counts as responsive again this long after it last failed to reply in time, so that one lost reply on a quiet
 /// link does not exclude the peer forever.
@@ -71,7 +71,7 @@ impl PeerLatency {
         now_us.saturating_sub(missing_since_us) >= SILENT_US && now_us.saturating_sub(peer.missed_us) < SILENT_LAPSE_US
     }
 
-    /// Returns true if the peer is unresponsive and has sent nothing for at least `for_us` since a request that it missed.
+    /// Returns true if the peer is unresponsive and has sent nothing for at least `for_us` since a request it missed.
     pub(super) fn is_silent_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
         let since_us = self.peers.get(&node).and_then(|peer| peer.missing_since_us);
         self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)

@@ -1,4 +1,4 @@
-//! The released planning functions. Each decodes its [`Op`] and calls the rules of the data type in `node::types`.
+//! The public planning functions. Each decodes its [`Op`] and calls the type's rules in `node::types`.
 
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
@@ -33,8 +33,8 @@ pub fn scope(op: &Op, reach: Reach) -> Scope {
     Decoded::new(op).operation(op).scope(reach)
 }
 
-/// Returns the part of the key to read after `reach`, or `None` if `object` is sufficient. `more` is true if the key may
-/// have rows beyond `reach`.
+/// Returns the part of the key to read after `reach`, or `None` if `object` is sufficient. `more` is true if the key
+/// may have rows beyond `reach`.
 pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
     Decoded::new(op).operation(op).further(reach, object, more, wall_ms)
 }

@@ -1,10 +1,12 @@
 //! Tracks provisional writes: additions whose TTL generation the other owners have not confirmed yet.
 //!
-//! An addition to a key with a TTL joins the generation of a live entry, its anchor. The coordinator may have missed
-//! the anchor's deletion, which the other owners report when they receive the addition. A provisional write must not
-//! serve as the anchor of another: the two would confirm each other, and both would expire with the deleted value. A
-//! later addition therefore uses the first one's anchor. If the anchor is a write that this node has itself reported as
-//! misplaced, the coordinator waits for all owners.
+//! A TTL generation is the part of a key's history that shares one expiry. An addition (such as `SADD`) to a key with a
+//! TTL joins the generation of a live entry, called its *anchor*. The coordinator may have missed the anchor's
+//! deletion; the other owners report that when they receive the addition.
+//!
+//! A provisional write must not be the anchor of another: the two would confirm each other, and both would expire with
+//! the deleted value. A later addition therefore uses the provisional write's own anchor. If this node has itself
+//! reported the anchor as being in the wrong generation, the coordinator waits for all owners.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,8 +14,8 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::wire::message::PlacementReport;
 
-/// Capacity of each cache of the writes that were recently found to have adopted the wrong expiry of their key. An
-/// entry is needed only while another write that adopted that write's expiry is in flight.
+/// Capacity of each cache of writes that were recently found to have adopted the wrong expiry of their key. The entry
+/// for such a write is needed only while a later write that copied its expiry is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
@@ -21,9 +23,9 @@ pub struct ProvisionalWrites {
     /// For each dot of an addition in flight, the existing entry whose expiry the addition adopted. The other owners
     /// have not yet confirmed that this entry is live.
     beside: BTreeMap<(Partition, Dot), Entry>,
-    /// The dots of writes that this node has rewritten under another expiry of their key; a counter's stored total does
-    /// not show that. For an increment, the value is the dot counter of the last increment that remains in the old
-    /// total.
+    /// The dots of writes that this node has rewritten under another expiry of their key. They are kept because a
+    /// counter's stored total does not show which increments were moved out of it. For an increment, the value is the
+    /// dot counter of the last increment that remains in the old total.
     strayed: FifoCache<Option<u64>>,
     /// The dots of other coordinators' writes that this node has reported as possibly having adopted the wrong expiry.
     /// The value is true if the write adopted the expiry of a deleted entry, and no other live entry here shares it.

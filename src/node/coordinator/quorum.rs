@@ -23,8 +23,7 @@ pub struct Quorum {
     owners_only: bool,
     owners: Owners,
     my_zone: u16,
-    /// During a change of the cluster layout a key has old and new owners. This is the quorum that a write also needs
-    /// among the second of those two sets.
+    /// During a layout change, the quorum that a write also needs among the key's owners in the other layout.
     joint: Option<Box<Quorum>>,
 }
 
@@ -54,9 +53,8 @@ impl Quorum {
         }
     }
 
-    /// Requires the same consistency level among `co_owners` too: the key's second set of owners during a change of the
-    /// cluster layout. The number of zones applies to the first set only, because the other layout may have fewer
-    /// zones.
+    /// Requires the same consistency level among `co_owners` too: the key's owners in the other layout of a layout
+    /// change. The required number of zones does not apply to them, because that layout may have fewer zones.
     pub(crate) fn jointly_with(self, co_owners: Owners) -> Self {
         Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
     }

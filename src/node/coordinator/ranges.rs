@@ -1,4 +1,4 @@
-//! Runs the read phases that a `RangeWalk` asks for.
+//! Runs the successive read phases with which a `RangeWalk` reads a range of a sorted set.
 
 use super::read::with_expiry;
 use super::read_phase::ReadPhase;
@@ -16,14 +16,14 @@ use crate::wire::message::{PAGE_BYTES, Scope};
 /// A sorted set with fewer rows than this is read whole, which needs only one read phase even if the owners disagree.
 const WHOLE_ROWS: usize = 256;
 
-/// The number of read phases after which a read lets the lane do other work between two phases. Phases that need only
-/// the local replica would otherwise all run at once.
+/// After this many read phases, a read of a sorted set yields to the shard's other work before each further phase.
+/// Phases that need only the local replica would otherwise all run without a break.
 const UNINTERRUPTED_PHASES: u32 = 2;
 
-/// A request with the rows that it needs, and the number of members at the start of its range that were only counted.
+/// A request, the rows that were read for it, and the number of leading members of its range that were only counted.
 type Walked = (Box<InFlightRequest>, Object, u64);
 
-/// Returns the rows that a request reads next, and starts a walk if the request covers a range of a sorted set.
+/// Returns the rows that a request reads next. For a range of a sorted set, first starts a `RangeWalk` in `paging`.
 pub(super) fn scope(
     cx: &mut CoordinatorContext,
     operation: Operation,
@@ -47,7 +47,7 @@ pub(super) fn scope(
 }
 
 impl Coordinator {
-    /// Continues a request whose read phase asked the owners for a window of a sorted set.
+    /// Compares the owners' replies for a window (a stretch of a sorted set in score order), then answers or reads on.
     pub(super) fn compare_windows(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -73,8 +73,8 @@ impl Coordinator {
         }
     }
 
-    /// Passes the merged `rows` of a read phase to the request's walk, if it has one. Returns `None` if the request
-    /// has failed or has started another read phase.
+    /// Passes the merged `rows` of a read phase to the request's `RangeWalk`, and returns the rows that the operation
+    /// needs (`rows` itself if there is no walk). Returns `None` if the request has failed or needs another read phase.
     pub(super) fn walk(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -100,7 +100,7 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Starts the next read phase of a walk.
+    /// Starts the next read phase for a range of a sorted set, at once or after yielding to the shard's other work.
     fn read_on(&mut self, cx: &mut CoordinatorContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
         for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
             nodes.sort_unstable();

@@ -245,9 +245,9 @@ impl Coordinator {
         self.finish(cx, running, Ok(reply))
     }
 
-    /// Schedules read repair for the owners whose replies (`held`) lacked part of the merged rows (`object`). A
-    /// coordinator that is not an owner (`owner` is false) schedules none, because it cannot see their progress.
-    /// Anti-entropy repairs the local replica.
+    /// Schedules read repair for the other owners whose replies (`held`) lacked part of the merged rows (`object`).
+    /// Anti-entropy repairs the local replica. A coordinator that is not an owner (`owner` is false) schedules nothing,
+    /// because it cannot see whether the owners have received the rows in the meantime.
     pub(super) fn schedule_read_repair(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -278,8 +278,8 @@ impl Coordinator {
         }
     }
 
-    /// Fails a request with a wrong-type error, but first reads the key from the other replicas: this node may have
-    /// missed its deletion.
+    /// Handles a wrong-type `error`. This node may have missed the key's deletion, so the request first restarts with a
+    /// read of the other replicas. It fails with `error` only if that read has already been made.
     pub(super) fn refuse_type(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -377,8 +377,8 @@ impl Coordinator {
     }
 }
 
-/// Returns the object with expiries adjusted to `as_of`, so that values that garbage collection may already have
-/// dropped stay expired even if the clock is behind. The object is copied only in that case.
+/// Returns the object with its expiries adjusted to `as_of`. If the local clock is behind, this keeps a value expired
+/// that garbage collection may already have dropped. The object is copied only if the clock is behind.
 pub(super) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
     let mut with_expiry = Cow::Borrowed(object);
     if as_of.is_behind() {

@@ -12,9 +12,9 @@ use crate::wire::message::{LogRow, Scope};
 
 pub struct ReadPhase {
     pub quorum: Quorum,
-    /// The quorum of the write level. Set for the pre-read of a sloppy-quorum write that does not depend on the stored
-    /// rows. Once no more replies are expected, replies that satisfy this quorum are sufficient, so the pre-read never
-    /// fails a write that could succeed.
+    /// An alternative quorum, at the request's write level. Set when a sloppy-quorum write reads first although it does
+    /// not depend on the stored rows. Once no more replies are expected, this quorum suffices in place of `quorum`, so
+    /// the read never fails a write that could succeed.
     pub write_quorum: Option<Quorum>,
     /// True for a strict quorum: fallback nodes never count, and an owner that is catching up counts only once every
     /// owner has replied.
@@ -53,9 +53,9 @@ pub struct ReadPhase {
     /// True if an owner reported that the key may hold a type other than a string.
     pub mixed: bool,
     pub hedged: bool,
-    /// True if this is the pre-read of a write that does not depend on the rows, and its consistency level could not
-    /// guarantee to find an earlier attempt of the write anyway. The write then proceeds even if the read gets no
-    /// quorum.
+    /// True if the write proceeds even if this read gets no quorum. The write must not depend on the rows. In addition,
+    /// either the read quorum need not intersect the write quorum, so it could miss an earlier attempt anyway, or the
+    /// read only looks for a live entry whose expiry the write can adopt.
     pub best_effort: bool,
     /// True if the write may be a retry, so every owner that is up is asked whether it has an earlier attempt. The
     /// search waits for a slow owner only until the hedge delay. If the read and write quorums do not intersect, the
@@ -130,8 +130,8 @@ impl ReadPhase {
         self.trust_complete_replies();
     }
 
-    /// Counts owners that are catching up as ordinary owners once every owner has replied. Any write that one of them
-    /// lost is then in another reply, if it survives at all.
+    /// Once every owner has replied, counts the owners that are catching up after data loss as ordinary owners. Any
+    /// write that such an owner lost is then in another owner's reply, if it survives at all.
     pub(super) fn trust_complete_replies(&mut self) {
         let is_catching_up = |ack: &Ack| ack.stand_in_for == Some(ack.node);
         if self.bootstrapping.is_empty() && !self.acks.values().any(is_catching_up) {
@@ -146,7 +146,8 @@ impl ReadPhase {
         }
     }
 
-    /// Counts the last-resort replies toward a sloppy quorum, because no better reply is expected.
+    /// Counts the replies of owners that are catching up, and of fallback nodes without hints, toward a sloppy quorum.
+    /// This is a last resort, for when no better reply is expected.
     ///
     /// An owner that is catching up counts as its own fallback node, so the receipt shows a degraded quorum. A fallback
     /// node without hints counts if [`Self::accepts_empty`] allows it. A strict read counts neither.
@@ -164,8 +165,8 @@ impl ReadPhase {
         }
     }
 
-    /// Returns true if fallback nodes without hints may count beside `replies`. Having no hints proves nothing about a
-    /// key, so they count only together with an owner, or if the request does not depend on the rows.
+    /// Returns true if fallback nodes without hints may count toward the quorum along with `replies`. Having no hints
+    /// proves nothing about a key, so an owner must have replied too, unless the request does not depend on the rows.
     pub(super) fn accepts_empty(&self, replies: &NodeMap<Ack>) -> bool {
         self.counts_empty && (self.write_quorum.is_some() || replies.values().any(is_owner))
     }
@@ -197,8 +198,8 @@ impl ReadPhase {
         self.quorum.met(replies) || self.write_quorum.as_ref().is_some_and(|quorum| quorum.met(replies))
     }
 
-    /// Returns true if the replies satisfy the consistency level. Replies from fallback nodes alone, or from only as many
-    /// nodes as the write level needs, are sufficient only when no further reply is expected.
+    /// Returns true if the replies satisfy the consistency level. Replies from fallback nodes alone, or from only as
+    /// many nodes as the write level needs, are sufficient only when no further reply is expected.
     pub(super) fn is_met(&self) -> bool {
         self.quorum.met(&self.acks) && self.acks.values().any(is_owner)
             || self.expected().next().is_none() && self.could_be_met_by(&self.acks)

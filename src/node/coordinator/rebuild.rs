@@ -1,10 +1,10 @@
 //! Rebuilds a delta from stored state, so that a fallback node can keep it as a hint.
 //!
 //! A retried write that was already applied creates no new delta: the coordinator sends the owners the stored rows
-//! instead ([`ExistingState`]). A fallback node stores only deltas. Without this conversion such a retry could not reach its
-//! consistency level while owners are unreachable.
+//! instead ([`ExistingState`]). A fallback node stores only deltas. Without this conversion such a retry could not
+//! reach its consistency level while owners are unreachable.
 //!
-//! The conversion relies on the same rule as read repair: a row describes the whole of every mutation that wrote to it.
+//! Like read repair, the conversion assumes that a mutation that writes to a row has no effect on any other row.
 
 use std::collections::BTreeMap;
 

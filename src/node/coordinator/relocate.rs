@@ -1,4 +1,5 @@
-//! Relocates a write to the right TTL generation after its coordinator missed a TTL change or a deletion.
+//! Moves a write to the right TTL generation (the part of a key's history that shares one expiry) after its coordinator
+//! missed a TTL change or a deletion.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +23,8 @@ pub struct Move {
     pub joins: TargetGeneration,
     /// True if the expiry that the write adopted at first has already passed.
     pub ended: bool,
-    /// True if the write has a TTL before it is moved, or may have one that is known only to the owner that reported
-    /// the mismatch.
+    /// True if the write may expire if it is not moved: its current generation has a TTL, or the owner that reported
+    /// the mismatch knows of a TTL change that the coordinator had missed.
     pub ends: bool,
 }
 

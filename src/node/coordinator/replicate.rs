@@ -26,9 +26,9 @@ use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
 
-/// How long the coordinator waits beyond the quorum for an owner whose acknowledgement could change the write. This is
-/// less than [`AWAITED_US`](super::AWAITED_US), the time for which the client certainly still waits, so a corrected
-/// write may still be sent afterwards.
+/// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
+/// of the write. This is less than [`AWAITED_US`](super::AWAITED_US), the time for which the client certainly still
+/// waits, so a corrected write may still be sent afterwards.
 const EXTRA_WAIT_US: u64 = 25_000;
 
 impl Coordinator {
@@ -561,9 +561,9 @@ enum Relocation {
     TooLate,
 }
 
-/// Returns true if the mutation must be timestamped later than the stored row. The "no TTL yet" row that an addition
-/// writes when it creates or re-creates a key is exempt: any later TTL in that row was set by a request that saw the
-/// addition.
+/// Returns true if the mutation is last-writer-wins, so its timestamp must be later than the stored row's. One row is
+/// exempt: the "no TTL yet" expiry row that an addition writes when it creates or re-creates a key. A later TTL in that
+/// row was set by a request that saw the addition, and must stay.
 pub(super) fn is_timestamped(needs: Needs, mutation: &Mutation) -> bool {
     let sets_deadline = matches!(needs.handling, Handling::SetsExpiry { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {

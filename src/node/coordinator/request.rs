@@ -50,7 +50,7 @@ pub struct InFlightRequest {
     pub skips_key_lock: bool,
     /// True if the read phase asks every owner for its rows, instead of offering a digest of the local ones.
     pub skips_digests: bool,
-    /// True if a full sync in progress will deliver the operation's rows, so this owner must not apply them now.
+    /// True if this owner must not apply the operation's rows now, because a full sync in progress will deliver them.
     pub skip_local_apply: bool,
     /// An owner that left this request unanswered after it was forwarded, and may still apply it.
     pub unanswered_forward: Option<NodeId>,
@@ -95,9 +95,10 @@ pub struct Paging {
     pub truncated: bool,
     /// The progress through a sorted set, for an operation on a range of its members.
     pub walk: Option<Box<RangeWalk>>,
-    /// The number of read phases that the walk through a sorted set has completed.
+    /// The number of read phases completed so far for a range of a sorted set.
     pub phases: u32,
-    /// The replies to an earlier read phase of a sorted set, if that phase was degraded. The receipt then shows these.
+    /// The acknowledgements of the latest earlier read phase of a sorted set that had a degraded quorum. The receipt
+    /// shows these instead of the final phase's, so that the client learns of the degradation.
     pub degraded_acks: Option<Vec<Ack>>,
 }
 
@@ -132,7 +133,7 @@ pub struct Provisional {
 pub struct CounterReset {
     /// The increments that the owners held when this write's value reached them.
     pub counts: Counts,
-    /// True once a further round of replication has removed the increments that this write's value replaces.
+    /// True once the extra round of replication that removes the replaced increments has been started.
     pub applied: bool,
 }
 
@@ -176,8 +177,8 @@ impl InFlightRequest {
         self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
     }
 
-    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait leaves time for both
-    /// a pre-read and a write.
+    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait is normally at most a
+    /// third of the remaining time, which leaves time for both a pre-read and a write.
     pub fn fallback_after_us(&self, cx: &CoordinatorContext) -> u64 {
         (self.remaining_us(cx) / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
     }
@@ -206,8 +207,8 @@ impl InFlightRequest {
     }
 
     /// Returns true if this write must remove the earlier increments that the owners report in their acknowledgements.
-    /// A write does that once, and not after a pre-read: increments that the pre-read missed were not yet acknowledged,
-    /// or are not part of the reply.
+    /// That happens at most once, and never after a pre-read: any increments that the pre-read missed were not yet
+    /// acknowledged, or are not part of the reply.
     pub fn resets_counters(&self) -> bool {
         !self.counter_reset.applied && !self.timestamping.retry_read_is_quorum && !self.needs.has_pre_read()
     }
@@ -261,7 +262,7 @@ pub struct Replicating {
     pub acks: NodeMap<Ack>,
     /// Each node whose acknowledgement is outstanding and, for a fallback node, the owner that it replaces.
     pub pending: NodeMap<Option<NodeId>>,
-    /// The owners for which a fallback node has already been sought.
+    /// The owners for which the coordinator has already tried to find a fallback node.
     pub replaced: NodeSet,
     pub refused: Option<RequestError>,
     /// The nodes that refused the write or whose link broke. They are not asked again.
@@ -304,8 +305,8 @@ impl Payload {
     }
 }
 
-/// The stored state that a retried or ineffective operation replicates: rows or log entries, and optionally a delta
-/// (`note`) that records the operation ID or carries removals that some replicas have missed.
+/// The data that is replicated for a write that was already applied or had no effect: stored rows or log entries. The
+/// optional delta `note` records the operation ID, or carries removals that some replicas have missed.
 #[derive(Clone, Default)]
 pub struct ExistingState {
     pub rows: Vec<RepairRow>,

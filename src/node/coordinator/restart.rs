@@ -14,8 +14,8 @@ pub(super) enum Restart {
     PartitionReset,
     /// The partition has new owners.
     OwnersChanged,
-    /// An operation that reads only some rows (such as `SPOP`, `EXISTS` or the `DEL` of a huge key) needs another part
-    /// of the key.
+    /// An operation that reads only some rows (such as `SPOP`, `EXISTS`, a range of a sorted set or the `DEL` of a huge
+    /// key) needs another part of the key.
     ReadMore(Reach),
     /// The result depends on the key's rows of other data types, which the local replica may not know.
     CheckType,

@@ -145,7 +145,8 @@ impl Coordinator {
         }
     }
 
-    /// Fails a request whose deadline has passed.
+    /// Fails a request whose deadline has passed. A read that only awaits the check for double-counted increments is
+    /// answered instead.
     fn time_out(
         &mut self,
         cx: &mut CoordinatorContext,

@@ -1,11 +1,11 @@
 //! The per-key lock that runs transactions and scripts (*units*) one at a time.
 //!
-//! A unit takes its key, sends its commands as ordinary requests, and releases the key. Meanwhile every other request
-//! for that key that this node coordinates waits, and the unit begins only after the earlier ones have finished. The lock
-//! is in memory and local to one node: it orders nothing that another node coordinates.
+//! A unit locks its key, sends its commands as ordinary requests, and releases the key. Meanwhile every other request
+//! for that key that this node coordinates waits. A unit begins only after earlier requests for the key have finished.
+//! The lock is in memory and local to one node: it orders nothing that another node coordinates.
 //!
-//! A hold is a lease, because the node that drives the unit may fail. A unit that has lost its hold is refused every
-//! further command.
+//! The lock is a lease, because the node that drives the unit may fail. Once a unit has lost the lock, all its further
+//! commands are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,46 +21,46 @@ use crate::storage::StoreError;
 use crate::wire::message::{Scope, Ticket};
 use crate::wire::unit::{Action, Hold};
 
-/// A unit that sends nothing for this long loses its key to a waiting request. The time is shorter than the default
-/// request timeout, so that the waiting request still succeeds.
+/// A transaction or script that sends nothing for this long loses its key's lock to a waiting request. The time is
+/// shorter than the default request timeout, so that the waiting request still succeeds.
 pub(crate) const LEASE_US: u64 = 1_000_000;
-/// A unit that sends nothing for this long loses its key even if no request waits.
+/// A transaction or script that sends nothing for this long loses its key's lock even if no request waits.
 const UNCONTESTED_LEASE_US: u64 = 10_000_000;
-/// A forwarded request waits at most this long before its sender is informed that it still waits. Without that report,
-/// the sender would take the silence for a failure and try the next owner.
+/// A forwarded request waits at most this long for a locked key before this node replies that it is still waiting.
+/// Without that reply, the sender would take the silence for a failure and try the next owner.
 const REPORT_AFTER_US: u64 = 150_000;
-/// The bounds of the time before a key's expiry in which no unit begins.
+/// Bounds of the margin before a key's expiry in which no transaction or script may begin; see [`expires_within`].
 const EXPIRY_MARGIN_US_MIN: u64 = 20_000;
 const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
 
 /// The text of the report that a forwarded request still waits. Nodes compare against it, so it must not change.
 const STILL_WAITING: &str = "a transaction or script holds the key";
 
-/// A request's part in the ordering of units.
+/// A request's state with respect to the per-key lock of transactions and scripts.
 pub struct UnitRole {
-    /// The action of the envelope in which the request arrived, if any.
+    /// The lock or script-cache action that came with the request; `None` for an ordinary request.
     pub(super) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
     pub(super) has_started: bool,
 }
 
-/// The locks of one shard, and the script directory.
+/// One shard's key locks for transactions and scripts, and the script cache that other nodes ask on a miss.
 #[derive(Default)]
 pub(super) struct UnitLocks {
-    /// The keys that a unit holds or waits for.
+    /// The keys that a transaction or script has locked or waits for.
     keys: BTreeMap<Key, KeyLock>,
     /// The times at which locks must be examined again.
     due: BTreeSet<(u64, Key)>,
-    /// A decaying maximum of the time for which recent units held their keys.
+    /// A decaying maximum of the time for which recent transactions and scripts kept their keys locked.
     recent_hold_us: u64,
     scripts: ScriptCache,
-    /// The client requests that began to wait for a unit during the current batch, here or at another node.
+    /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
     began_waiting: Vec<RequestTicket>,
 }
 
 #[derive(Default)]
 struct KeyLock {
-    /// The unit that holds the key, and the time at which it began.
+    /// The ID of the transaction or script that holds the lock, and the time at which it took the lock.
     holder: Option<(u64, u64)>,
     /// The time of the holder's latest activity.
     active_us: u64,
@@ -102,7 +102,7 @@ impl UnitLocks {
         self.due.extend(at_us.map(|at_us| (at_us, key.clone())));
     }
 
-    /// Renews `hold` and returns the lock of `key`, or returns `None` if the unit no longer holds the key.
+    /// Renews the lease of the transaction or script in `hold`. Returns `key`'s lock, or `None` if the lease is lost.
     fn renew(&mut self, key: &Key, hold: Hold, now_us: u64) -> Option<&mut KeyLock> {
         let lock = self.keys.get_mut(key).filter(|lock| lock.holder.is_some_and(|(unit, _)| unit == hold.unit))?;
         lock.active_us = now_us;
@@ -118,13 +118,13 @@ impl UnitLocks {
 }
 
 impl Coordinator {
-    /// Returns and forgets the client requests that have begun to wait for a unit.
+    /// Returns and forgets the client requests that have begun to wait for a transaction or script.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<RequestTicket> {
         std::mem::take(&mut self.units.began_waiting)
     }
 
-    /// Returns a request that may start now. Otherwise makes the request wait for its key, or answers it if it only
-    /// concerns the lock or the script directory.
+    /// Returns the request if no transaction or script blocks it. Otherwise returns `None`: the request was queued for
+    /// its key, refused because its lease is lost, or answered because it only concerns the lock or the script cache.
     pub(super) fn pass_unit_lock(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -192,7 +192,8 @@ impl Coordinator {
         self.park(ticket, running);
     }
 
-    /// Answers a request whose wait for its key is over without success. `place` is its entry in the queue.
+    /// Fails a request that has waited too long for a locked key. `place` is its entry in the lock's queue. The sender
+    /// of a forwarded request receives a "still waiting" error, and may send the request again.
     pub(super) fn stop_waiting(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -210,7 +211,7 @@ impl Coordinator {
         self.finish(cx, running, Err(error))
     }
 
-    /// Examines the locks that are due: ends leases, and starts the requests whose turn has come.
+    /// Examines the locks that are due: ends expired leases, and starts the waiting requests that may now run.
     pub(super) fn advance_unit_locks(&mut self, cx: &mut CoordinatorContext) -> Result<(), StoreError> {
         while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
             self.units.schedule(&key, None);
@@ -219,7 +220,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Takes one step for the lock of `key`, and schedules the next. While requests run, their end schedules it.
+    /// Ends an expired lease on `key`, starts the next waiting request if possible, and schedules the next check. If
+    /// running requests block progress, the next check is scheduled when one of them finishes.
     fn advance_unit_lock(&mut self, cx: &mut CoordinatorContext, key: &Key) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
         let margin_us = (2 * self.units.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX);
@@ -273,9 +275,9 @@ const DONE: Reply = Reply::Bool(true);
 
 /// Returns the time until `key` expires in the local replica, if that is at most `margin_us`.
 ///
-/// Time does not stop during a unit. If the key expired between `SET key 0 NX PX 1000` and `INCR key`, the counter would
-/// be left without an expiry, and on a busy key nearly every expiry falls inside some unit. A unit therefore lets an
-/// imminent expiry pass first.
+/// Keys can expire during a transaction or script. If the key expired between `SET key 0 NX PX 1000` and `INCR key`,
+/// the counter would be left without an expiry, and on a busy key nearly every expiry falls inside some transaction or
+/// script. A transaction or script therefore waits for an imminent expiry to pass before it begins.
 fn expires_within(
     cx: &mut CoordinatorContext,
     partition: Partition,
@@ -296,7 +298,7 @@ fn expires_within(
     Ok((1..=margin_us / 1_000).find(|ms| !is_live_in(*ms)).map(|ms| ms * 1_000))
 }
 
-/// Returns true for an owner's report that a forwarded request has not started, because it still waits for a unit.
+/// Returns true for an owner's report that a forwarded request is still waiting behind a transaction or script.
 pub(super) fn is_still_waiting(error: &RequestError) -> bool {
     matches!(error, RequestError::Overloaded(cause) if cause == STILL_WAITING)
 }

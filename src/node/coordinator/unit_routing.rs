@@ -1,8 +1,8 @@
-//! Sends the requests of a transaction or script (a *unit*) to the node that orders the units of their key.
+//! Sends the requests of a transaction or script (a *unit*) to the node that keeps the lock of their key.
 //!
-//! A request that takes the key changes no data, so it moves on to the next owner if one does not reply. All later
-//! requests go to the node that granted the hold and to no other, and each is sent once. A command whose outcome is
-//! unknown is therefore never run again.
+//! The request that takes the lock changes no data, so it moves on to the next owner if an owner does not reply. All
+//! later requests go to the node that granted the lock and to no other, and each is sent once. A command whose outcome
+//! is unknown is therefore never run again.
 
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
@@ -13,27 +13,27 @@ use crate::data::op::{RequestError, Response};
 use crate::storage::StoreError;
 use crate::wire::unit::{Action, Hold};
 
-/// A unit passes over an owner that is up only after the owner has been unresponsive for this long. Other requests do so
-/// sooner, but units at two owners do not exclude each other.
+/// A transaction or script skips an owner that is up only after the owner has been unresponsive for this long. Other
+/// requests skip it sooner, but locks taken at two different owners do not exclude each other.
 const UNRESPONSIVE_US: u64 = 500_000;
-/// A waiting request with less time than this left is not forwarded again.
+/// A request that waits for a locked key at an owner is not forwarded again if it has less time than this left.
 const FORWARD_AGAIN_US_MIN: u64 = 10_000;
 
 impl InFlightRequest {
-    /// Returns false for a request that concerns only a unit's lock or the script directory.
+    /// Returns true if the request reads or writes data, and false if it only concerns a key lock or the script cache.
     pub(super) fn is_command(&self) -> bool {
         matches!(self.unit.action.as_deref(), None | Some(Action::Run(_)))
     }
 
-    /// Returns the hold under which the request runs, if it belongs to a unit that has begun.
+    /// Returns the lock grant under which the request runs, if it belongs to a transaction or script that has begun.
     pub(super) fn hold(&self) -> Option<Hold> {
         self.unit.action.as_ref()?.hold()
     }
 }
 
 impl Coordinator {
-    /// Returns the node to which a request that arrived in an envelope is forwarded, or `None` if this node handles it.
-    /// That is the case if this node is the first owner not in `tried`, or if it reaches no owner.
+    /// Returns the node for a request of a transaction, script or the script cache: the node that granted its lock, or
+    /// else the first responsive owner not in `tried`. Returns `None` to handle it here: no other node comes first.
     pub(super) fn route_unit(
         &self,
         cx: &CoordinatorContext,
@@ -46,8 +46,8 @@ impl Coordinator {
         node.or_else(|| cx.view.owners(running.partition).find(is_candidate)).filter(|node| *node != cx.options.me)
     }
 
-    /// Continues a request that arrived in an envelope, after `node` refused it or did not reply. `tried` includes
-    /// `node`. `is_last_chance` is true if no time is left for another unanswered attempt.
+    /// Continues a request of a transaction, script or the script cache after `node` refused it or did not reply.
+    /// `tried` includes `node`. `is_last_chance` is true if no time is left for another unanswered attempt.
     pub(super) fn forward_unit_on(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -66,9 +66,9 @@ impl Coordinator {
         }
     }
 
-    /// Handles an owner's report that a forwarded request is still waiting for a unit, by sending the request to the same
-    /// owner again. Another owner would run it in the middle of that unit. Returns the request if `response` is
-    /// anything else.
+    /// If `response` reports that a forwarded request still waits behind a transaction or script, sends the request to
+    /// the same owner again, or fails it if it was cancelled or is out of time. Another owner would run it in the
+    /// middle of that transaction or script. For any other `response`, returns the request.
     pub(super) fn keep_waiting(
         &mut self,
         cx: &mut CoordinatorContext,

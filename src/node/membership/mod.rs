@@ -16,8 +16,8 @@
 //! Invariants:
 //! 1. The layout defines the members. Liveness never adds or removes a member and never changes ownership. Gossip about
 //!    a node outside the layout is discarded, so memory use is bounded by the layout.
-//! 2. A node is identified by its ID, and its process by (generation, renewals); the higher pair wins. A restart raises
-//!    the generation. A node that learns it was declared down raises its renewals and rejoins.
+//! 2. A node is identified by its ID, and its process by the pair (generation, renewals); the higher pair wins. Each
+//!    restart raises `generation`. A node that learns it was declared down raises `renewals` and rejoins.
 //! 3. Transport events are only evidence. A new link triggers an immediate announcement, and a lost link raises a
 //!    suspicion that the suspect can refute through any member.
 //! 4. The same inputs and seed produce the same outputs, byte for byte.

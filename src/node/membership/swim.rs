@@ -3,9 +3,9 @@
 //! The wrapper adds three things:
 //! - Foca stops announcing when all peers are down. Here a node announces itself to down members indefinitely, with
 //!   jitter.
-//! - Foca compares two processes of a node only when it hears of both. Here a sender with an outdated identity
-//!   immediately gets an announcement addressed to the newer one, and then outranks it. A restart with a lower
-//!   generation therefore recovers too.
+//! - Foca compares two processes of a node only when it hears of both. Here a sender whose identity is lower than the
+//!   remembered one is told so at once, by an announcement addressed to the remembered identity. The sender then takes
+//!   a higher identity, so a node that restarts with a lower generation (start number) can rejoin too.
 //! - A stalled process (stopped or starved of CPU) has not read the replies that arrived. Its timers are shifted by the
 //!   length of the stall, so that it does not wake up and suspect every peer.
 
@@ -24,7 +24,7 @@ use crate::data::id::{NodeId, StoreId, mix64};
 const TRANSMIT_BOUND: usize = 1_024;
 /// Maximum number of queued events. Only a host that never polls reaches it.
 const EVENT_BOUND: usize = 1_024;
-/// Number of pending timers at which those invalidated by an identity change are purged early.
+/// When this many timers are pending, those that a change of this node's identity has made obsolete are dropped.
 const TIMER_BOUND: usize = 128;
 /// Maximum number of members announced to in one round. The next round continues with the following members.
 const ANNOUNCE_BOUND: usize = 32;

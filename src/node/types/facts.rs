@@ -32,7 +32,7 @@ pub(crate) struct Found<'a> {
     pub object: &'a Object,
     /// The cursor of the next page, if the operation read one page of a collection and more follow.
     pub next: Option<u64>,
-    /// The number of members at the start of the operation's range that were counted and are not in `object`.
+    /// The number of leading members of a sorted-set range that were only counted, and so are not in `object`.
     pub skipped: u64,
     pub wall_ms: u64,
 }
@@ -49,7 +49,7 @@ pub struct Facts<'a> {
     pub key: &'a Key,
     /// The key's rows within the operation's scope, merged from the replicas that were read.
     pub object: &'a Object,
-    /// The key's rows of the data types that the operation does not work on: all of them for `Set`, which replaces
+    /// The key's rows of the data types that the operation does not work on: all of them for `SET`, which replaces
     /// them, otherwise at most the first few.
     pub others: &'a Object,
     /// A live entry of the key, outside the rows read for this write, whose expiry the write adopts: the one that
@@ -60,7 +60,7 @@ pub struct Facts<'a> {
     pub joins: Option<TargetGeneration>,
     /// True if the coordinator is an owner of the key.
     pub owner: bool,
-    /// True if the coordinator may have missed a TTL on the value that a `Set` replaces.
+    /// True if the coordinator may have missed a TTL on the value that a `SET` replaces.
     pub lags: bool,
     /// True if only the key's first rows were read and the key may have more.
     pub is_short: bool,

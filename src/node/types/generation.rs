@@ -1,7 +1,7 @@
 //! Chooses the TTL generation that a write joins, and plans TTL changes.
 //!
-//! A TTL belongs to a generation of the key, not to the key. A write made after the expiry, or concurrently in another
-//! generation, therefore does not expire with it. See `docs/design/ttl.md`.
+//! A generation is a group of a key's entries that expire together. A TTL belongs to one generation, not to the key, so
+//! it does not remove a write made after the expiry, or concurrently in another generation. See `docs/design/ttl.md`.
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{OpId, hash64};
@@ -23,8 +23,8 @@ pub enum TargetGeneration {
     New,
 }
 
-/// The number of a key's TTL generations (groups of entries that expire together) that may be empty and wait for their
-/// expiry before one is reused. Reuse is not free: it leaves a row that every read of the key examines.
+/// The number of empty, unexpired TTL generations (groups of entries that expire together) that a key may accumulate
+/// before a write reuses one. Reuse is not free: it leaves a row that every read of the key examines.
 const EMPTY_GENERATIONS_MAX: usize = 3;
 
 /// Chooses the TTL generation (the part of a key's history that shares one expiry) for a string value without a TTL:
@@ -60,10 +60,10 @@ pub(super) fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<
     }
 }
 
-/// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`: that
-/// of the key's live entries, so that the addition expires with them. Any other unexpired generation may belong to a
-/// deleted value. A new generation gets an expiry row, so that a later `EXPIRE` finds it. If `named` is given, every
-/// attempt of that operation derives the same new generation.
+/// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`. The
+/// addition joins the key's live entries, to expire with them; any other unexpired generation may belong to a deleted
+/// value. If a new generation is needed, it gets an expiry row, so that a later `EXPIRE` finds it. If the operation ID
+/// `named` is given, the new generation is derived from it, so that all attempts choose the same one.
 pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {
@@ -129,8 +129,8 @@ fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> G
 /// Starts the TTL generation `life` (a group of the key's entries that expire together), which another attempt of this
 /// operation may have started already, and on which a TTL may have been set since.
 ///
-/// The expiry row is needed, because a read of only the key's first rows finds the generation by it. The row is dated
-/// at the end of the previous generation, so it loses against any TTL of this one.
+/// The generation needs an expiry row, because a read of only the key's first rows finds the generation by that row.
+/// The row's timestamp is just before the previous generation's expiry, so any TTL set on `life` overrides it.
 fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Generation {
     let Facts { object, wall_ms, .. } = *facts;
     // While another generation has yet to expire, reads look past the first rows anyway. The row would then only make the

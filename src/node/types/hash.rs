@@ -132,13 +132,13 @@ fn names(pairs: &[(Bytes, Bytes)]) -> impl Iterator<Item = &Bytes> {
     pairs.iter().map(|(field, _)| field)
 }
 
-/// Refuses a request that names a reserved field.
+/// Refuses field names with the prefix that is reserved for storing sorted sets and HyperLogLogs.
 pub(super) fn check_names<'a>(fields: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RequestError> {
     let is_reserved = fields.into_iter().any(|field| field.starts_with(RESERVED));
     if is_reserved { Err(Failure::Invalid(Invalid::ReservedField).into()) } else { Ok(()) }
 }
 
-/// Writes the values of reserved fields. Unlike `HSET`, this starts no TTL generation if there is nothing to write.
+/// Writes fields of a sorted set or HyperLogLog. Unlike `HSET`, it creates no expiry row if `values` is empty.
 pub(super) fn write_fields(out: &mut Mutations, facts: &Facts, values: BTreeMap<Bytes, Bytes>) {
     if !values.is_empty() {
         let life = generation_for_addition(out, facts, None);

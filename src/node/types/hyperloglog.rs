@@ -1,6 +1,7 @@
 //! HyperLogLogs, whose blocks of registers are stored as reserved hash fields.
 //!
-//! Every write reads the key at the request's read level first, so none is ever relocated to another TTL generation.
+//! Every write first reads the key at the request's read level and takes its expiry from that read. Unlike `SADD`, it
+//! is therefore never rewritten under another expiry afterwards.
 
 use std::collections::BTreeMap;
 

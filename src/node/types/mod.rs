@@ -1,10 +1,11 @@
 //! The rules of each data type, as pure functions: what an operation reads, replies and writes.
 //!
-//! The coordinator sees an operation only through [`DataType`] and [`Needs`]. Each data type implements the trait in its
-//! own module; `facts`, `generation`, `mutations` and `traces` hold what the types share.
+//! The coordinator sees an operation only through [`DataType`] and [`Needs`]. Each data type implements the trait in
+//! its own module; `facts`, `generation`, `mutations` and `traces` hold what the types share.
 //!
 //! A removal removes exactly the entries that were read. An addition supersedes the entries that it read in its own
-//! row. An addition to a key without live entries starts a new TTL generation if the old one has a TTL.
+//! row. If a key has a TTL but no live entries, an addition does not inherit that TTL: it starts a new *TTL
+//! generation*, a group of entries that expire together.
 
 mod counter;
 pub(crate) mod facts;
@@ -56,8 +57,8 @@ pub(crate) trait DataType {
         None
     }
 
-    /// Returns a walk that reads fewer rows than [`DataType::scope`], if the operation covers a range of members. The
-    /// walk reads a collection with fewer than `whole_max` members whole.
+    /// For an operation on a range of a sorted set, returns a state machine that reads fewer rows than
+    /// [`DataType::scope`], in several phases. A set with fewer than `whole_max` members is still read whole.
     fn walk(&self, _whole_max: u32) -> Option<RangeWalk> {
         None
     }
@@ -77,7 +78,8 @@ pub(crate) trait DataType {
     /// Returns the reply to a retry of an applied write, or `None` if the original reply cannot be reconstructed.
     fn duplicate_reply(&self, found: &Found, traces: &Traces) -> Option<Reply>;
 
-    /// Plans a relocated write again, but only for the rows in `live`, which still hold the write's entries.
+    /// Plans a write again, to move it to another expiry of its key. Only the rows in `live` are written: those that
+    /// still hold the write's entries.
     fn plan_again(&self, out: &mut Mutations, facts: &Facts, _live: &BTreeSet<Path>) -> Result<Reply, RequestError> {
         self.plan(out, facts)
     }
@@ -88,7 +90,7 @@ pub(crate) trait DataType {
         None
     }
 
-    /// Returns the amount that a relocation of this write must subtract from the counter that the write leaves.
+    /// Returns the amount of an increment. Moving the increment to another expiry subtracts this from the old total.
     fn amount(&self) -> Option<Decimal> {
         None
     }

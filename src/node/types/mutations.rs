@@ -57,8 +57,8 @@ impl<'a> Mutations<'a> {
         self.chunked(effects);
     }
 
-    /// Adds counter resets to the write. Each gets its own dot, because a row must describe the whole mutation that
-    /// wrote to it.
+    /// Adds counter resets to the write. Each gets its own dot, because read repair copies single rows, so a mutation
+    /// that writes to a row must affect no other row.
     pub fn floors(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             self.push(vec![effect]);

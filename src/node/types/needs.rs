@@ -41,9 +41,9 @@ pub(crate) enum PreRead {
 pub(crate) enum Placement {
     /// The write stays in the generation that it chose, or adds no entry.
     Fixed,
-    /// The coordinator chooses from the rows that it knows, and relocates the write if it missed a TTL or a deletion.
+    /// The coordinator chooses the generation from known rows, and moves the write if it missed a TTL or a deletion.
     Relocatable,
-    /// The write is never relocated, so it chooses from a read at the read level and not from local rows.
+    /// The generation is chosen from a read at the request's read level, not from local rows. The write is never moved.
     FromPreRead,
 }
 
@@ -70,7 +70,8 @@ pub(crate) enum Handling {
     DeletesAll,
     /// The write removes only the value that it returns, so it must not be re-timestamped to beat a newer write.
     KeepsTimestamp,
-    /// The write changes the key's expiry. If `stores_rows` is set, the coordinator also stores the rows that it read.
+    /// The write changes the key's expiry. If `stores_rows` is set, the coordinator also stores the rows that it read
+    /// from other replicas, so that its next addition to the key expires with them.
     SetsExpiry {
         stores_rows: bool,
     },
@@ -91,7 +92,7 @@ impl Needs {
         Self { access: Access::Remove, ..Self::write(rows, pre_read) }
     }
 
-    /// Returns the needs of a relocatable write that reads only the coordinator's own copy.
+    /// Returns the needs of a write like `SADD`: it reads only the local rows, and is moved if it got the wrong expiry.
     pub fn addition(rows: OwnRows) -> Self {
         Self { placement: Placement::Relocatable, ..Self::write(rows, PreRead::None) }
     }
@@ -128,8 +129,8 @@ impl Needs {
     }
 
     /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
-    /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that node's
-    /// counter total. `alike` is `Request::alike`.
+    /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that
+    /// node's counter total. `alike` is true if no attempt of the request claims to be the first (`Request::alike`).
     pub fn prefers_first_owner(self, alike: bool) -> bool {
         self.is_conditional() || alike && self.handling == Handling::Increments
     }
@@ -193,8 +194,8 @@ impl OwnRows {
         object.rows.iter().any(|(path, row)| !self.contains(path) && object.path_is_visible(path, row, wall_ms))
     }
 
-    /// Returns the rows of `object` that belong to other data types. If a key holds several of the types that are stored
-    /// as hash fields, none of them makes an operation on another one fail.
+    /// Returns the rows of `object` that belong to other data types. Hashes, sorted sets and HyperLogLogs are all
+    /// stored as fields. If the operation's type is one of these and is live, the other two are left out.
     pub fn foreign(self, object: &Object, wall_ms: u64) -> Object {
         let keeps_fields = self.shares_fields() && self.has_live(object, wall_ms);
         let is_foreign = |path: &Path| !(self.contains(path) || keeps_fields && path.field().is_some());

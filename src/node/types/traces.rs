@@ -44,8 +44,8 @@ impl Traces {
         self.was_idle |= is_empty;
     }
 
-    /// Returns the number of rows of fields that the operation wrote to (if `put` is set) or only removed from. Returns
-    /// `None` if the rows are not known.
+    /// Returns the number of distinct fields in which the operation wrote to a row (if `put` is set) or only removed
+    /// from a row. Returns `None` if the rows are not known.
     pub(super) fn fields(&self, put: bool) -> Option<usize> {
         let fields = self.rows.iter().filter(|(path, _)| path.field().is_some());
         // A new score also resets the member's increments, which is not a write of its own.
@@ -58,7 +58,7 @@ impl Traces {
         self.is_known.then(|| self.rows.iter().map(|(path, put)| (path, *put)))
     }
 
-    /// Like [`Traces::rows`], but also returns `None` if the rows may be those that an idle attempt only repaired.
+    /// Like [`Traces::rows`], but also `None` if an attempt had no effect, so the rows may only be its replica repairs.
     pub(super) fn own_rows(&self) -> Option<impl Iterator<Item = (&Path, bool)>> {
         self.rows().filter(|_| !self.was_idle || self.rows.is_empty())
     }

@@ -1,6 +1,7 @@
 //! Sorted sets, whose members are stored as reserved hash fields. `docs/design/sorted-sets.md` describes the design.
 //!
-//! Every write reads the key at the request's read level first, so none is ever relocated to another TTL generation.
+//! Every write first reads the key at the request's read level and takes its expiry from that read. Unlike `SADD`, it
+//! is therefore never rewritten under another expiry afterwards.
 
 pub(crate) mod range_walk;
 

@@ -2,8 +2,8 @@
 //!
 //! A small set is read whole. In a large one, each owner lists its first members in score order. Owners that disagree
 //! list different members, and a member's absence from a list does not show whether it was removed or has another
-//! score. The walk then reads all listed members again by name, and trusts the merged result only as far as every list
-//! reached.
+//! score. The coordinator then reads all listed members again by name, and trusts the merged result only up to the
+//! position at which the first list ended.
 //!
 //! ```text
 //!  Whole ──too large──> Count ──owners disagree, or the members to skip are counted──> List <──> Verify
@@ -27,16 +27,16 @@ use crate::wire::message::{Collection, PAGE_PLACES, Scope};
 
 /// The maximum number of members that one request returns or removes.
 const MEMBERS_MAX: u64 = 100_000;
-/// The maximum total length of those members.
+/// The maximum total length in bytes of the members that one request returns or removes.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of members that one read lists with their rows.
 const LISTED_MAX: u64 = 2_048;
-/// The range of the number of members that one read counts without their rows. The number shrinks while the owners
-/// disagree, until the stretch in which they differ is short enough to be listed.
+/// The bounds on the number of members that one read counts without fetching their rows. The number shrinks while the
+/// owners disagree, until the stretch in which they differ is short enough to fetch with its rows.
 const STRIDE_MAX: u64 = 32_768;
 const STRIDE_MIN: u64 = 512;
-/// Members are listed rather than counted if no more than this many remain to be skipped.
+/// If at most this many members remain to be skipped, they are fetched with their rows instead of being counted.
 const SKIPS_LISTED: u64 = 32;
 /// The minimum number of members from which a random pick chooses.
 const SAMPLE_MIN: u64 = 64;
@@ -51,9 +51,9 @@ enum Step {
     Count,
     /// List the next members with their rows.
     List,
-    /// Read the listed members by name. The lists covered the window up to `end`.
+    /// Read by name the members that the owners listed. All lists covered the range up to `end`, or all of it.
     Verify { fields: Vec<Bytes>, end: Option<Position> },
-    /// Read members in hash order from the cursor `from`, and around the end of the set until `start`.
+    /// For a random pick, read members in hash order from the cursor `from`, wrapping around to end at `start`.
     Sample { start: u64, from: u64, has_wrapped: bool },
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct RangeWalk {
     kept: BTreeSet<Bytes>,
     kept_bytes: usize,
     stride: u64,
-    /// The number of lists or samples so far. Each asks for twice as many members as the one before.
+    /// The number of reads so far that listed or sampled members. Each one doubles the minimum size of the next.
     pages: u32,
 }
 
@@ -148,7 +148,7 @@ impl RangeWalk {
         if self.skip - self.skipped > SKIPS_LISTED { Step::Count } else { Step::List }
     }
 
-    /// Returns true if the next read is a window, whose replies go to [`RangeWalk::compare`].
+    /// Returns true if the next read counts or lists members in score order. Its replies go to [`RangeWalk::compare`].
     pub fn reads_window(&self) -> bool {
         matches!(self.step, Step::Count | Step::List)
     }
@@ -172,8 +172,8 @@ impl RangeWalk {
         }
     }
 
-    /// Takes the owners' replies to a window and the fallback nodes' hints. If the replies need no merging and
-    /// `may_trust` is set, returns their rows for [`RangeWalk::absorb`]. Otherwise the walk needs another read.
+    /// Compares the owners' replies to a read in score order. Returns their rows for [`RangeWalk::absorb`] if they
+    /// agree, need no merging (as with `hinted` writes) and `may_trust` is set. Otherwise prepares another read.
     pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
         let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
         // Only a merged read detects a retried increment that counts twice.
@@ -197,8 +197,8 @@ impl RangeWalk {
         None
     }
 
-    /// Takes the merged `rows` of a read phase. `evaluated` holds the same rows with their expiries adjusted to the GC
-    /// watermark, and `next` is the cursor after a page in hash order.
+    /// Advances the walk with the merged `rows` of a read phase. `evaluated` holds the same rows with their expiries
+    /// adjusted to the GC watermark, and `next` is the cursor after a page in hash order.
     pub fn absorb(
         &mut self,
         rows: &Object,
@@ -295,8 +295,8 @@ fn missing_summary() -> RequestError {
     RequestError::Protocol("an owner answered a read of a sorted set without a summary".into())
 }
 
-/// Returns the members that [`Selection::apply`] needs: true if they are read in descending order, the number of members
-/// that are only counted, and the number that are read after those.
+/// Returns the members that [`Selection::apply`] needs, as `(reverse, skip, take)`: whether to read in descending
+/// order, how many leading members are only counted, and how many are read after those.
 fn extent(selection: &Selection) -> (bool, u64, u64) {
     let Selection { reverse, offset, .. } = *selection;
     let limit = selection.limit.unwrap_or(u64::MAX);
