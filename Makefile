@@ -17,7 +17,8 @@ SOURCES := Cargo.toml Cargo.lock src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
-.PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint test test-install test-upgrade clean
+.PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint clean
+.PHONY: test test-pure test-others test-install test-upgrade
 .PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 
 help: ## list the targets
@@ -78,8 +79,26 @@ lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo clippy --workspace --all-targets -- -D warnings
 	cargo clippy --test upgrade -- -D warnings
 
+# The unit tests are a second compilation of the whole library. Optimizing it would take longer than it saves.
+UNIT_TESTS := cargo test --lib --config profile.dev.package.tidewater.opt-level=0
+# These suites only compute, so they run beside the others, on the CPU time that those leave while they wait.
+PURE_SUITES := properties sim
+ALL_SUITES := bench_smoke $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
+OTHER_SUITES := $(filter-out upgrade $(PURE_SUITES),$(ALL_SUITES))
+WHEN_IDLE = $(if $(shell chrt --idle 0 true 2>/dev/null && echo yes),chrt --idle 0,nice -n 19)
+
 test: setup lint ## run lint and all tests
-	cargo test
+	cargo test --no-run --bins $(addprefix --test ,$(PURE_SUITES) $(OTHER_SUITES))
+	$(UNIT_TESTS) --no-run
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-pure test-others
+
+test-pure:
+	$(WHEN_IDLE) cargo test --no-fail-fast $(addprefix --test ,$(PURE_SUITES))
+
+test-others:
+	$(UNIT_TESTS)
+	cargo test --no-fail-fast --bins $(addprefix --test ,$(OTHER_SUITES))
+	cargo test --doc
 
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)

@@ -1,13 +1,13 @@
 //! Tests the checkers: each injected bug must be detected within a bounded number of seeds.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidewater::node::injected_bugs::InjectedBug;
 use tidewater::sim::check::Violation;
 use tidewater::sim::plan::Aim;
 use tidewater::sim::{self, SimOptions};
+
+use crate::on_all_cores;
 
 /// Maximum number of seeds tried per bug.
 const SEEDS_MAX: u64 = 10_000;
@@ -129,19 +129,8 @@ fn first_detection(bug: InjectedBug) -> (Aim, Option<(u64, Violation)>) {
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let next = AtomicUsize::new(0);
-    let found = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, |count| count.get()) {
-            scope.spawn(|| {
-                while let Some(bug) = InjectedBug::ALL.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
-                    let one = first_detection(bug);
-                    found.lock().expect("no thread panics while holding the lock").insert(bug, one);
-                }
-            });
-        }
-    });
-    let found = found.into_inner().expect("no thread panics while holding the lock");
+    let found = on_all_cores(&InjectedBug::ALL, |bug| (*bug, first_detection(*bug)));
+    let found: BTreeMap<_, _> = found.into_iter().collect();
     println!("{:<26} {:<11} {:>5}  {:<12} rule", "bug", "aim", "seeds", "checker");
     for (bug, (aim, detection)) in &found {
         let (seeds, checker) = match detection {

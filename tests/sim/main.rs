@@ -4,6 +4,8 @@
 
 mod injected_bugs;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use tidewater::sim::plan::Aim;
 use tidewater::sim::summary::Summary;
 use tidewater::sim::{self, Lines, SimOptions, Verdict};
@@ -176,6 +178,17 @@ fn first() -> u64 {
     head.ok().and_then(|head| u64::from_str_radix(&head, 16).ok()).unwrap_or(0) * 1000
 }
 
+/// Calls `run` for each input, on as many threads as there are cores. The results are in no particular order.
+fn on_all_cores<T: Sync, R: Send>(inputs: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let work = || std::iter::from_fn(|| inputs.get(next.fetch_add(1, Ordering::Relaxed))).map(&run).collect::<Vec<_>>();
+    let cores = std::thread::available_parallelism().map_or(1, |count| count.get());
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("no run panics")).collect()
+    })
+}
+
 fn describe(verdict: &Verdict, aim: Aim) -> String {
     let violation = verdict.violation.as_ref().expect("it failed");
     let (seed, checker, message) = (verdict.seed, violation.checker, &violation.message);
@@ -188,8 +201,8 @@ fn run_new_seeds(aim: Aim, count: u64) -> Summary {
     let options = SimOptions { aim, ..SimOptions::default() };
     let first = first();
     let mut summary = Summary::default();
-    for seed in first..first + count {
-        summary.add(sim::run(seed, &options));
+    for verdict in on_all_cores(&Vec::from_iter(first..first + count), |seed| sim::run(*seed, &options)) {
+        summary.add(verdict);
     }
     let failures: Vec<String> = summary.failures.values().map(|verdict| describe(verdict, aim)).collect();
     assert!(failures.is_empty(), "{} of {} seeds failed\n{}", failures.len(), summary.seeds, failures.join("\n"));
