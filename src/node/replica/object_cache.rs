@@ -10,8 +10,9 @@
 //!    until [`Objects::changed`] runs at its end.
 //! 2. Cached rows equal the committed rows. Readers bypass the cache for a key that the current batch has touched, and
 //!    [`Objects::changed`] applies the batch's changes just before the commit. A failed commit stops the store.
+//! 3. An entry counts only while its era is that of its partition. Forgetting a partition starts a new era, because
+//!    finding its entries would stop the lane for a walk through the whole cache.
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher};
 
 use quick_cache::Weighter;
@@ -108,12 +109,13 @@ pub struct Known {
     pub held: Held,
     /// Single rows of a key that is not cached whole. An empty row stands for one that is known to be absent.
     single: Packed,
+    era: u32,
     bytes: usize,
 }
 
 impl Known {
-    fn new(prefix: &[u8], mask: Mask, held: Held, single: Packed) -> Self {
-        Self { bytes: OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes(), mask, held, single }
+    fn new(prefix: &[u8], era: u32, mask: Mask, held: Held, single: Packed) -> Self {
+        Self { bytes: OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes(), era, mask, held, single }
     }
 
     /// Returns the committed row at a path, or `Some(None)` if that row is absent. Returns `None` if it is not cached.
@@ -134,6 +136,8 @@ type Prefix = SmallVec<[u8; 48]>;
 pub struct Objects {
     cache: Cache<Prefix, Known, Weight, Seeded, DefaultLifecycle<Prefix, Known>>,
     hasher: Seeded,
+    /// How often each partition was forgotten, by partition number. Missing entries are 0.
+    eras: Vec<u32>,
     /// The number of reads answered from the cache.
     pub hits: u64,
     /// The number of reads that went to the store.
@@ -148,13 +152,19 @@ impl Objects {
         Self {
             cache: Cache::with(objects, bytes, Weight, hasher, DefaultLifecycle::default()),
             hasher,
+            eras: Vec::new(),
             hits: 0,
             misses: 0,
         }
     }
 
     pub fn get(&self, prefix: &[u8]) -> Option<&Known> {
-        self.cache.get(prefix)
+        self.cache.get(prefix).filter(|known| known.era == self.era(prefix))
+    }
+
+    fn era(&self, prefix: &[u8]) -> u32 {
+        let partition = prefix.first_chunk().map(|bytes| usize::from(u16::from_be_bytes(*bytes)));
+        partition.and_then(|partition| self.eras.get(partition)).map_or(0, |era| *era)
     }
 
     /// Returns the size limit in bytes.
@@ -163,7 +173,7 @@ impl Objects {
     }
 
     pub fn remember(&mut self, prefix: &[u8], mask: Mask, held: Held) {
-        self.cache.insert(prefix.into(), Known::new(prefix, mask, held, Packed::default()));
+        self.cache.insert(prefix.into(), Known::new(prefix, self.era(prefix), mask, held, Packed::default()));
     }
 
     /// Caches one committed row of a key that is not cached whole, or its absence. `mask` holds the key's row kinds.
@@ -177,11 +187,12 @@ impl Objects {
     ) {
         let row = row.unwrap_or_default();
         let Some(room) = SMALL_BYTES.checked_sub(packed::bytes(member, row)) else { return };
-        let (known, none) = (self.cache.peek(prefix), Packed::default());
+        let era = self.era(prefix);
+        let (known, none) = (self.cache.peek(prefix).filter(|known| known.era == era), Packed::default());
         let has_room = |rows: &&Packed| rows.rows() < SMALL_ROWS && rows.bytes() <= room;
         let others = known.map(|known| &known.single).filter(has_room).unwrap_or(&none);
         let held = known.map_or(Held::Nothing, |known| known.held.clone());
-        let known = Known::new(prefix, mask, held, others.with(component, member, Some(row)));
+        let known = Known::new(prefix, era, mask, held, others.with(component, member, Some(row)));
         self.cache.insert(prefix.into(), known);
     }
 
@@ -201,7 +212,8 @@ impl Objects {
     /// object has no other row. This uses only free capacity; only rows read from the store evict other entries.
     pub fn changed(&mut self, prefix: &[u8], component: Component, member: &[u8], row: Option<&[u8]>, is_all: bool) {
         let room = self.cache.capacity().saturating_sub(self.cache.weight()) as usize;
-        if let Some(mut known) = self.cache.peek_mut(prefix) {
+        let era = self.era(prefix);
+        if let Some(mut known) = self.cache.peek_mut(prefix).filter(|known| known.era == era) {
             if row.is_some() {
                 known.mask.add(component);
             }
@@ -210,10 +222,10 @@ impl Objects {
             if single.get(component, member).is_some() && !single.overwrite(component, member, row) {
                 single = single.with(component, member, (single.bytes() + row.len() <= SMALL_BYTES).then_some(row));
             }
-            let changed = Known::new(prefix, known.mask, held, single);
+            let changed = Known::new(prefix, era, known.mask, held, single);
             *known = match changed.bytes <= known.bytes + room {
                 true => changed,
-                false => Known::new(prefix, known.mask, Held::Nothing, Packed::default()),
+                false => Known::new(prefix, era, known.mask, Held::Nothing, Packed::default()),
             };
             return;
         }
@@ -230,11 +242,11 @@ impl Objects {
         self.hasher
     }
 
-    /// Drops the keys of these partitions.
+    /// Drops the keys of these partitions. Their entries take space until they are evicted or replaced.
     pub(super) fn forget(&mut self, partitions: &[Partition]) {
-        if !partitions.is_empty() {
-            let starts: BTreeSet<[u8; 2]> = partitions.iter().map(|partition| partition.0.to_be_bytes()).collect();
-            self.cache.retain(|prefix, _| prefix.first_chunk().is_none_or(|start| !starts.contains(start)));
+        for at in partitions.iter().map(|partition| usize::from(partition.0)) {
+            self.eras.resize(self.eras.len().max(at + 1), 0);
+            self.eras[at] += 1;
         }
     }
 
@@ -335,6 +347,25 @@ mod tests {
         assert_eq!(held(&objects, b"c"), Some(Packed::default().with(Component::Register, b"", Some(b"row"))));
         objects.clear();
         assert!(objects.get(b"a").is_none() && objects.get(b"b").is_none());
+    }
+
+    #[test]
+    fn nothing_revives_the_rows_of_a_forgotten_partition() {
+        let mut objects = Objects::new(1 << 20, 7);
+        let (kept, forgotten) = (b"\0\x01a", b"\0\x02a");
+        objects.remember(kept, Mask::of(Component::Register), register(b"old"));
+        objects.remember(forgotten, Mask::of(Component::Register), register(b"old"));
+        objects.forget(&[Partition(2)]);
+        objects.changed(forgotten, Component::Member, b"m", Some(b"new"), false);
+        assert!(objects.get(kept).is_some() && objects.get(forgotten).is_none());
+        let mut mask = Mask::of(Component::Register);
+        mask.add(Component::Member);
+        objects.remember_row(forgotten, mask, Component::Member, b"m", Some(b"new"));
+        let known = objects.get(forgotten).expect("a cached object");
+        assert_eq!(
+            (known.row(Component::Register, b""), known.row(Component::Member, b"m")),
+            (None, Some(Some(&b"new"[..])))
+        );
     }
 
     #[test]
