@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::receipt::Receipt;
 use crate::api::http::response;
+use crate::data::failure::Failure;
 use crate::data::op::{self, RequestError};
 use crate::host::handle::Handle;
 
@@ -102,6 +103,9 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
+        if let Failure::Denied(denial) = Failure::of(&error) {
+            return denial.into();
+        }
         let mut problem = Self::new(status_of(&error), error.word(), error.to_string());
         problem.retryable = error.retryable();
         // No replica remembers whether an earlier attempt with an expired operation ID was applied.
