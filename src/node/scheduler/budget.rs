@@ -8,6 +8,9 @@ const WINDOW_US: u64 = 100_000;
 /// Background work gets this percentage under any load, so that it never starves.
 const PERCENT_MIN: u64 = 8;
 const PERCENT_MAX: u64 = 80;
+/// Catch-up gets this percentage under any load, whatever else is waiting. Replaying a write costs about a quarter of the
+/// time that the requests take per write, so this outpaces a node that was two thirds busy during an outage.
+const CATCH_UP_PERCENT_MIN: u64 = 16;
 /// The budget grows by this many points after a window in which requests were not delayed.
 const PERCENT_STEP: u64 = 2;
 /// While requests arrive, the budget stays within this many points of what background work has used. New work thus
@@ -90,10 +93,16 @@ impl Budget {
         let is_waiting = |other: &Work| *other == work || self.ready_us[*other as usize] > now_us;
         let shares: u64 = Work::ALL.into_iter().filter(is_waiting).map(Work::share).sum();
         let period_us = (cost_us * shares * 100).checked_div(work.share() * self.percent * self.threads);
-        let latest_us = if self.planted == InjectedBug::FloorIgnored { u64::MAX } else { now_us + REST_US_MAX };
+        let (mut period_us, mut latest_us) = (period_us.unwrap_or(u64::MAX), u64::MAX);
+        if self.planted != InjectedBug::FloorIgnored {
+            latest_us = now_us + REST_US_MAX;
+            if work == Work::CatchUp {
+                period_us = period_us.min(cost_us * 100 / (CATCH_UP_PERCENT_MIN * self.threads));
+            }
+        }
         let ready_us = &mut self.ready_us[work as usize];
         let from_us = now_us.saturating_sub(cost_us + BURST_US).max(*ready_us);
-        *ready_us = period_us.map_or(latest_us, |period_us| from_us.saturating_add(period_us).min(latest_us));
+        *ready_us = from_us.saturating_add(period_us).min(latest_us);
         *ready_us
     }
 
@@ -175,7 +184,14 @@ mod tests {
     fn a_busy_node_divides_its_budget_by_shares() {
         let mut thread = Thread::new();
         thread.run_for(2, &[], |_| Some(2_000));
-        assert_eq!(thread.run_for(2, &[Work::CatchUp, Work::Cleanup], |_| Some(40_000)), [6, 1]);
+        assert_eq!(thread.run_for(2, &[Work::Transfer, Work::Cleanup], |_| Some(40_000)), [5, 2]);
+    }
+
+    #[test]
+    fn catch_up_keeps_its_own_minimum_beside_other_work() {
+        let mut thread = Thread::new();
+        thread.run_for(2, &[], |_| Some(2_000));
+        assert!((15..=17).contains(&thread.run_for(2, &[Work::CatchUp, Work::Transfer], |_| Some(40_000))[0]));
     }
 
     #[test]
@@ -188,15 +204,15 @@ mod tests {
         let mut thread = Thread::new();
         let latency_us = |percent| Some(if percent > 30 { 20_000 } else { 2_000 });
         thread.run_for(2, &[], latency_us);
-        assert!((15..=30).contains(&thread.run_for(20, &[Work::CatchUp], latency_us)[0]));
+        assert!((15..=30).contains(&thread.run_for(20, &[Work::Transfer], latency_us)[0]));
     }
 
     #[test]
     fn work_keeps_its_minimum_under_overload_and_recovers_if_it_is_not_the_cause() {
         let mut thread = Thread::new();
         thread.run_for(2, &[], |_| Some(2_000));
-        assert!((7..=9).contains(&thread.run_for(2, &[Work::CatchUp], |_| Some(40_000))[0]));
-        assert!(thread.run_for(40, &[Work::CatchUp], |_| Some(40_000))[0] > 25);
+        assert!((7..=9).contains(&thread.run_for(2, &[Work::Transfer], |_| Some(40_000))[0]));
+        assert!(thread.run_for(40, &[Work::Transfer], |_| Some(40_000))[0] > 25);
     }
 
     #[test]
