@@ -19,8 +19,8 @@ use crate::wire::status::SyncStatus;
 const PULLS_MAX: usize = 32;
 /// Maximum number of log pulls in flight to nearby peers: one page is read while another is applied.
 const LOG_PULLS_MAX: usize = 2;
-/// One extra concurrent pull of a peer's replication log is allowed for each multiple of this duration in the peer's
-/// round-trip time, since a page in transit uses no CPU.
+/// The limit on concurrent log pulls rises by one for each multiple of this duration in the peer's round-trip time. A
+/// distant peer's pages spend longer in transit, where they use no CPU.
 const RTT_PER_EXTRA_PULL_US: u64 = 20_000;
 /// A pull that gets no reply within this time is abandoned and may be retried with another peer.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
@@ -293,7 +293,8 @@ impl AntiEntropy {
         Some(next)
     }
 
-    /// Records the response time of the log page that just arrived, and returns how far it exceeds the peer's best one.
+    /// Records the response time of the log page that just arrived. Returns the microseconds by which it exceeds the
+    /// peer's shortest response time.
     pub(crate) fn record_response(&mut self, partition: Partition, now_us: u64) -> u64 {
         let Some(pull) = self.pulls.get(&partition) else { return 0 };
         let took_us = now_us.saturating_sub(pull.asked_us);
@@ -466,9 +467,9 @@ impl AntiEntropy {
         self.seen_by(peer, partition).or_else(|| self.withdrawn.get(&(partition, peer)))
     }
 
-    /// Counts the dots that the local causal context `mine` is known to lack: the missing dots in `peer`'s last report,
-    /// plus the dots in gaps of `mine` (4 and 5, if it has 1-3 and 6). If that report includes the dot just after a
-    /// gap, the gap's unreported dots are not counted, because they may have been lost with a disk.
+    /// Counts the dots that the local causal context `mine` is known to lack: those in `peer`'s last report, plus those
+    /// in gaps of `mine` (4 and 5, if it has 1-3 and 6). Exception: if the peer reported 6 but not 4 and 5, these two
+    /// are not counted, because they may have been lost with a disk.
     pub(crate) fn known_missing(&self, peer: NodeId, partition: Partition, mine: &Context) -> u64 {
         let nothing = Context::default();
         let theirs = self.last_said(peer, partition).unwrap_or(&nothing);
@@ -477,8 +478,8 @@ impl AntiEntropy {
         mine.lacks(theirs) + unreported.map(Interval::count).sum::<u64>()
     }
 
-    /// Returns true if this replica seems to have missed writes: a pull of the partition is queued or running, or the
-    /// local causal context `mine` has a gap and is known to lack dots that one of the other owners, `peers`, may have.
+    /// Returns true if this replica seems to have missed writes. Either a pull of the partition is queued or running,
+    /// or the local causal context `mine` has a gap and [`Self::known_missing`] is nonzero for one of `peers`.
     pub(crate) fn is_lagging(
         &self,
         partition: Partition,

@@ -30,8 +30,8 @@ const TAG: u8 = b'T';
 /// Length of a sampling window. A peer's clock is estimated from the least-delayed datagram of the current and the
 /// previous window, because many datagrams arrive late after this process was stalled.
 const WINDOW_US: u64 = 10_000_000;
-/// How long an unresponsive peer's last clock reading stays valid. Readings do not expire while this node has recent
-/// ones from a majority of the members, counting itself.
+/// How long a peer's last clock reading stays valid. An older reading is ignored only if this node lacks valid readings
+/// from a majority of the members, counting itself.
 const READING_VALID_US: u64 = 600_000_000;
 /// The largest wall-clock time, in milliseconds, that fits in a hybrid logical clock timestamp.
 const WALL_MS_MAX: u64 = (1 << 48) - 1;

@@ -241,9 +241,9 @@ impl Fences {
 
     /// Returns true if this member can be fenced (excluded until its disk is wiped) without losing acknowledged writes.
     ///
-    /// Members that are already fenced or wiped, and down members earlier in the layout, count first against the limit
-    /// on fenced members. A fence applies to the whole node, so the records of all of this node's shards are
-    /// considered.
+    /// Only a limited number of members may be fenced. Those already fenced or wiped use up that limit first, then the
+    /// down members in layout order; `node` must fit within it. A fence applies to the whole node, so the records of
+    /// all of this node's shards are considered.
     fn is_safe_to_fence(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
         if self.is_fenced(view, node) {
             return Ok(true);

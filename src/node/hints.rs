@@ -200,8 +200,8 @@ mod tests {
     use crate::data::mutation::Mutation;
     use crate::storage::{MemoryStore, Storage};
 
-    /// A write that is re-sent with extra mutations lists its original mutations first, so hints are keyed by the last
-    /// dot.
+    /// A write that is re-sent with extra mutations has the same first dot as the original. Hints are therefore keyed
+    /// by their last dot, so that both versions are stored.
     #[test]
     fn an_extended_delta_is_stored_beside_the_original_and_duplicates_are_skipped() {
         let store = MemoryStore::default();

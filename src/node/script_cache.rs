@@ -8,7 +8,7 @@ use crate::wire::unit::ScriptId;
 
 /// The maximum size of one script.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 1 << 20;
-/// The capacity of a cache. Beyond either limit, the least recently used script is dropped.
+/// The cache's byte limit. Beyond it or [`CACHE_SCRIPTS_MAX`], the least recently used script is dropped.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 const CACHE_SCRIPTS_MAX: usize = 10_000;
 

@@ -31,9 +31,10 @@ pub(crate) const TICK_US: u64 = 250_000;
 const SUMMARY_INTERVAL_US: u64 = 1_000_000;
 /// How long a change to the user table waits for the other members to confirm that they have stored it.
 const CONFIRM_WAIT_US: u64 = 3_000_000;
-/// The encoded size of the table above which a change may only remove rights.
+/// The size limit of the encoded user table. Once it is reached, only changes that grant no new rights are accepted.
 pub(crate) const TABLE_BYTES_MAX: usize = 1 << 20;
-/// A message of user entries ends once it reaches this size, so that with its last entry it fits the smallest frame.
+/// User entries are added to a message until it has this many bytes. The limit is low enough that a message whose last
+/// entry overshoots it still fits the smallest frame.
 const PAGE_BYTES: usize = 16 << 10;
 /// Maximum number of changes to the user table that may wait for other members' confirmations at once.
 const PENDING_MAX: usize = 256;
@@ -325,7 +326,7 @@ mod tests {
         Members { others: (1..=others).map(NodeId).collect(), is_finalized, ..Members::default() }
     }
 
-    /// Returns true if an empty node completes its table after these nodes have reported to be empty too.
+    /// Returns true if a node that started empty marks its user table complete once `empty_peers` report empty tables.
     fn completes(members: &Members, empty_peers: &[u64]) -> bool {
         let (mut sync, mut out) = (UserSync::new(UsersState::default(), 7), UsersOutbox::default());
         sync.tick(0, members, &mut out);

@@ -69,9 +69,9 @@ impl Replica {
         self.build_delta_at(turn, now, None, key, op_id, remember, above, plan)
     }
 
-    /// Like [`Replica::build_delta`], but reuses the timestamp `given` if that is later than both `above` and the time
-    /// below which this node has promised to create no writes. `given` must come from this replica's clock and must not
-    /// have been used for another write.
+    /// Like [`Replica::build_delta`], but uses `given` as the timestamp if it is later than both `above` and this
+    /// node's promise to garbage collection (a time below which it creates no writes). Otherwise takes a new timestamp.
+    /// `given` must come from this replica's clock and must not have been used for another write.
     #[allow(clippy::too_many_arguments)]
     pub fn build_delta_at(
         &mut self,

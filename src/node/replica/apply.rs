@@ -161,9 +161,9 @@ impl Replica {
         self.record_op_id(turn, now, partition, dot, entry)
     }
 
-    /// Returns the newest row timestamp that beats an already applied mutation, ignoring rows of the kind `except`.
-    /// Anti-entropy may deliver a write's row before the write itself arrives, and the coordinator still needs to know
-    /// whether the write lost.
+    /// Checks whether an already applied mutation has lost to a later write. If so, returns the newest timestamp of its
+    /// rows, ignoring rows of the kind `except`. The coordinator needs this answer even if anti-entropy delivered the
+    /// write's row before the write itself arrived.
     fn newer_timestamp(
         &self,
         turn: &Turn,

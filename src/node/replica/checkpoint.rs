@@ -22,8 +22,8 @@ struct Checkpoint {
     marks: u8,
     ends: bool,
     mixed: TypeFilter,
-    /// The incarnation whose highest allocated dot counter is stored in `spent`. Any other incarnation starts again
-    /// from zero.
+    /// The incarnation that wrote this checkpoint. `spent`, the highest allocated dot counter, applies only to that
+    /// incarnation; any other counts from zero.
     spent_incarnation: Incarnation,
     spent: u64,
     promised: Hlc,

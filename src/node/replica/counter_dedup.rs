@@ -21,8 +21,8 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::row::{Generation, Holds, Put, Row, tally_holds};
 use crate::storage::{Space, StoreError};
 
-/// The age in milliseconds beyond which an increment may have had an earlier attempt that is no longer in the in-memory
-/// cache of recent operation IDs.
+/// An increment older than this many milliseconds is treated as a possible retry, because the in-memory cache of recent
+/// operation IDs may have evicted its earlier attempt.
 const RECENT_ATTEMPT_MS: u64 = 5_000;
 
 /// A retried increment that has a row of its own and may also be contained in a tally (one node's sum of its own

@@ -21,8 +21,8 @@ const PIECE_ROWS: usize = 512;
 /// The approximate byte limit of the key range that the scrub (the background comparison of the owners' data) hashes in
 /// one step.
 const PIECE_BYTES: usize = 1 << 20;
-/// The maximum number of local pieces (bounded key ranges) read to check the digest of one of a peer's pieces. The same
-/// key range is larger here if it holds more uncollected garbage.
+/// The maximum number of pieces (see [`PIECE_ROWS`]) that this replica reads to hash a key range that a peer hashed as
+/// one piece. Several are needed if this replica holds more uncollected garbage in that range.
 const PIECES_MAX: usize = 64;
 
 /// The row kinds that determine whether a key's other rows are live.
@@ -79,9 +79,9 @@ impl Replica {
         })
     }
 
-    /// Sums the hashes of the local rows in `from..to`, a key range in which another owner has `standing_max`
-    /// non-garbage rows. Reading stops at one row more, since the replicas then differ anyway. Returns `None` if the
-    /// range holds too much garbage to read in one batch.
+    /// Sums the hashes of the local non-garbage rows in `from..to`. `standing_max` is another owner's count of such
+    /// rows in that range; once the local count exceeds it, the replicas are known to differ and the partial sum is
+    /// returned. Returns `None` if the range holds too much garbage to read in one batch.
     pub fn sum_between(
         turn: &Turn,
         partition: Partition,
@@ -110,9 +110,9 @@ impl Replica {
 
     /// Discards a partition's rows, log and causal context, so that the other owners send it again.
     ///
-    /// The highest allocated dot is kept, so that no dot is reused. So is the timestamp below which this node has
-    /// promised not to write. This also requests a new incarnation: the current one has lost the running totals of its
-    /// increments, and would need a separate row for each increment until they return (see [`Replica::holds_its_own`]).
+    /// Keeps the highest allocated dot, so that no dot is reused, and the timestamp below which this node has promised
+    /// not to write. Also requests a new incarnation, because the current one loses its running counter totals. Until
+    /// the other owners sent those back, each increment would need a row of its own (see [`Replica::holds_its_own`]).
     pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;

@@ -52,12 +52,12 @@ const CLOSED_MAX: usize = 64;
 /// The delay in milliseconds before garbage collection looks again at a row that is old enough to collect but still
 /// needed.
 const RETRY_AFTER_MS: u64 = 60_000;
-/// The maximum number of keys in [`Position::removed_from`]. Once that set is full, the garbage-collection round leaves
-/// the expired TTL on every key's generation 0 (the entries created without an expiry).
+/// The maximum number of keys in [`Position::removed_from`]. A full set may be missing keys, so the rest of the GC
+/// round clears no key's expired TTL from generation 0 (the entries created without an expiry).
 const REMOVED_FROM_MAX: usize = 4096;
 
-/// A GC index entry, which points to a row that may be collectable: its storage key and an optional mark. The mark is
-/// how far a counter's reset reached, or when a key's expired entries were first found to be gone.
+/// A GC index entry, which points to a row that may be collectable, as (the entry's storage key, mark). The mark is the
+/// last dot counter that a counter's reset covers, or the time when a key's expired entries were first found gone.
 type Note = (Vec<u8>, Option<u64>);
 
 /// The progress of one garbage-collection round through a partition.
@@ -231,8 +231,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the times against which a partition's expiries are checked: the wall clock and the agreed GC watermark
-    /// (values that expired before it may be collected already). The watermark is 0 unless the clock may be behind it.
+    /// Returns the two times against which a partition's expiries are checked: the wall clock and the agreed GC
+    /// watermark, which keeps values expired if the clock is set back. If the clock is not behind the watermark that
+    /// this node promised, the wall clock suffices and the watermark is returned as 0.
     pub fn as_of(&mut self, turn: &Turn, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
         let wall_ms = now.wall_ms;
         // The clock is normally past every promised watermark, and then no store read is needed.
@@ -834,8 +835,8 @@ mod tests {
         while !replica.collect(turn, now, P, cut, &mut position, true).unwrap().done {}
     }
 
-    /// A GC scan starts because a key's expiry row says "never expires". An expiry set during the scan must not be
-    /// deleted with that row.
+    /// Garbage collection starts a scan in order to drop an expiry row that says "never expires". If a client sets a
+    /// real expiry in that row during the scan, the row must survive.
     #[test]
     fn expiry_set_during_a_gc_scan_survives() {
         let store = MemoryStore::default();

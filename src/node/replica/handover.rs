@@ -52,8 +52,8 @@ fn digest(operations: &[Operation]) -> u64 {
     operations.iter().fold(0, |sum, (op_id, _, tally)| xxh3_64_with_seed(&op_id.0, u64::from(*tally)).wrapping_add(sum))
 }
 
-/// Splits about half a page (`bytes_max`) of the stored operation IDs, starting at `from`, into ranges and hashes each
-/// range. Another node compares the hashes with its own in [`Replica::differing_operations`].
+/// Reads the stored operation IDs starting at `from`, about half as many as fit in `bytes_max` bytes, splits them into
+/// ranges and hashes each. Another node compares the hashes with its own in [`Replica::differing_operations`].
 pub(crate) fn operation_digests(
     turn: &Turn,
     partition: Partition,

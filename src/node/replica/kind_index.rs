@@ -48,7 +48,7 @@ struct Buckets {
     covered: u32,
     /// The number of entries that writes have added.
     added: usize,
-    /// How many failed lookups to skip before the index is extended again, because the last extension read a large row.
+    /// The number of upcoming [`KindIndex::extend`] calls to skip, to offset a large row read by the last extension.
     pause: usize,
 }
 
@@ -126,7 +126,7 @@ impl KindIndex {
     }
 
     /// Indexes the next few buckets of a key's partition, after the index could not answer a lookup of that key. Does
-    /// nothing once the index has reached three quarters of a size limit, so that writes can still add entries.
+    /// nothing once the whole index or the partition's part is three quarters full, to leave capacity for writes.
     pub fn extend(&mut self, turn: &Turn, prefix: &[u8]) -> Result<(), StoreError> {
         if self.entries >= self.entries_max / 4 * 3 {
             return Ok(());

@@ -24,14 +24,15 @@ use super::keys::{log_key, parse_log_key};
 use super::sync::size;
 use super::{Replica, Turn, corrupt, decode, get_row, try_scan};
 
-/// A page of the replication log ends once the row bytes read for it exceed this multiple of its size limit.
+/// A log page ends once the rows read to build it exceed this many times its size limit. Far more may be read than
+/// sent, because a row that several entries share is counted for each but sent once.
 const READ_FOR_SENT: usize = 8;
 
 /// The maximum number of mutations that are searched, per log page, for those that removed the page's writes. The
 /// search takes about 20 ms at this limit and blocks the shard's requests.
 const SEARCHED_MAX: u64 = 20_000;
-/// A retried operation's log entries are sent with the mutations that removed its writes, those that removed theirs,
-/// and so on. If that chain exceeds about this many bytes, only its first level is sent.
+/// A retried operation's log entries are sent with the mutations that removed its writes, the mutations that removed
+/// those in turn, and so on. If that chain exceeds about this many bytes, it ends after the direct removers.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
 /// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
@@ -66,8 +67,8 @@ pub struct LogPage {
     pub trimmed: bool,
 }
 
-/// The ratio of the largest log page to a normal one. A normal page then has about 200 rows, which take a few
-/// milliseconds to read and to apply.
+/// A normal log page holds the page size limit divided by this: about 200 rows, which take a few milliseconds to read
+/// and to apply. Only a page that needed a search for removing mutations may use the whole limit.
 const PAGES_IN_LARGEST: usize = 8;
 /// The minimum size of one entry in a log page, in bytes.
 const ENTRY_BYTES_MIN: usize = 64;

@@ -54,8 +54,8 @@ impl Replica {
         }
     }
 
-    /// Returns the row kinds that the key may have, or `None` if a scan is needed. Includes `Register` if the
-    /// current batch has changed the key's rows.
+    /// Returns the row kinds that the key may have, or `None` if a scan is needed. If the current batch has changed the
+    /// key, `Register` is always included, because new string values are recorded only at the end of the batch.
     pub(super) fn known_mask(&self, turn: &Turn, prefix: &[u8]) -> Option<Mask> {
         let mut mask = self.remembered_mask(prefix)?;
         if !mask.has_any(&[Component::Register]) && turn.touches(Space::Rows, prefix) {

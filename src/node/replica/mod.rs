@@ -104,9 +104,9 @@ pub struct Replica {
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
-    /// For each recent write of a value (`SET`, `HSET`), the increments and other entries that the write found here on
-    /// arrival and must remove. A retry gets the same answer. `None` means that the write found a newer value; a write
-    /// that found nothing to remove is not in the map.
+    /// For each recent `SET` or `HSET`, the increments and entries of other types that its value replaced on arrival
+    /// here. They are kept so that a retry reports the same entries to the coordinator for removal. `None` means that
+    /// the write lost to a newer value. A write that replaced nothing is not in the map.
     resets: BTreeMap<OpId, Option<Counted>>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
@@ -114,10 +114,11 @@ pub struct Replica {
     /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition to
     /// fetch it again. The node must then switch to a new incarnation.
     pub amnesia: bool,
-    /// The latest monotonic time passed to this replica, in microseconds. Operation IDs loaded from the log are aged
-    /// from it.
+    /// The latest monotonic time passed to this replica, in microseconds. Operation IDs loaded from the log enter the
+    /// cache of recent operations with this as their insertion time.
     pub now_us: u64,
-    /// The wall-clock time of the first request since the process started, or the incarnation or layout epoch changed.
+    /// The wall-clock time, in Unix milliseconds, of the first request that this shard coordinated. Reset to `None`
+    /// when the incarnation or the layout epoch changes, and set again by the next request.
     pub began_ms: Option<u64>,
     /// The bug injected by a simulator test, if any.
     pub planted: InjectedBug,

@@ -136,7 +136,7 @@ type Prefix = SmallVec<[u8; 48]>;
 pub struct Objects {
     cache: Cache<Prefix, Known, Weight, Seeded, DefaultLifecycle<Prefix, Known>>,
     hasher: Seeded,
-    /// How often each partition was forgotten, by partition number. Missing entries are 0.
+    /// Each partition's era (the number of times [`Objects::forget`] invalidated it), by partition number; 0 if absent.
     eras: Vec<u32>,
     /// The number of reads answered from the cache.
     pub hits: u64,
@@ -209,7 +209,7 @@ impl Objects {
     }
 
     /// Updates the cache after a row has been set to `row`, or deleted if that is `None`. `is_all` is true if the
-    /// object has no other row. This uses only free capacity; only rows read from the store evict other entries.
+    /// object has no other row. Never evicts other keys: the row is cached only if it fits the free capacity.
     pub fn changed(&mut self, prefix: &[u8], component: Component, member: &[u8], row: Option<&[u8]>, is_all: bool) {
         let room = self.cache.capacity().saturating_sub(self.cache.weight()) as usize;
         let era = self.era(prefix);
@@ -242,7 +242,7 @@ impl Objects {
         self.hasher
     }
 
-    /// Drops the keys of these partitions. Their entries take space until they are evicted or replaced.
+    /// Invalidates all cached keys of these partitions. The stale entries take space until evicted or replaced.
     pub(super) fn forget(&mut self, partitions: &[Partition]) {
         for at in partitions.iter().map(|partition| usize::from(partition.0)) {
             self.eras.resize(self.eras.len().max(at + 1), 0);

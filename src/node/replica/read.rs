@@ -353,8 +353,8 @@ fn range(
     collect(turn, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
 }
 
-/// Appends one page of a key's rows of the kind `component` to `rows`: up to `limit` cursor positions (member or field
-/// hashes) in `from..upto`, plus the first row after them, if any, which shows that more follow.
+/// Appends one page of a key's rows of the kind `component` to `rows`. The page covers up to `limit` distinct member or
+/// field hashes in `from..upto`. If the range has more rows, the next one is appended too, to signal that.
 fn page(
     turn: &Turn,
     prefix: &[u8],

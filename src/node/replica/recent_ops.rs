@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId};
 
-/// The number of operation IDs in one generation (one hash table) of the cache. The table grows at 7/8 of a power of
-/// two, so this fills it exactly.
+/// The number of operation IDs in one generation (one hash table) of the cache. A hash table reallocates when more than
+/// 7/8 full, so this is the most that 4,096 slots can hold.
 const GENERATION_MAX: usize = (1 << 12) / 8 * 7;
-/// The number of hash tables of recent operation IDs that a node's shards share, about 20 MB in total.
+/// A node's budget of hash tables for recent operation IDs, about 20 MB in total. It is divided among the shards.
 const GENERATIONS_MAX: usize = 128;
 /// The minimum number of hash tables of recent operation IDs per shard, about 5 MB. That is 100,000 IDs, or four
 /// seconds of writes on one saturated core; frontends retry for two seconds by default.

@@ -152,9 +152,9 @@ impl Replica {
         Ok(is_current.then_some(counted))
     }
 
-    /// Returns the entries that operation `op_id` replaced with its value on arrival here, but that are not removed
-    /// yet. If the coordinator of a retry finds the value already written, it uses this list to finish removing them.
-    /// Returns `None` if this replica kept no list for the operation.
+    /// Returns the entries that the value written by `op_id` replaced on this replica and that still await removal. If
+    /// the coordinator of a retry finds the value already written, it uses this list to finish removing them. Returns
+    /// `None` if this replica kept no list for the operation.
     pub fn counts_left(&self, turn: &Turn, key: &Key, op_id: Option<OpId>) -> Result<Option<Counted>, StoreError> {
         let Some(Some(report)) = op_id.and_then(|op_id| self.resets.get(&op_id)) else { return Ok(None) };
         let mut left = report.clone();

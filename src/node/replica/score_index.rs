@@ -49,7 +49,8 @@ pub(super) const TENTATIVE: &[u8] = &[1];
 /// score, so every read checks its rows. The number of possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
-/// The maximum number of cached empty index ranges. Each end key is cut to its start key's length plus `GAP_END_BYTES`.
+/// The maximum number of index key ranges cached as empty. To bound their size, each range's end key is truncated to
+/// `GAP_END_BYTES` more bytes than its start key.
 const GAPS_MAX: usize = 1_024;
 const GAP_END_BYTES: usize = 64;
 

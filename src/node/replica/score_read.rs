@@ -25,7 +25,7 @@ use crate::wire::message::{PAGE_BYTES, Scope};
 /// It bounds the time for which a read blocks the shard.
 const EXAMINED_MAX: usize = 32_768;
 
-/// In a range by name, the scan seeks to the next possible member after this many entries outside the range.
+/// A scan for a range of member names seeks ahead, instead of stepping, after this many entries outside the range.
 const MISSES_MAX: usize = 16;
 
 /// The index entries that a read has found.
@@ -96,8 +96,8 @@ impl Replica {
 }
 
 impl Found {
-    /// Adds the first entries in `window` from one TTL generation, whose index keys start with `generation`. `first`
-    /// is the first of those keys.
+    /// Scans the index of one TTL generation and records the entries in `window`, until a count or size limit is hit.
+    /// `generation` is the prefix of that generation's index keys, and `first` is the lowest such key.
     fn scan(&mut self, turn: &Turn, generation: &[u8], first: Vec<u8>, window: &Window) -> Result<(), StoreError> {
         let reverse = window.reverse;
         let key_of = |position: &Position| [generation, &encode_position(position, reverse)[..]].concat();

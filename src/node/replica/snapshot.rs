@@ -82,7 +82,7 @@ impl Head {
         }))
     }
 
-    /// Returns a head whose fields differ from their neighbours, so that swapped fields change its encoding.
+    /// Returns a test value in which adjacent fields differ, so that reordering the fields changes its encoding.
     #[cfg(test)]
     pub(crate) fn sample(seen: Context) -> Self {
         let [newest, promised, agreed, dropped] = [21, 22, 23, 24].map(Hlc);

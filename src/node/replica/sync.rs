@@ -227,11 +227,12 @@ impl Replica {
         Ok(rows)
     }
 
-    /// Joins a row that arrived without log entries, and adds its new dots to the causal context and the log.
+    /// Merges a row that arrived without log entries into the stored row, and adds its new dots to the causal context
+    /// and the log.
     ///
-    /// This is safe because a mutation writes at most one row, and the row lists the dots that the mutation removed. It
-    /// is needed because anti-entropy never forwards a row whose dots are in no context. The operation ID is filled in
-    /// when the original log entry arrives.
+    /// Anti-entropy would never forward the row if its dots were in no causal context. Adding them is safe because a
+    /// mutation writes at most one row, and the row lists the dots that the mutation removed. The new log entries have
+    /// no operation ID until the original entries arrive.
     fn adopt(
         &mut self,
         turn: &mut Turn,

@@ -469,7 +469,7 @@ fn digest_of(view: &View, seen: &Context) -> u128 {
     if view.version() >= SNAPSHOTS_VERSION { seen.digest_of_intervals() } else { seen.digest() }
 }
 
-/// Returns the approximate size of a log page in a message, in which entries share equal rows.
+/// Returns the approximate bytes of a log page in a message. A row that several entries share counts once.
 fn log_page_bytes(entries: &[LogRow]) -> usize {
     let mut counted = BTreeSet::new();
     let rows = entries.iter().flat_map(|entry| entry.rows.iter().map(|(path, row)| (&entry.key, path, row)));

@@ -23,8 +23,8 @@ const HINT_RETRY_US: u64 = 3_000_000;
 const HINT_PAGES_MAX: usize = 4;
 /// A page of hints holds about `page_bytes` divided by this, so that reading it delays requests only briefly.
 const HINT_PAGE_DIVISOR: usize = 4;
-/// Approximate limit on the bytes of hints in flight to a partition's other owners in place of the intended owner. It
-/// bounds the work of one batch, so that requests are not delayed.
+/// Approximate limit on the in-flight bytes of offloaded hints (those sent to a partition's other owners instead of the
+/// intended one). It bounds the work of one batch, so that requests are not delayed.
 const OFFLOAD_BYTES_MAX: usize = 512 << 10;
 
 /// Hints, each with its storage key.
@@ -63,7 +63,7 @@ pub(super) struct Deliveries {
     last_delivered: Option<(NodeId, Partition)>,
     /// The (owner, partition) pairs with a hint refused in this anti-entropy round. They are retried in the next round.
     pub refused: BTreeSet<(NodeId, Partition)>,
-    /// The monotonic time since which there may be hints to send; `None` if there are none.
+    /// The monotonic time at which the shard was asked to look for hints to send; `None` if no such check is pending.
     pub due_us: Option<u64>,
 }
 

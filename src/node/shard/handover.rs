@@ -90,10 +90,10 @@ impl Shard {
     }
 
     /// Returns true if a message may be passed to this shard. `epoch` is the revision of the cluster record (the agreed
-    /// layout) under which `from` sent it. A message without a `body` counts as a request.
+    /// layout) under which `from` sent it. If `body` is `None`, the message is treated as a request, not a reply.
     ///
-    /// A node that has lost its record would work with an old layout, so its requests are ignored until it has the
-    /// current record. Its replies state only what it stores, and are safe.
+    /// Requests from an outdated epoch are ignored, because a sender that has lost its cluster record would act on an
+    /// old layout. Replies are accepted from any epoch, because they only describe the sender's stored data.
     pub(crate) fn admits(&self, from: NodeId, epoch: u64, body: Option<&Body>) -> bool {
         let is_reply = matches!(
             body,

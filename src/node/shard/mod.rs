@@ -67,7 +67,7 @@ pub use status::ShardStatus;
 
 /// The bit that is set in the tickets (message IDs) that the shard itself issues, and clear in its coordinator's.
 const SHARD_TICKET: Ticket = 1 << 47;
-/// The size of a node's replication log, in bytes, beyond which it is no longer kept for unreachable owners.
+/// Once a node's replication log exceeds this many bytes, entries that only unreachable owners lack may be trimmed.
 const LOG_BYTES_MAX: u64 = 2 << 30;
 /// The error text of a node that its peers have fenced for exceeding the maximum downtime.
 pub(crate) const FENCED_OUT: &str = "the node exceeded the maximum downtime (horizon), so its data is no longer part \
@@ -232,8 +232,7 @@ impl Shard {
         }
     }
 
-    /// Returns the client requests that began, during the current batch, to wait for a transaction or script on their
-    /// key.
+    /// Drains the client requests that became blocked in the current batch by a transaction or script on their key.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
         self.coordinator.take_waiting_requests()
     }

@@ -43,8 +43,8 @@ pub(super) struct PendingScan {
 enum Stage {
     /// Waiting for the owners' pages.
     Collecting(PageCollector),
-    /// Reading the keys on which the owners' scan pages differ. `merged` is the union of those pages, and `owners`
-    /// their number; each read waits for that many replies. `waiting` counts the reads in flight.
+    /// Reading each key on which the owners' scan pages differ. `merged` is the union of the pages. `owners` is the
+    /// number of pages, and each read waits for that many replies. `waiting` counts the reads in flight.
     Reading { merged: Merged, owners: u8, waiting: usize },
 }
 

@@ -12,7 +12,7 @@ use crate::node::shard::Shard;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::Ticket;
 
-/// A group of snapshots that are installed together is full at this many times `page_bytes`, 32 MiB by default.
+/// Snapshots are installed in groups. A group is full at this many times `page_bytes` (32 MiB in all by default).
 const GROUP_CHUNKS: usize = 128;
 /// A group of snapshots is also full at this many partitions, or at `GROUP_ENTRIES` local log entries to apply again.
 const GROUP_PARTITIONS: usize = 128;
@@ -20,7 +20,7 @@ const GROUP_ENTRIES: u64 = 1_024;
 
 /// A group of partitions whose snapshots are being installed: their local writes are saved, to be applied again after.
 pub(super) struct Installation {
-    /// `None` once the host has taken the tables.
+    /// The storage tables built from the group's snapshots. `None` once the host has taken them for ingestion.
     tables: Option<Tables>,
     partitions: Vec<(Partition, Head, OwnWrites)>,
 }

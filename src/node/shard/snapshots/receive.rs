@@ -136,8 +136,9 @@ impl Shard {
         }
     }
 
-    /// Chooses the live peer to copy the partition from. Candidates have reported at least 7/8 as many locally missing
-    /// dots as the best peer. Among them, the one sending this shard the fewest snapshots wins.
+    /// Chooses the live peer to copy the partition from. Each peer is scored by how many dots it has reported that this
+    /// replica lacks. Of the peers with at least 7/8 of the top score, the one currently sending this shard the fewest
+    /// snapshots wins.
     fn choose_sender(&self, partition: Partition) -> Option<NodeId> {
         let mine = &self.replica.loaded(partition)?.seen;
         let is_usable = |peer: &NodeId| {
