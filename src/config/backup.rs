@@ -50,8 +50,8 @@ fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>) -> S3Settings {
     }
 }
 
-/// A text setting for which the empty text means "not set". The second argument of `parse` is true if the text comes
-/// from the configuration file. Errors never quote the value, because even a malformed URL may contain credentials.
+/// A text setting for which the empty text means "not set". `parse` receives the text, and true if it came from the
+/// configuration file. Errors never quote the value, because even a malformed URL may contain credentials.
 fn optional<T: 'static>(
     parse: impl Fn(&str, bool) -> Option<T> + 'static,
     show: fn(&T) -> String,

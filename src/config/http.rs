@@ -14,7 +14,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, http: &Section<'a>) -> ApiSettin
     }
 }
 
-/// Returns the setting that puts routes behind a login, if there is one and other machines can reach those routes.
+/// Returns `http.data_api` or else `http.protect_status` if that setting is on and the HTTP address is not loopback.
 fn exposed_login(config: &NodeConfig, api: &ApiSettings) -> Option<&'static str> {
     let setting = api.data_api.then_some("http.data_api").or(api.protect_status.then_some("http.protect_status"));
     setting.filter(|_| !config.http.listen.ip().to_canonical().is_loopback())

@@ -45,10 +45,10 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// Settings that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot gain fields.
+/// Settings kept outside [`NodeConfig`], because a new field there would break programs that use a struct literal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExtraSettings {
-    /// `resp.retry_prefixes`: if a failed command had no effect, its error code is one on which cluster clients retry.
+    /// `resp.retry_prefixes`: a failed command that had no effect gets an error code that makes cluster clients retry.
     pub resp_retry_prefixes: bool,
     /// `resp.allow_flush`: `FLUSHDB` and `FLUSHALL` are allowed.
     pub resp_allow_flush: bool,

@@ -257,8 +257,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Makes the settings of `section` known under the prefix `alias` as well, so that [`Reader::fault`] can locate
-    /// them.
+    /// Lets [`Reader::fault`] find the source position of a setting in `section` under the name `{alias}.{setting}`
+    /// too.
     pub fn alias(&mut self, section: &Section<'a>, alias: &str) {
         let prefix = format!("{}.", section.name);
         let inner = self.places.iter().filter_map(|(name, place)| Some((name.strip_prefix(&prefix)?, place)));

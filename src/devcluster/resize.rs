@@ -33,10 +33,11 @@ pub struct Resized {
     pub partitions: u16,
     /// The number of partition copies that got a new owner.
     pub copies_moved: u32,
-    /// The lower bound for `copies_moved`: the partition copies that any placement must move to give each joining node
-    /// its share by weight, and to empty each departing node.
+    /// The lower bound for `copies_moved`: the number of copies that must move, under any placement, to give each
+    /// joining node its weighted share and to empty each departing node.
     pub copies_min: f64,
-    /// The encoded rows and log entries that all nodes received by anti-entropy during the change, in bytes.
+    /// The size in bytes of the rows and log entries that all nodes together received by anti-entropy during the
+    /// change.
     pub bytes_received: u64,
     /// The time from the start of the change until the cluster was stable.
     pub took: Duration,
@@ -243,7 +244,7 @@ fn check_all_up(survey: &Survey) -> Result<(), ChangeError> {
     if down.is_empty() { Ok(()) } else { Err(CommandError::MembersDown(down).into()) }
 }
 
-/// Sums the growth of the nodes' counters of received bytes, which restart at 0 with their processes.
+/// Adds up the bytes that the nodes receive, allowing for a node's counter returning to 0 when the node restarts.
 #[derive(Default)]
 struct ReceivedBytes {
     latest: BTreeMap<NodeId, u64>,

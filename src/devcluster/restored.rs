@@ -17,7 +17,7 @@ use crate::node::backup::restored_record;
 /// `dev.toml`, `tidewater dev` refuses the directory, and another restore may start over in it.
 const INCOMPLETE: &str = "dev-restore-incomplete";
 
-/// The use of a restored local cluster.
+/// The reason for which a backup is restored into a local cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Development,
@@ -72,7 +72,7 @@ pub(crate) async fn create_restored(
     fs::remove_file(data.join(INCOMPLETE)).map_err(CliError::io(format!("cannot write to {}", data.display())))
 }
 
-/// Adds the size limits of the old cluster to a node's settings, if the default limits could be too low for its data.
+/// Adds the backed-up cluster's size limits to a node's settings, if its key or value limit exceeds the default.
 fn with_limits(settings: String, limits: SizeLimits) -> String {
     let (SizeLimits { key_bytes_max, value_bytes_max, frame_bytes_max }, default) = (limits, Limits::default());
     if key_bytes_max <= default.key_bytes_max && value_bytes_max <= default.value_bytes_max {

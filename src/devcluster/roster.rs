@@ -27,7 +27,7 @@ pub(super) struct Roster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub number: u16,
-    /// The name of a restored node that is not called `nK`.
+    /// The node's name, if it was restored from a backup and is not simply `n` followed by its number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     pub resp_port: u16,
@@ -88,8 +88,8 @@ impl Roster {
         CliError::usage(format!("there is no node {number}: this cluster has {numbers}"))
     }
 
-    /// Returns the replica count for a cluster that goes from `members_before` members with `replicas` replicas to
-    /// `members` members. A count that the operator has set with `tidewater layout` is kept if possible.
+    /// Returns the replica count after a resize from `members_before` to `members` members, at most one per member.
+    /// That is `replicas_wanted`, unless the operator has set the current count, `replicas`, with `tidewater layout`.
     pub(super) fn replicas_for(&self, replicas: u8, members_before: usize, members: usize) -> u8 {
         let at_most = |replicas: u8, members: usize| usize::from(replicas).min(members) as u8;
         let was_set = replicas != self.replicas && replicas != at_most(self.replicas_wanted, members_before);

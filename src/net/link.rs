@@ -369,8 +369,9 @@ impl Link {
         }
     }
 
-    /// Starts the tasks of a link after its handshake. The dialler passes the peer's foreground stream as `welcomed`,
-    /// having read the [`WELCOME`] bytes from it. The acceptor passes `None` and sends those bytes.
+    /// Starts the tasks of a link after its handshake. On the dialling side, `welcomed` is the peer's foreground
+    /// stream, from which [`WELCOME`] has been read. On the accepting side it is `None`, and this function sends
+    /// [`WELCOME`].
     pub(super) fn start(
         id: u64,
         connection: Connection,

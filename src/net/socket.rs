@@ -79,8 +79,8 @@ impl Segmented {
         Self { inner, largest: AtomicUsize::new(1), packets_received }
     }
 
-    /// Sends a batch of packets of `packet` bytes each in parts, because it exceeds the kernel's limit for one send.
-    /// Needed only for the few batches that quinn built before this wrapper had seen packets of that size.
+    /// Splits a batch that exceeds the kernel's limit for one send into several sends. `packet` is the size of each
+    /// packet. Needed only for the few batches that quinn built before this wrapper had seen packets of that size.
     fn split(&self, transmit: &Transmit, packet: usize) -> io::Result<()> {
         let together = (SEGMENTED_BYTES_MAX / packet).max(1) * packet;
         for (at, contents) in transmit.contents.chunks(together).enumerate() {

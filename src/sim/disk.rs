@@ -42,7 +42,7 @@ impl SimDisk {
         self.unsynced.borrow().len()
     }
 
-    /// Returns the number of commits so far, and how many of the first ones are durable.
+    /// Returns the number of commits so far, and the number of those that are durable (always the oldest ones).
     pub(crate) fn commits(&self) -> (u64, u64) {
         (self.commits.get(), self.commits.get() - self.unsynced() as u64)
     }

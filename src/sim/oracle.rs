@@ -50,7 +50,7 @@ type RowId = (Partition, Key, Path);
 pub struct Oracle {
     disks: BTreeMap<usize, Disk>,
     held: BTreeMap<(usize, OpId), Holding>,
-    /// The dots that each node's log has ever contained, with or without their operation ID.
+    /// The (node, dot) pairs for which the node has ever stored a log entry, even one that lacks the operation ID.
     logged: BTreeSet<(usize, GlobalDot)>,
     /// The dots allocated for each operation, each with the allocating node and the simulated time.
     minted: BTreeMap<OpId, BTreeMap<GlobalDot, (usize, u64)>>,
@@ -67,18 +67,18 @@ pub struct Oracle {
     /// The (node, partition) pairs whose stored state says that a full sync left rows with dots outside the causal
     /// context.
     unsure: BTreeSet<(usize, Partition)>,
-    /// The partitions in which the latest commit finished adding the dots of full-synced rows to the causal context.
+    /// The partitions that the latest commit removed from `unsure`: their causal context now has the dots of all rows.
     pub sure: Vec<Partition>,
     /// The join of the causal contexts that came with the full-sync pages each node received.
     sync_contexts: BTreeMap<(usize, Partition), Context>,
-    /// For each counter row (one writer's sum of its own increments), the dot counters of the last mutation that wrote
-    /// the sum and of the last that added to it.
+    /// For each counter row (one writer's sum of its own increments), two dot sequence numbers: that of the last write
+    /// to the row, and that of the last increment in the sum.
     totals: BTreeMap<RowId, (u64, u64)>,
-    /// For each counter row, the highest dot counter up to which any node's delete or overwrite has removed its
-    /// increments.
+    /// For each counter row, the highest dot sequence number up to which any node has reset the row's increments, by a
+    /// delete or an overwrite.
     floors: BTreeMap<RowId, u64>,
-    /// The counter rows in which, on a node's disk, a delete or overwrite has removed every increment. Each comes with
-    /// the dot counter of the last mutation of the row's sum.
+    /// The (node, counter row) pairs in which a delete or overwrite has reset every increment on that node's disk. The
+    /// value is the dot sequence number of the last write to the row's sum.
     reset_totals: BTreeMap<(usize, RowId), u64>,
     /// The timestamp of each write to a register or hash field.
     stamps: BTreeMap<GlobalDot, Stamp>,
@@ -160,9 +160,9 @@ impl Oracle {
         check_dots_match_log(&allocated, batch)
     }
 
-    /// Records a write of one writer's sum of increments, in row `place`. The sum starts after dot counter `run`, and
-    /// `last` holds the dot counters of its last mutation and its last increment. Fails if the write starts a new sum
-    /// although not all increments of the previous one were removed.
+    /// Records a write to the counter row `place`, which holds one writer's sum of increments. The sum covers dots with
+    /// sequence numbers above `run`; `last` has the numbers of its last write and its last increment. Fails if the
+    /// write starts a new sum and thereby discards increments that were never reset.
     fn counts(&mut self, place: RowId, run: u64, last: (u64, u64)) -> Result<(), String> {
         let Some((before, added)) = self.totals.insert(place.clone(), last) else { return Ok(()) };
         let removed = self.floors.get(&place).copied().unwrap_or(0);
@@ -274,8 +274,8 @@ impl Oracle {
         self.promised.get(&(node, partition)).copied().unwrap_or(Hlc(0))
     }
 
-    /// Returns true if the node's stored state says that the dots of all its rows in this partition are in its causal
-    /// context. An unfinished full sync can leave rows for which that is not so.
+    /// Returns true unless the node's disk records that a full sync of this partition left rows whose dots are not yet
+    /// in the causal context.
     pub fn is_sure(&self, node: usize, partition: Partition) -> bool {
         !self.unsure.contains(&(node, partition))
     }
@@ -345,8 +345,8 @@ impl Oracle {
         self.stamps.extend(registers.into_iter().map(|register| ((partition, register.dot), register.stamp)));
     }
 
-    /// Returns the highest timestamp of an operation's writes. Returns `None` if it is unknown, which happens when a
-    /// write that was repeated with a later timestamp is overwritten before any commit contains its row.
+    /// Returns the highest timestamp of an operation's writes. Returns `None` if the operation was re-timestamped and
+    /// the oracle never saw the new timestamp, because the row was overwritten before it was committed.
     pub fn stamp(&self, op_id: OpId) -> Option<Stamp> {
         let mut dots: Vec<GlobalDot> = self.minted(op_id).map(|(dot, _)| dot).collect();
         dots.sort_unstable_by_key(|(_, dot)| dot.counter);
@@ -506,7 +506,8 @@ fn check_dots_match_log(allocated: &BTreeMap<GlobalDot, LogEntry>, batch: &Batch
     Ok(())
 }
 
-/// The dots that one disk holds, in its causal contexts, its hints or the marker of an unfinished installation.
+/// The dots that one disk holds: in its causal contexts, in its hints, or in the local writes that an unfinished
+/// snapshot installation has saved.
 #[derive(Default)]
 pub struct Knowledge {
     seen: BTreeMap<Partition, Context>,

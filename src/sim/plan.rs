@@ -53,7 +53,7 @@ named_enum! {
 }
 
 impl Kind {
-    /// Faults that are drawn separately from the others, and less often.
+    /// The kinds of fault that a default plan picks in a separate step, and less often than the other kinds.
     const RARE: [Kind; 5] = [Kind::DiskError, Kind::ReadError, Kind::FullDisk, Kind::OldDisk, Kind::ClockLeap];
 }
 
@@ -71,7 +71,8 @@ named_enum! {
         Hints = "hints",
         /// Frequent removals, with the shortest log retention and deduplication window.
         Removals = "removals",
-        /// Disks are restored to a state before a delete whose tombstone has been collected but is still in the log.
+        /// A disk is rolled back to before a delete. Its tombstone is garbage-collected, but its log entry still
+        /// exists.
         OldDisks = "old_disks",
         /// The source of a full sync loses its own disk during the sync.
         LostSources = "lost_sources",
@@ -369,8 +370,8 @@ impl Plan {
         Self { kinds: b"rrx", keys: 20, rest_us: 300_000, log_keep_us: 10_000_000, horizon_us: 0, ..spaced }
     }
 
-    /// Keeps `kept_ppm` of the faults and gives each a duration in the range `for_us`. No message is delayed for long,
-    /// so garbage collection is quick.
+    /// Keeps each fault with a probability of `kept_ppm` parts per million, and gives it a duration in the range
+    /// `for_us`. Also turns off long message delays, so that garbage collection need not wait long.
     fn with_few_long_faults(mut self, draw: &mut Random, kept_ppm: u32, for_us: (u64, u64)) -> Self {
         self.faults.retain(|_| draw.chance(kept_ppm));
         for fault in &mut self.faults {
@@ -497,8 +498,9 @@ impl Plan {
         }
     }
 
-    /// Picks a plan in which the nodes' backup checkpoints differ, so that a restore must reconcile them. The causes
-    /// are hints in transit, removals and their garbage collection, fenced (excluded) members, or any fault.
+    /// Picks a plan in which the nodes hold different data when they are backed up, so that a restore must reconcile
+    /// them. They differ through undelivered hints, removals, fenced (excluded) members, or layout changes under
+    /// faults.
     fn of_backups(self, draw: &mut Random) -> Self {
         let plan = match draw.below(6) {
             0 | 1 => self.of_hints(draw),

@@ -52,7 +52,7 @@ pub fn shrink(
     }
 }
 
-/// Tries to shorten the fault phase to a fraction of the time at which the failure occurred.
+/// Tries ending the fault phase at 1/4, 1/2 and 3/4 of the time until the failure. Returns true if one still fails.
 fn cut_short(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bool) -> bool {
     let failed_us = best.verdict.violation.as_ref().map_or(0, |violation| violation.at_us);
     [1, 2, 3].into_iter().any(|share| {

@@ -24,7 +24,7 @@ pub(super) const KINDS: &[u8] = b"zwpgy";
 
 /// The number of distinct members of a sorted set, except a queue.
 const MEMBERS: u64 = 6;
-/// A score in a `z` key is a random number below this, times `SPACING`, plus the operation's number for uniqueness.
+/// A score in a `z` key is `random(0..LEVELS) * SPACING + number`. The operation's `number` makes the score unique.
 const LEVELS: u64 = 16;
 const SPACING: u64 = 1 << 20;
 

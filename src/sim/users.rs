@@ -20,7 +20,7 @@ const STEP_US: u64 = TICK_US / 5;
 const FAULT_STEPS: u64 = 400;
 const QUIET_STEPS: u64 = 100;
 
-/// Changes, as indices into [`World::changes`].
+/// A set of changes to users, as indices into [`World::changes`].
 type Known = BTreeSet<usize>;
 
 struct Change {
@@ -36,11 +36,11 @@ struct Change {
 struct Node {
     disk: SimDisk,
     sync: UserSync,
-    /// The changes in the stored table.
+    /// The changes that this node's stored user table reflects.
     known: Known,
     /// After a wipe: the changes that every other node had, which this node must regain before it serves again.
     owed: Known,
-    /// A wiped node does not know the cluster version until this time.
+    /// Until this simulated time, a wiped node does not know that the cluster's upgrade has been finalized.
     finalized_us: u64,
     cut_until_us: u64,
     tickets: BTreeMap<u64, usize>,
@@ -51,7 +51,7 @@ struct Packet {
     from: usize,
     to: usize,
     message: UsersMessage,
-    /// The changes in the message's entries.
+    /// The changes to users that the receiver learns from this message.
     carries: Known,
 }
 

@@ -87,16 +87,16 @@ pub trait Staging: Send {
 
     fn discard(&mut self, stream: u64);
 
-    /// Builds tables from whole streams, which stay staged. With the streams taken in the given order, the row keys
-    /// must ascend, and so must each group of other keys with the same first byte. `rest` is called between short parts
-    /// of the work, and cancels the build by returning false.
+    /// Builds tables from `streams`, without discarding the streams. Across the streams, in the given order, row keys
+    /// must ascend. In the other spaces, only keys with the same first byte must ascend. `rest` is called at short
+    /// intervals so that the caller can pause the build, or cancel it by returning false.
     fn build(&mut self, streams: &[u64], rest: &mut dyn FnMut() -> bool) -> Result<Tables, StoreError>;
 }
 
 /// Keys and values that are ready for [`Storage::ingest`](super::Storage::ingest). Dropping them deletes their files.
 #[derive(Default)]
 pub struct Tables {
-    /// The keys and values that are too few to be worth a file.
+    /// Keys and values that are committed as an ordinary batch, because they are too few for a table file.
     pub(crate) batch: Batch,
     #[cfg(feature = "rocks")]
     pub(super) files: Vec<(Space, tempfile::TempPath)>,

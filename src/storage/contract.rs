@@ -227,9 +227,9 @@ pub trait Storage {
         self.sync()
     }
 
-    /// Creates the directory `to` with a store that holds every batch committed before this call, and no part of a
-    /// batch. It shares unchanged files with this store, so `to` must be on the same file system. An error leaves this
-    /// store usable.
+    /// Creates a copy of the store in the new directory `to`. The copy has every batch committed before this call, and
+    /// never a partial batch. It shares unchanged files with this store, so `to` must be on the same file system. An
+    /// error leaves this store usable.
     fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
         Err(StoreError::Invalid { what: format!("this engine cannot write a checkpoint to {}", to.display()) })
     }

@@ -153,8 +153,8 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.bytes
     }
 
-    /// Moves the buffered writes into a batch, sorted by space and key. Commit the batch before reading again; until
-    /// then, reads see neither the overlay's writes nor the batch's.
+    /// Moves the buffered writes into a batch, sorted by space and key. Commit the batch before reading again, because
+    /// until then its writes are in neither the overlay nor the store.
     pub fn take_batch(&mut self) -> Batch {
         let mut batch = Batch::with_capacity(self.len());
         for space in Space::ALL {

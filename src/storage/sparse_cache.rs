@@ -25,8 +25,8 @@ use bytes::Bytes;
 use super::contract::{Batch, Op, Space, StoreError, Visitor, prefix_end};
 use super::memory::within;
 
-/// A key range is sparse, and so is cached, if scanning it steps over more than this many RocksDB entries (live or
-/// deleted) per live row, plus [`STEPS_PER_SEEK`].
+/// A key range is sparse, and so is cached, if a scan of it steps over more than
+/// `STEPS_PER_ROW * live rows + STEPS_PER_SEEK` RocksDB entries, live or deleted.
 const STEPS_PER_ROW: u64 = 3;
 /// The approximate cost of starting a RocksDB scan, as the number of entries that could be stepped over in that time.
 const STEPS_PER_SEEK: u64 = 16;

@@ -140,10 +140,10 @@ fn end_log(path: &Path, at: u64) -> io::Result<u64> {
 struct Log {
     /// The offset of the first record that RocksDB cannot have written.
     damaged_at: Option<u64>,
-    /// The sequence number of the first batch. If that batch is an [`ingestion_note`], the number that the note names.
+    /// The sequence number of the first batch or, if that is an [`ingestion_note`], the first that the ingestion used.
     first: Option<u64>,
-    /// The sequence number after the last batch. `None` if that batch is incomplete, where replay stops anyway, or
-    /// empty: RocksDB starts a log with an empty batch after damage and may then skip sequence numbers.
+    /// The sequence number that the next log must start with. `None` if the last batch is incomplete (replay stops
+    /// there anyway) or empty (RocksDB writes an empty batch after damage, and may then skip sequence numbers).
     next: Option<u64>,
     /// The offset at which the next record would start.
     end: u64,
@@ -253,7 +253,7 @@ mod tests {
         [&[1, 2, 3, 4][..], &length, &[kind], payload].concat()
     }
 
-    /// Builds a record whose payload bytes would be a recycled type if misread as a header.
+    /// Builds a record whose payload is all 5s. If misread as a header, 5 is one of the `RECYCLED_TYPES`.
     fn fives(kind: u8, length: usize) -> Vec<u8> {
         record(kind, &vec![5; length])
     }

@@ -29,7 +29,7 @@ pub struct Identity {
     reset_key: Arc<::ring::hmac::Key>,
     /// Hash of the cluster's first layout; `None` for clients.
     pub(super) layout: Option<u64>,
-    /// The lowest version of a peer link that the cluster version allows, or 0 if it is unknown. Shared by all clones.
+    /// The lowest protocol version allowed on links between nodes, or 0 while it is unknown. Shared by all clones.
     pub(super) peer_version_min: Arc<AtomicU16>,
     refused: Arc<[Fingerprint]>,
 }
@@ -120,7 +120,7 @@ impl Identity {
     /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.
     /// Later handshakes use them; open connections are not affected.
     ///
-    /// Fails, and changes nothing, if `new` has another subject or cluster, or if its certificate is refused.
+    /// Fails, and changes nothing, if `new` has another subject or cluster, or if `tls.refused` lists its certificate.
     pub(crate) fn renew(&self, new: &Identity) -> Result<(), TlsError> {
         if (&new.bearer, &new.cluster) != (&self.bearer, &self.cluster) {
             let (found, expected) = (&new.bearer, &self.bearer);

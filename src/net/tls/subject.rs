@@ -123,8 +123,8 @@ pub(in crate::net) fn is_admin(certificate: &CertificateDer<'_>) -> bool {
     units(certificate).is_some_and(|units| units.iter().any(|unit| unit == ADMIN_UNIT))
 }
 
-/// Returns the user that the certificate names. If it names several, or its units are unreadable, the result is an
-/// empty name, which no user has.
+/// Returns the user that the certificate names, if any. If it names several, or its organizational units cannot be
+/// read, returns the empty name, which matches no user.
 pub(in crate::net) fn user_of(certificate: &CertificateDer<'_>) -> Option<String> {
     let Some(units) = units(certificate) else { return Some(String::new()) };
     let mut users = units.iter().filter_map(|unit| unit.strip_prefix(USER_UNIT));

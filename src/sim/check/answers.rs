@@ -28,8 +28,8 @@ const FIRST: Stamp = Stamp { hlc: Hlc(0), incarnation: Incarnation(0) };
 /// The disk state before a batch, against which the batch's replies are checked.
 #[derive(Default)]
 pub struct Facts {
-    /// The storage keys of the hints in each partition for which the batch has a request for a GC watermark or asks
-    /// whether hints are stored.
+    /// The storage keys of the stored hints, by partition. Only partitions for which an input asks this node to promise
+    /// a GC watermark, or asks whether it stores hints, are listed.
     hints: BTreeMap<Partition, Vec<Vec<u8>>>,
     newer: Vec<Newer>,
 }

@@ -13,8 +13,8 @@ use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
 use super::floors;
 
-/// Returns the dots that a backup must contain, each with the index of its operation in the history. `held` lists the
-/// dots that each disk had when the backup began.
+/// Returns the dots that a backup must contain, each with the index of its operation in the history. `held` has one
+/// element per disk: the dots that were on that disk when the backup began.
 pub(crate) fn due(
     world: &World,
     held: &[Knowledge],

@@ -86,7 +86,7 @@ pub(super) fn essence(rows: &BTreeMap<Bytes, Bytes>, wall_ms: u64) -> BTreeMap<K
     objects.into_iter().map(|(key, object)| (key, essence(object))).filter(|(_, rows)| !rows.is_empty()).collect()
 }
 
-/// If replication log entries are kept at least this long, even a delayed anti-entropy pull finds them.
+/// If log entries are kept for less than this, one full sync per shard is excused: a delayed pull may have missed them.
 const KEPT_LONG_US: u64 = 1_000_000;
 
 /// Faults after which a node may lack writes that it had reported as applied.

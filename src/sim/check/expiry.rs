@@ -47,8 +47,8 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the writes in `story` allow the observation `look` to see this value, or no value, in a string with
-/// expiry times.
+/// Checks that `look` (a read, or the final state) may show `value` for a string that can expire, given the key's
+/// writes in `story`. `None` means that the key is absent.
 pub(super) fn may_be(look: &Look, story: &[&Call], value: Option<&Bytes>) -> Result<(), String> {
     let Some(value) = value else { return may_be_gone(look, story) };
     let is_writer = |call: &&&Call| matches!(call.op(), Op::Set { value: written, .. } if written == value);
@@ -58,8 +58,8 @@ pub(super) fn may_be(look: &Look, story: &[&Call], value: Option<&Bytes>) -> Res
     }
 }
 
-/// Checks that the writes in `story` allow the observation `look` to see this member in a set that the workload also
-/// overwrites with strings.
+/// Checks that `look` (a read, or the final state) may show `member` in a set, given the key's writes in `story`. The
+/// workload also overwrites this key with strings, which removes members.
 pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Result<(), String> {
     let met = || story.iter().filter(|call| look.may_meet(call));
     let adds = |call: &&&Call| matches!(call.op(), Op::SetAdd { members } if members.contains(member));

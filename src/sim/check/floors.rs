@@ -85,8 +85,9 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     Ok(())
 }
 
-/// Fails if the batch reuses a key's TTL generation 0 (its initial expiry period) by clearing that expiry, while
-/// another owner still holds an entry of that generation whose removal node `at` has applied.
+/// Checks rule 4 of this module. Node `at` reuses a key's TTL generation 0 (its first expiry period) when `batch`
+/// clears that generation's expiry. Fails if another owner still holds a value from the generation that `at` has
+/// removed.
 pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batch) -> Result<(), String> {
     for op in batch {
         let Op::Put { space: Space::Log, key, value } = op else { continue };

@@ -121,8 +121,8 @@ fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that node `at` has stored each Paxos vote in `sends` durably, and has not fallen behind a vote that it sent
-/// earlier (rule 2).
+/// Checks rule 2 of this module: every Paxos vote in `sends` is already durable on node `at`, and the node's promised
+/// and accepted ballots are no lower than those in a vote that it sent earlier.
 pub(crate) fn votes(
     world: &World,
     at: usize,
@@ -154,10 +154,10 @@ pub(crate) fn votes(
     }
 }
 
-/// Checks a successful reply of node `at` to a request that it started to handle at `admitted_us` (rules 5 and 6):
-/// during a layout change a strict write reached its level in both layouts, and a node with an outdated layout got no
-/// acknowledgement from others. `settled` is the lowest epoch (revision of the cluster record) from which all other
-/// nodes then accepted requests.
+/// Checks a successful reply of node `at` to a request that it began to handle at `admitted_us`. During a layout
+/// change, an `owners_only` write must reach its consistency level in both layouts (rule 5). If the node's epoch
+/// (revision of the cluster record) is below `settled`, no other node may have acknowledged the request (rule 6),
+/// because at `admitted_us` they all ignored messages from such epochs.
 pub(crate) fn reply(
     world: &World,
     at: usize,

@@ -102,11 +102,11 @@ impl<'a> Look<'a> {
         self.read.is_none_or(|read| call.begun_us <= read.ended_us)
     }
 
-    /// Returns true if this observation must reflect every operation in `all` that may have removed the write `victim`
+    /// Returns true if this observation must reflect each operation in `all` that may have removed the write `victim`
     /// before `removal` ended. Always true for the final state.
     ///
-    /// A removal lists only the dots that it observed. If another operation removed the victim first, a replica that
-    /// missed that operation still holds the victim.
+    /// Only then must the victim be gone. If another operation removed it first, `removal` did not see it and does not
+    /// remove it, so a replica that missed the other operation still holds it.
     pub fn missed_none<'c>(&self, removal: &Call, victim: &Call, mut all: impl Iterator<Item = &'c Call>) -> bool {
         let may_have_taken = |other: &Call| other.ended_us >= victim.begun_us && other.begun_us <= removal.ended_us;
         self.read.is_none() || all.all(|other| !may_have_taken(other) || self.must_meet(other))

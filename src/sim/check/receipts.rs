@@ -62,8 +62,8 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     Ok(())
 }
 
-/// Checks that the acknowledgements satisfy a consistency level. Each node counts once, and so does each owner, whether
-/// it answered itself or through a fallback node.
+/// Checks that the acknowledgements satisfy a consistency level. They must come from enough distinct nodes, and also
+/// represent enough distinct owners; a fallback node represents the owner for which it stores the hint.
 fn meets(world: &World, at: usize, call: &Call, (level, replicas): (Level, u8), acks: &[&Ack]) -> Result<(), String> {
     let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
     if !matches!(level, Level::LocalQuorum | Level::EachQuorum) {

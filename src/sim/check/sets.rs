@@ -94,8 +94,8 @@ pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Res
     Ok(())
 }
 
-/// Returns true if the removal was executed again after the addition started, at consistency levels that cannot
-/// guarantee deduplication.
+/// Returns true if `remove` may have run a second time after `add` started, and so may have removed that addition. This
+/// requires consistency levels at which a retry can miss the first attempt.
 fn may_repeat(world: &World, remove: &Call, add: &Call) -> bool {
     let consistency = &remove.request.consistency;
     let needed = |level: Level| usize::from(level.needed(world.plan.replicas));

@@ -163,7 +163,7 @@ fn scores_read(world: &World, stories: &Stories, read: &Call, are_written: bool)
     }
 }
 
-/// Checks that `members` are distinct, in order, and within the selection's bounds. Returns their positions.
+/// Checks that `members` are distinct, in order, and within the selection's bounds. Returns them as (score, name) keys.
 fn in_order(selection: &Selection, members: &[Scored]) -> Result<Vec<Position>, String> {
     let positions: Vec<Position> =
         members.iter().map(|(member, score)| Position::new(*score, member.clone())).collect();
@@ -291,8 +291,8 @@ fn indexes(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns reads of a converged key that use its score index or its registers, each with the reply that the key's rows
-/// imply. A read is left out if its reply differs between the two times in `wall_ms`.
+/// Returns read operations for a converged sorted set or HyperLogLog, each with the reply expected from the key's rows.
+/// An operation is left out if the expected reply differs between the two times in `wall_ms`, because of an expiry.
 pub(crate) fn final_reads(key: &Key, object: &Object, wall_ms: [u64; 2]) -> Vec<(Op, Reply)> {
     let holds = |wanted: Type| {
         let types = |wall_ms| Type::of_reply(&plan::answer(&Op::Kinds, key, object, None, wall_ms));

@@ -21,8 +21,7 @@ pub(super) struct Attempt {
     deadline_us: u64,
     /// The epoch (revision of the cluster record) of the shard that accepted the attempt.
     epoch: u64,
-    /// The lowest epoch (revision of the cluster record) from which all other nodes accepted requests when the attempt
-    /// started.
+    /// When the attempt started, every other node ignored messages from epochs (cluster record revisions) below this.
     settled: u64,
 }
 

@@ -30,8 +30,8 @@ pub(crate) struct Moves {
     pub reached: BTreeMap<usize, u64>,
     /// The nodes that still run the first release, which cannot take part in layout changes.
     pub old_release: BTreeSet<usize>,
-    /// The nodes whose configuration lists the first layout. The others fetch the latest cluster record when they start
-    /// empty.
+    /// The nodes whose configuration file lists the first layout, which they use if they start with an empty disk.
+    /// Other nodes then fetch the latest cluster record.
     pub configured: BTreeSet<usize>,
     /// For each node that is slow to learn the cluster record, two simulated times: until the first it receives no
     /// messages about the record, and until the second none about moving partitions.
@@ -217,9 +217,9 @@ impl World {
         true
     }
 
-    /// Suspends the ordering guarantees for the requests in flight if node `at` was declared dead or has lost its
-    /// cluster record. Such a node can still answer alone, by its old layout. The checkers treat this like the loss of
-    /// two disks.
+    /// If node `at` was declared dead or has lost its cluster record, it can still answer alone by its old layout. This
+    /// method then records two fake disk losses, so that the checkers do not require ordering of the requests in
+    /// flight.
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
         if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
@@ -241,7 +241,7 @@ impl World {
         self.placement().epoch() <= 1
     }
 
-    /// Returns the lowest number of owners per partition in the layouts numbered `version - 1` to `version + 1`.
+    /// Returns the lowest replica count (owners per partition) among the layouts `version - 1` to `version + 1`.
     pub(crate) fn fewest_owners_around(&self, version: u64) -> u8 {
         let records = self.moves.iter().flat_map(|moves| moves.epochs.values()).map(|decided| &decided.record);
         let layouts = records.flat_map(|record| [&record.layout, record.target()]);

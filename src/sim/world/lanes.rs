@@ -15,7 +15,7 @@ use crate::storage::Staging;
 
 pub struct Lane {
     pub shard: Shard,
-    /// The writer ID under which this shard allocates dots: the node's, until the shard detects data loss.
+    /// The writer ID under which this shard allocates dots: the node's at first, and a new one if it detects data loss.
     pub(super) incarnation: Incarnation,
     pub(super) inbox: VecDeque<Input>,
     /// The latest view that the shard has handled.

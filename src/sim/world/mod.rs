@@ -98,7 +98,7 @@ pub struct Node {
     drift_ppm: i64,
     mono_offset_us: u64,
     slow_until: u64,
-    /// Number of this node's log pulls, and of their replies, that the network duplicated.
+    /// How often the network duplicated an anti-entropy pull that this node sent, or the reply to one.
     pub pulls_doubled: u64,
     /// Simulated time until which the disk is nearly full.
     low_until: u64,

@@ -84,9 +84,9 @@ impl World {
         }
     }
 
-    /// Checks a shard whose batch took it out of epoch (cluster record revision) `before`. If every member was known to
-    /// be past that epoch, the node had lost its record: it must not count as in sync for a partition that it owns but
-    /// has no data for, while another owner has data.
+    /// Checks a shard that has just left epoch (cluster record revision) `before`. If all members were known to be past
+    /// that epoch, the node must have lost its record. The check then fails if the node counts as in sync for one of
+    /// its partitions although it has no data for it and another owner does.
     pub(super) fn check_epoch_jump(&mut self, at: usize, lane: usize, before: u64) {
         let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
         let Some(view) = self.moves.as_ref().map(|moves| &moves.epochs[&shard.epoch()].view) else { return };

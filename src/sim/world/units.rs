@@ -38,7 +38,8 @@ pub(crate) struct Units {
     pub all: Vec<Unit>,
     /// The transaction or script that each client is running, as an index into `all`.
     open: BTreeMap<usize, usize>,
-    /// For each call of a transaction or script, by history index: its step (lock, run or unlock) and index in `all`.
+    /// Maps the history index of a call to its step (lock, run or unlock) and its transaction's or script's index in
+    /// `all`.
     actions: BTreeMap<usize, (Action, usize)>,
 }
 
@@ -70,7 +71,8 @@ impl Units {
 }
 
 impl World {
-    /// Returns true if nothing in this run can make two nodes disagree about a key's first reachable owner.
+    /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always
+    /// agree on a key's first reachable owner.
     pub(crate) fn is_healthy(&self) -> bool {
         let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
         self.plan.faults.is_empty() && self.plan.weather == fair && self.moves.is_none()

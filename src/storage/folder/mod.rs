@@ -85,7 +85,7 @@ const HARMLESS: [&str; 10] = [
     AUDIT_LOG,
     AUDIT_LOG_OLD,
 ];
-/// The audit log, and its previous contents after a rotation.
+/// The file names of the audit log and, below, of the previous log that a rotation keeps.
 pub(crate) const AUDIT_LOG: &str = "audit.log";
 pub(crate) const AUDIT_LOG_OLD: &str = "audit.log.1";
 

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
     use crate::storage::{RocksOptions, RocksStore};
 
-    /// The synced writes make RocksDB list logs in its manifest while the checkpoints flush.
+    /// Commits use `sync`, so that RocksDB adds write-ahead logs to its manifest while a checkpoint is flushing.
     #[test]
     fn a_checkpoint_of_a_busy_store_has_whole_batches_and_all_earlier_ones() {
         let folder = tempfile::tempdir().unwrap();

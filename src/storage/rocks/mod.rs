@@ -50,8 +50,8 @@ const COMPACTION_BYTES_MAX: u64 = 256 << 20;
 
 /// The amount of pending compaction that counts as a backlog, in bytes.
 const PENDING_COMPACTION_BYTES_MAX: u64 = 1 << 30;
-/// The limits on the number of tables that stay open; a read of any other table must open it first. A table holds about
-/// 64 MiB, so these cover 32 GiB and 1 TiB.
+/// The lower and upper bound on the number of table files that RocksDB may keep open. Reading a closed table costs an
+/// extra open. A table holds about 64 MiB, so the bounds correspond to 32 GiB and 1 TiB of data.
 const OPEN_TABLES_MIN: u64 = 512;
 const OPEN_TABLES_MAX: u64 = 16_384;
 
@@ -89,9 +89,10 @@ pub struct RocksStore {
     throttled: AtomicBool,
     /// Held by the one writer that is waiting for RocksDB to accept its batch.
     throttled_writer: Mutex<()>,
-    /// Read-locked by the writes that do not take `throttled_writer`. An ingestion takes both locks to stop all writes.
+    /// Writes that do not take `throttled_writer` hold this read lock. An ingestion takes both locks to stop all
+    /// writes.
     prompt_writers: RwLock<()>,
-    /// The size of the last accepted batch.
+    /// The size in bytes of the last batch that RocksDB accepted, from which it computes the next write's delay.
     last_bytes: AtomicUsize,
     /// Incremented when a blocking commit finishes, or sees the store's files change size while it waits.
     progress: AtomicU64,
@@ -113,8 +114,8 @@ impl RocksStore {
         Self::open_for_node(path, options, 0, Arc::new(|_| ()))
     }
 
-    /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors that the rest of the process leaves
-    /// to the store. Compactions call `pacer` at intervals, which may sleep to slow them down.
+    /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors available to the store. Compactions
+    /// call `pacer` at intervals, and `pacer` may sleep to slow them down.
     pub(crate) fn open_for_node(
         path: &Path,
         options: RocksOptions,
@@ -394,7 +395,7 @@ impl Storage for RocksStore {
     }
 }
 
-/// The rows of a [`RocksStore`] as the sparse-range cache reads them.
+/// Lets the sparse-range cache read a [`RocksStore`]'s rows and count the entries that its scans step over.
 struct CountedRows<'a> {
     store: &'a RocksStore,
     /// RocksDB's per-thread counters, which are enabled by default.

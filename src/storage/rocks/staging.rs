@@ -23,8 +23,8 @@ const FOLDER: &str = "staging";
 const TABLE_BYTES_MIN: usize = 256 << 10;
 /// A table ends at this size, like those that RocksDB writes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
-/// The most times that a table build sleeps for `BACKLOG_PAUSE` while compaction has a backlog. It waits because more
-/// tables would stall writes.
+/// Before it starts, a table build waits for a compaction backlog to clear, because more tables would stall writes. It
+/// sleeps for `BACKLOG_PAUSE` at most this many times.
 const BACKLOG_PAUSES_MAX: u32 = 200;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 
@@ -148,7 +148,7 @@ impl<'a> Section<'a> {
         Ok(())
     }
 
-    /// Ends and fsyncs the current table, or moves the keys and values that are too few for one to the batch.
+    /// Finishes and fsyncs the current table file. Data that was too small for a file goes into `tables.batch` instead.
     fn finish(&mut self, tables: &mut Tables) -> Result<(), StoreError> {
         tables.batch.append(&mut self.few);
         if let Some((mut writer, path)) = self.table.take() {

@@ -16,7 +16,8 @@ use super::{COMPACTION_BYTES_MAX, ROW_PREFIX_BYTES};
 use crate::storage::CompactionPacer;
 use crate::storage::contract::Space;
 
-/// The RocksDB option that remembers a memtable insert position per log prefix, `partition u16 | incarnation u64`.
+/// A RocksDB option that speeds up appends to the replication log. The memtable remembers its last insert position for
+/// each 10-byte key prefix, `partition u16 | incarnation u64`.
 const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
 
 /// A compaction calls its pacer after this many bytes. Unpaced, it would take a whole core in 100 ms bursts, on all
@@ -138,8 +139,8 @@ pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> O
     options
 }
 
-/// Picks a random fraction of the write buffer size to use, in 256ths and above 60%. Owners of the same rows fill their
-/// buffers at the same pace, and if all flushed at once, none would answer quickly.
+/// Returns a random factor for the write buffer size, from 161 to 256 in units of 1/256. Owners of the same rows fill
+/// their buffers at the same pace; with equal sizes they would all flush at once, and none would answer quickly.
 pub(super) fn buffer_share() -> usize {
     256 - (RandomState::new().hash_one(0) % 96) as usize
 }

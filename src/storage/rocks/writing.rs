@@ -14,8 +14,8 @@ use crate::storage::torn_log::ingestion_note;
 
 /// The minimum pause between attempts of a write that RocksDB refused because flushes or compactions are behind.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
-/// The cap on the exponential backoff of a throttled write. For a large write the cap is higher: twice the time
-/// budgeted for its bytes at RocksDB's throttled write rate.
+/// The cap on the exponential backoff of a throttled write. A large write may wait longer: up to about twice the time
+/// that its bytes take at RocksDB's throttled write rate.
 const BACKOFF_US_MAX: u64 = 200_000;
 /// How often a throttled writer checks whether the throttling has ended.
 const THROTTLE_POLL: Duration = Duration::from_millis(10);
@@ -121,8 +121,8 @@ impl RocksStore {
         }
     }
 
-    /// Ingests table files. An ingestion can use sequence numbers that no log records, which `torn_log` would mistake
-    /// for lost batches. This method therefore logs an empty batch next, which names the first of those numbers.
+    /// Ingests table files. An ingestion can consume sequence numbers without logging them, and `torn_log` would
+    /// mistake the gap for lost batches. So this method then logs an empty batch that records where the gap starts.
     pub(super) fn ingest_files(&self, files: &[(Space, TempPath)]) -> Result<(), StoreError> {
         let waiting = self.throttled_writer.lock().expect("no code under this lock panics");
         let _alone = self.prompt_writers.write().expect("no code under this lock panics");
