@@ -82,7 +82,7 @@ impl Drop for Call<'_> {
     }
 }
 
-/// Runs a store call that may block for long on a blocking thread.
+/// Moves a store call that may block for a long time to a blocking thread, and awaits its result.
 ///
 /// The call is abandoned with an error if `progress` stops changing for too many checks. `came_back` is set if an
 /// abandoned call later succeeds.

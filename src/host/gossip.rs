@@ -49,8 +49,8 @@ pub struct Timekeeper {
 }
 
 impl Timekeeper {
-    /// Takes over the process's wall time, so that steps of the machine's clock no longer affect it. The receiver
-    /// becomes true once a majority of members agree on the time.
+    /// Detaches the process's wall time from the machine's clock, so that steps of that clock no longer affect it. The
+    /// returned receiver becomes true once a majority of members agree on the time.
     pub fn start(clocks: Clocks) -> (Self, watch::Receiver<bool>) {
         let (settled, is_settled) = watch::channel(false);
         let mut timekeeper = Self { clocks, settled, corrects: false };

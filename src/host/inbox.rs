@@ -148,8 +148,8 @@ impl LaneSender {
 
     /// Queues a control notification, such as a membership change, even if the inbox is full.
     ///
-    /// These notifications are small and rare. They cannot pile up, because a lane that is stuck for 30 seconds has its
-    /// store failed, which ends them.
+    /// These notifications are small and rare. They cannot pile up: once a lane has been stuck for 30 seconds, the
+    /// store is marked as failed and the notifications stop.
     pub fn tell(&self, news: LaneInput) {
         self.waiting.put_in(&news);
         // A stopped lane needs no notifications.

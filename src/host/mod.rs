@@ -119,8 +119,8 @@ use telemetry::Telemetry;
 /// a clock that runs ahead, and since timestamps never decrease they would reject this node's later writes too.
 const CLOCK_SYNC_WAIT: Duration = Duration::from_secs(1);
 
-/// How long shutdown waits for the lanes; longer than the time after which a store counts as hung. The shorter wait
-/// applies if the store has already failed, because the lanes then have no work to finish.
+/// How long shutdown waits for the lanes. This exceeds the time after which a store counts as hung. `STOP_WAIT_FENCED`
+/// applies instead if the store has already failed, because the lanes then have no work to finish.
 const STOP_WAIT: Duration = Duration::from_secs(35);
 const STOP_WAIT_FENCED: Duration = Duration::from_secs(1);
 

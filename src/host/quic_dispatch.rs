@@ -56,8 +56,8 @@ impl QuicDispatcher {
         self.handle.get().and_then(WeakHandle::upgrade)
     }
 
-    /// Counts an undecodable frame. Returns the count at each power of two, so that a flood of bad frames cannot flood
-    /// the log.
+    /// Counts an undecodable frame. Returns the new total, for logging, only if it is a power of two, so that a flood
+    /// of bad frames cannot flood the log.
     fn refuse(&self) -> Option<u64> {
         let refused = self.traffic.refused.fetch_add(1, Ordering::Relaxed) + 1;
         refused.is_power_of_two().then_some(refused)

@@ -30,7 +30,7 @@ impl Scheduler {
         self.0.lock().expect("no code panics under the lock")
     }
 
-    /// Charges the CPU time that this thread has used since its last call to the budget for `work`, and returns how
+    /// Charges the budget for `work` with the CPU time that this thread has used since its previous call. Returns how
     /// long the thread must sleep. The thread must do only this kind of work.
     pub(super) fn charge_thread(&self, work: Work) -> Duration {
         let (used_us, now_us) = (clock::thread_cpu_us(), clock::mono_us());

@@ -29,7 +29,7 @@ pub struct LaneShared {
     pub plights: Mutex<conditions::ConditionCounts>,
     pub commits: AtomicU64,
     pub commit_inputs: AtomicU64,
-    /// True if the store may have lost writes of its own incarnation, which must then not be resumed.
+    /// True if the store may have lost writes made by this node's current incarnation, so a restart must not resume it.
     pub amnesia: AtomicBool,
     /// Tracks store calls in progress for hang detection, indexed by lane. `keeper_calls` tracks the fsync thread.
     pub lane_calls: Vec<StoreCalls>,

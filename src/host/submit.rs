@@ -1,8 +1,8 @@
-//! The rules that RESP, HTTP and QUIC share between a client and the node's [`Handle`].
+//! The request handling that the RESP, HTTP and QUIC frontends share, on top of the node's [`Handle`].
 //!
 //! A frontend calls [`authorize`] for each request and then [`run`], and passes each page of a scan through
-//! [`check_page`]. A frontend that receives its responses by callback submits to the handle directly,
-//! so that no request needs a task; QUIC then ends its deletes with [`answer_delete`].
+//! [`check_page`]. A frontend that receives its responses by callback skips [`run`] and submits to the handle, so that
+//! no request needs a task. QUIC does so, and uses [`answer_delete`] to finish deletes that need paging.
 
 use super::access::Caller;
 use super::clock;

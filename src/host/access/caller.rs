@@ -26,11 +26,12 @@ pub(super) enum Proof {
     Certificate { is_admin: bool },
 }
 
-/// A cached copy of the [`User`] as which a client has logged in. It is refreshed when the users change.
+/// A cached copy of the logged-in client's [`User`]. It is refreshed when the user table changes.
 struct Rights {
     /// The version of the node's user table from which this copy was taken, or `None` before the first copy.
     version: Option<u64>,
-    /// [`User::logouts`] at the login, which ends when that count changes. `None` until read from a complete table.
+    /// The value of [`User::logouts`] when the client logged in; a change of that counter ends the login. `None` until
+    /// this node has the complete user table.
     logouts: Option<u64>,
     /// `None` if the user is missing or disabled, or the login has ended.
     user: Option<Arc<User>>,

@@ -78,7 +78,7 @@ impl fmt::Display for Origin {
 /// The users that are in force on this node.
 struct Users {
     by_name: BTreeMap<String, Arc<User>>,
-    /// False while this node started with an empty store and may still lack users ([`UsersState::is_complete`]).
+    /// False while this node, having started with an empty store, may still lack users ([`UsersState::is_complete`]).
     is_complete: bool,
 }
 

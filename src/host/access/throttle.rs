@@ -71,7 +71,7 @@ impl Source {
         secret.is_among(lock(&self.refused).make_contiguous())
     }
 
-    /// Counts a guess as a failure, and returns the earlier state for [`Source::end_guess`].
+    /// Counts a guess as failed before it is checked. Returns the earlier state for [`Source::end_guess`] to restore.
     pub(super) fn begin_guess(&self, now_us: u64) -> Failures {
         let mut failures = lock(&self.failures);
         let count = if failures.is_forgotten(now_us) { 1 } else { failures.count.saturating_add(1) };
@@ -101,7 +101,7 @@ struct Sources {
 pub(super) struct Throttle(Mutex<Sources>);
 
 impl Throttle {
-    /// Returns the throttle state for `user` at `address`. To bound the table, `user` must exist or be empty.
+    /// Returns the throttle state for `user` at `address`. Pass "" for an unknown user, so that the table stays small.
     pub(super) fn source(&self, address: Option<SocketAddr>, user: &str, now_us: u64) -> Arc<Source> {
         let mut sources = lock(&self.0);
         if now_us >= sources.next_sweep_us {

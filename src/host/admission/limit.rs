@@ -10,8 +10,8 @@ const LIMIT_MIN: usize = 48;
 const QUEUE_DELAY_US: u64 = 100_000;
 /// The most network round trips of a normal request: forwarding to an owner, a read before the write, and replication.
 const ROUND_TRIPS: u64 = 3;
-/// A shard counts as busy if it spends more than `1 / BUSY_SHARE` of the time between two adjustments of its
-/// concurrency limit processing batches.
+/// A shard counts as busy if batches take more than `1 / BUSY_SHARE` of the time between two adjustments of its
+/// concurrency limit.
 const BUSY_SHARE: u64 = 4;
 /// A busy shard lowers its concurrency limit if more than one in this many requests exceeds the target latency.
 const SLOW_SHARE: usize = 10;
@@ -22,12 +22,12 @@ const SLOT_INTERVALS: usize = 2;
 /// Limits the client requests that run at once in one lane (the task that runs one shard), so that most of them finish
 /// within a target latency.
 ///
-/// Once per interval the limit shrinks if too many requests exceeded the target, and otherwise grows if the limit was
-/// reached. For a busy lane a tenth is too many, because a single saturated peer delays only the requests forwarded to
-/// it. An idle lane needs a majority, so that one failed peer does not shrink the limit.
+/// Once per interval the limit shrinks if too many requests exceeded the target, and otherwise grows if it was reached.
+/// In a busy lane, "too many" is over a tenth, because one saturated peer delays only the requests forwarded to it. In
+/// an idle lane it is over half, so that one failed peer does not shrink the limit.
 ///
-/// The target includes the unloaded round trip, so distant peers and slow fsyncs do not count as queueing. Load
-/// inflates the measured round trip, so only an idle lane may raise its estimate.
+/// The target includes the round-trip time without load, so distant peers and slow fsyncs do not count as queueing.
+/// Load inflates the measured round-trip time, so a busy lane may lower its estimate of that time but never raise it.
 pub(crate) struct ConcurrencyLimit {
     limit: usize,
     /// The sequence number of the current measurement interval. Each adjustment of the limit starts a new one.

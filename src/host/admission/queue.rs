@@ -24,10 +24,10 @@ struct Entry<T> {
 /// One FIFO queue per [`ClientKind`], served in turn so that neither kind starves the other. The node's `requests_max`
 /// bounds the total length.
 ///
-/// A `Waiting` client's request is shed after 3/4 of its timeout, and a `Retrying` client's after 1/4, which absorbs a
-/// burst. Shedding a `Retrying` request shows lasting overload, so their limit drops to 1/20 until shedding stops, as
-/// in CoDel. The requests that do run are then too young to have been retried elsewhere, so they need no check for an
-/// earlier attempt.
+/// A `Waiting` client's request is shed after 3/4 of its timeout. A `Retrying` client's is shed after 1/4, which is
+/// enough to absorb a burst. Shedding a `Retrying` request indicates lasting overload, so the 1/4 drops to 1/20 until
+/// shedding stops, as in CoDel. The requests that do run are then too young to have been retried elsewhere, so they
+/// need no check for an earlier attempt.
 pub(crate) struct ClientQueue<T> {
     /// One queue of waiting requests per kind of client, indexed by [`ClientKind`].
     queues: [VecDeque<Entry<T>>; 2],

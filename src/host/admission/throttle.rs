@@ -1,30 +1,30 @@
 //! Backpressure and load shedding for pipelining connections.
 
-/// Pipelined commands in flight may fill a node up to this multiple of the number of requests that it runs at once. The
-/// queue then holds about a quarter of a second of work, which lets each connection read and write in efficient bursts.
+/// A node's capacity for pipelined commands in flight, as a multiple of the number of requests that it runs at once.
+/// The queue then holds about 250 ms of work, which lets each connection read and write in efficient bursts.
 const QUEUED_PER_SLOT: usize = 4;
 /// One connection may have `1 / FREE_SHARE` of the node's free capacity for pipelined commands in flight.
 const FREE_SHARE: usize = 4;
 
 /// The shortest interval between two measurements of a connection's backlog of waiting commands.
 const SAMPLE_US: u64 = 100_000;
-/// The length of the initial period after a connection reaches its limit of commands in flight. Its largest backlog in
-/// that period is the baseline for detecting growth.
+/// For this long after a connection reaches its limit of commands in flight, its backlog is only measured. The largest
+/// backlog in that period is the baseline for detecting growth.
 const BASELINE_US: u64 = 500_000;
 /// A connection's waiting commands are not refused before it has been at its limit of commands in flight for this long,
 /// so that a short stall refuses no commands.
 const GRACE_US: u64 = 1_000_000;
-/// Once a connection's backlog of commands has been refused for growing, the client counts for this long as sending
-/// regardless of replies (open-loop). Its backlog is then refused after `OPEN_LOOP_GRACE_US`, without a check for
-/// growth.
+/// How long a client is treated as open-loop (sending without waiting for replies) after its growing backlog was
+/// refused. In that time, any new backlog is refused once it has lasted `OPEN_LOOP_GRACE_US`, even if it does not grow.
 const OPEN_LOOP_US: u64 = 5_000_000;
 const OPEN_LOOP_GRACE_US: u64 = 250_000;
 
 /// Returns how many commands one connection may have in flight (its window). `limit` is the sum of the shards' limits
 /// on running requests, and `in_flight` is the number of requests in flight on the whole node.
 ///
-/// The window is a share of the free capacity, so busy connections converge on equal windows without being counted. It
-/// stays clear of `requests_max`, where requests are refused, and is at least 1, so every connection progresses.
+/// The window is a share of the free capacity, so busy connections converge on equal windows and the node need not
+/// count them. The capacity is at most 3/4 of `requests_max`, at which requests are refused. The window is at least 1,
+/// so every connection progresses.
 pub(crate) fn pipeline_window(limit: usize, in_flight: usize, requests_max: usize) -> usize {
     let capacity = limit.saturating_mul(QUEUED_PER_SLOT).min(requests_max / 4 * 3);
     (capacity.saturating_sub(in_flight) / FREE_SHARE).max(1)

@@ -92,8 +92,8 @@ impl Catalog {
     /// new one. `origin` is the hash of the cluster's first layout; `writers` are the incarnations that wrote its data.
     ///
     /// A cluster recreated empty with the same settings has its predecessor's origin but none of its writers. It must
-    /// start a new series, or retention would delete the backups that still hold the data. A backup without writers
-    /// fits any cluster, so its series is continued only if it is the newest backup of that origin.
+    /// start a new series, or retention would delete the backups that still hold the data. A backup that lists no
+    /// writers could be of either cluster, so its series is continued only if it is that origin's newest backup.
     pub(super) fn series_of(&self, origin: u64, cluster: &str, writers: &BTreeSet<Incarnation>) -> Option<&str> {
         let alike = || self.manifests.iter().rev().filter(|other| other.origin == origin && other.cluster == cluster);
         let related = alike().find(|other| !other.writers.is_disjoint(writers));

@@ -57,8 +57,8 @@ impl Service {
         Ok(job)
     }
 
-    /// Runs the backup `id` and returns true on success. With `prunes`, even a failed backup then prunes the target,
-    /// provided that it got the target's lock.
+    /// Runs the backup `id` and returns true on success. If `prunes` is set, it then prunes the target, even after a
+    /// failure, provided that the backup had acquired the target's lock.
     pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
         tracing::info!(backup = id, "starting a backup");
         let outcome = self.lock_and_back_up(&id, prunes).await;

@@ -25,7 +25,7 @@ const TRUSTED_US: u64 = 20_000_000;
 const STALE_MS: i64 = 30_000;
 /// The longest wait for the lock. A contender normally sees much sooner whether the holder is alive or dead.
 const WAIT_US_MAX: u64 = 45_000_000;
-/// A contender concludes that the target is busy when it has seen another file rewritten this often.
+/// A contender concludes that the target is busy once it has seen another's lock file renewed this many times.
 const RENEWALS_SEEN: u32 = 2;
 
 /// A held lock. If it is dropped without [`TargetLock::release`], its file becomes stale.

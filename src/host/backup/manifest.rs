@@ -28,7 +28,7 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 pub(crate) struct Manifest {
     pub id: String,
     pub cluster: String,
-    /// Identifies the backups of one cluster. Retention applies within a series.
+    /// The ID of this backup's series: the sequence of backups of one cluster. Retention applies per series.
     pub series: String,
     pub store_format: u64,
     pub cluster_version: u16,
@@ -49,7 +49,7 @@ pub(crate) struct Manifest {
     pub missing: BTreeMap<String, String>,
 }
 
-/// The coordinator's settings that a node needs in order to serve the largest keys and values in the backup.
+/// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct SizeLimits {
     pub key_bytes_max: u64,

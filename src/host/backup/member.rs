@@ -38,7 +38,7 @@ pub(super) struct Session {
 
 struct Progress {
     status: Mutex<Result<MemberStatus, BackupError>>,
-    /// The hashes of the files that the target has by now.
+    /// The hashes of this member's files that are in the target so far, whether uploaded or reused.
     stored: Mutex<Vec<String>>,
     polled: Notify,
 }

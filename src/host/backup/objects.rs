@@ -103,7 +103,7 @@ pub(super) struct Uploader<'a> {
     scheduler: Scheduler,
     recheck: bool,
     bytes_per_second: u64,
-    /// The monotonic time by which the rate limit allows all the bytes counted so far.
+    /// The monotonic time at which the bytes counted so far would have been transferred at exactly the rate limit.
     paid_until_us: u64,
     pub uploaded_bytes: u64,
 }

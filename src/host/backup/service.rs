@@ -44,7 +44,7 @@ pub(super) struct Service {
     pub session: Mutex<Option<Session>>,
     /// The latest backups that this node has coordinated, oldest first.
     pub jobs: Mutex<VecDeque<JobStatus>>,
-    /// The start of the last complete backup in Unix milliseconds, or, without one, when this node began to expect one.
+    /// The Unix time in ms at which the last complete backup began or, if there is none, this node first expected one.
     pub last_backup_ms: AtomicU64,
     runtime: runtime::Handle,
 }

@@ -55,7 +55,7 @@ pub(crate) enum TargetUrl {
 }
 
 impl TargetUrl {
-    /// Completes the phrase "use ..." in error messages.
+    /// Describes the valid targets. Error messages put it after the word "use".
     pub(crate) const ALLOWED: &str = "a directory, or s3://BUCKET/PREFIX with letters, digits, '.', '_', '-' and '/'";
 
     /// Parses a directory, which is relative to `base`, or an `s3://` URL.

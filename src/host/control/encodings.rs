@@ -1,5 +1,5 @@
-//! Pins the bytes of the version 6 and 7 messages and of the stored control state. The types are private to the crate,
-//! so this test cannot live in `tests/compat`, beside the file that it checks.
+//! Checks the encoding of version 6 and 7 messages and of the stored control state against golden files in
+//! `tests/compat`. The test cannot live there, because the types are private to the crate.
 
 use std::fmt::Write as _;
 

@@ -30,7 +30,8 @@ const REQUESTS_MAX: usize = 64;
 /// The stored cluster record and this node's progress in any layout change, as the control task last published them.
 #[derive(Clone)]
 pub(in crate::host) struct Snapshot {
-    /// The cluster record. In the first layout, the members' addresses are updated, normally from the configuration.
+    /// The cluster record. While the cluster has its first layout, the members' addresses are replaced by those in the
+    /// configured layout or, without one, in the layout that the cluster is changing to or from.
     pub record: Arc<Record>,
     /// The view of `record`, with every member down.
     pub view: Arc<View>,
@@ -84,7 +85,7 @@ pub(in crate::host) struct ControlInputs {
 pub(in crate::host) struct ControlPort {
     messages: mpsc::Sender<(NodeId, ControlMessage)>,
     requests: mpsc::Sender<(AdminCaller, AdminRequest)>,
-    /// The peers to send this node's epoch to at the next tick. Each has had a recent link, which bounds their number.
+    /// The peers that get this node's epoch at the next tick. Only recently linked peers are added, so it stays small.
     to_greet: Mutex<BTreeSet<NodeId>>,
     /// Each lane's progress as of its latest commit.
     progress: Vec<Mutex<Progress>>,

@@ -45,7 +45,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
 /// The most resolved addresses kept per peer.
 const ADDRESSES_MAX: usize = 16;
-/// The delay before an injected pause or kill, so that the command's dequeued reply can leave the machine.
+/// The delay before an injected pause or kill, so that the reply to the fault command can leave the machine.
 const REPLY_SEND_TIME: Duration = Duration::from_millis(50);
 /// Before an injected pause or kill, the longest wait for the command's reply to leave the link's queue.
 const REPLY_QUEUE_TIME_MAX: Duration = Duration::from_millis(500);

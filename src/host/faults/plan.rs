@@ -8,7 +8,7 @@ use crate::wire::fault::{
     CLOCK_MAX_MS, ClockFault, DELAY_MAX_US, Doom, FAULT_MAX_MS, FaultOrder, NetworkFault, PAUSE_MAX_MS, PPM_MAX,
 };
 
-/// The most faults in one command; more than the number of fault kinds.
+/// The most faults that one command may contain. The limit is high enough for one fault of every kind.
 const FAULTS_MAX: usize = 16;
 
 /// The active faults: at most one per peer and kind, plus one clock offset.

@@ -38,8 +38,8 @@ use crate::wire::unit::Envelope;
 
 pub(crate) use machine::MachineStats;
 
-/// The reason given for refusing work before the lanes start. Queued work could run after its sender had already
-/// retried on another node.
+/// The reason given for refusing work before the lanes start. The work is not queued, because it could then run after
+/// its sender had already retried on another node.
 const STARTING: &str = "the node is starting and has not synchronised its clock yet; the request was not executed";
 
 /// The reason given for refusing requests on a node that has not joined the layout yet, or has left it.
@@ -87,7 +87,8 @@ struct Inner {
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
     waiting_bytes_max: usize,
-    /// True only while the views of all lanes let this node start requests.
+    /// True if this node's view lets it start requests. When the view changes, this is cleared before the lanes are
+    /// sent the view, or set afterwards, so it is true only while the view sent to every lane allows requests.
     takes_requests: AtomicBool,
     starting: AtomicBool,
     stopping: AtomicBool,
@@ -482,7 +483,8 @@ impl Handle {
     }
 }
 
-/// Splits `messages` into refusals for those that expect a reply, and the remaining messages.
+/// Builds a "node is starting" refusal from the node `name` for each message that expects a reply. Returns those
+/// refusals, and the messages that expect no reply.
 fn split_refusals(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
     for message in messages {
@@ -494,13 +496,14 @@ fn split_refusals(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, 
     (refusals, rest)
 }
 
-/// Returns the node's number of requests in flight if `lane` must refuse another one.
+/// If `lane` has no capacity for another request, returns the number of requests in flight on the whole node.
 fn too_many(lane: &LaneSender, lanes: &[LaneSender], requests_max: usize) -> Option<usize> {
     let under_way = || lanes.iter().map(|lane| lane.requests.under_way()).sum();
     (!has_room(1, lane.requests.under_way(), lanes.len(), requests_max, under_way)).then(under_way)
 }
 
-/// Returns true if a lane holding `own` bytes (or requests) may accept `more` under the node-wide limit `most`.
+/// Returns true if a lane that holds `own` bytes (or requests) may accept `more`. `most` is the limit for all `lanes`
+/// together, and `all` returns their current total.
 ///
 /// Each lane is guaranteed an equal share, so a lane with a hung disk cannot starve the others, and it may borrow
 /// unused capacity. An empty lane accepts an input of any size.

@@ -32,7 +32,7 @@ const SERVED_MAX: usize = 1_024;
 /// The number of causal contexts that one request reads from the lanes at once.
 const READS_AT_ONCE: usize = 32;
 
-/// One key for each Redis hash slot, indexed by slot. Two-byte keys are enough to cover all slots.
+/// An example key for each Redis hash slot, indexed by slot. Two-byte keys are enough to cover all slots.
 static KEY_OF_SLOT: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
     let mut keys = vec![[0; 2]; 1 << 14];
     for key in (0..=u16::MAX).map(u16::to_be_bytes) {

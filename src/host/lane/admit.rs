@@ -33,8 +33,8 @@ const PRESUMED_BYTES: usize = 8 << 20;
 /// A read with a large expected reply does not start while more than this many bytes wait to be sent on the link that
 /// would carry the reply.
 const LINK_BYTES_MAX: usize = 8 << 20;
-/// The longest time that a coordinator's read of this replica may wait to start because its reply is large. Such a read
-/// carries no timeout of its own; this is the default request timeout.
+/// How long a read from a coordinator may be queued on this replica because its expected reply is large. Such a read
+/// carries no timeout of its own, so this equals the default request timeout.
 const REPLICA_READ_WAIT_US: u64 = 2_000_000;
 /// The reply bytes reserved for a peer's read are released if the read has had no reply for this long, as happens to a
 /// duplicate that the shard ignored.
@@ -394,8 +394,8 @@ impl Lane {
         }
     }
 
-    /// Stops counting the requests that wait for a transaction or script against the concurrency limit. They would
-    /// otherwise keep requests for other keys from starting. Their latency is not measured, because it is not load.
+    /// Frees the concurrency-limit slots of requests that are blocked by a transaction or script, so that requests for
+    /// other keys can start. The latency of the blocked requests is not measured, because it does not reflect load.
     pub(super) fn release_waiting_slots(&mut self) {
         for ticket in self.shard.take_waiting_requests() {
             if let Some(slot) = self.replies.get_mut(&ticket).and_then(|running| running.slot.take()) {
@@ -488,8 +488,8 @@ fn deduct_wait(body: &mut Body, waited_us: u64) -> Option<u64> {
 }
 
 /// If `body` is a peer's read whose reply carries the value, returns its ticket (request ID) and a hash of its key and
-/// kind of read. A replica read with a digest is normally answered without the value, and its coordinator has already
-/// reserved the reply bytes.
+/// kind of read. Returns `None` for a replica read with a digest: it is normally answered without the value, and its
+/// coordinator has already reserved the reply bytes.
 fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
     match body {
         Body::Forward { ticket, request } => Some((*ticket, request_fingerprint(request)?)),

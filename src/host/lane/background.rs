@@ -17,8 +17,8 @@ use crate::wire::control::HandoverBody;
 use crate::wire::message::Refusal;
 use crate::wire::snapshot::SnapshotBody;
 
-/// The bytes that the network tasks encrypt and send, or receive and decrypt, in a microsecond. Their time is not
-/// measured, so background messages are charged by size.
+/// The assumed throughput of the network tasks, including encryption or decryption, in bytes per microsecond. Their CPU
+/// time is not measured, so the budget is charged for background messages by size.
 const NETWORK_BYTES_PER_US: usize = 400;
 
 /// The result of work that a lane started outside its batches: a job on its worker thread, or an fsync.
@@ -182,7 +182,7 @@ impl Lane {
         run(self, now, &mut turn).map(|()| turn.into_batch())
     }
 
-    /// Starts an fsync if output of background work is waiting for one before it is sent, and none is running.
+    /// Starts an fsync if background output cannot be sent until its writes are durable, unless an fsync is running.
     fn start_sync(&mut self) {
         if self.background.parked.begin_sync() {
             let (shared, done) = (self.shared.clone(), self.background.done_sender.clone());

@@ -51,8 +51,8 @@ use admit::{Admission, EXPIRED, RunningRequest};
 use background::Background;
 use observer::{Cause, Observer};
 
-/// Limits on the inputs (each peer message counts as one) and the duration of a batch. The first input of a batch waits
-/// for the last, and other tasks on the thread wait for the whole batch.
+/// Limits on the inputs (each peer message counts as one) and the duration of a batch. They bound latency: no input is
+/// answered until the whole batch is done, and other tasks on the thread also wait for it.
 const BATCH_INPUTS_MAX: usize = 512;
 const BATCH_US_MAX: u64 = 5_000;
 /// A batch ends once it has written this many bytes.

@@ -1,6 +1,6 @@
 //! A lane's part in telemetry: it samples keys, times slow requests, and records the spans of traced requests.
 //!
-//! The shard knows nothing of traces, so the lane works out which outgoing messages belong to a traced request:
+//! The shard knows nothing of traces, so the lane assigns an outgoing message to a traced request in three cases:
 //! 1. The shard queued the message for the request's key while it handled that request or a reply to it.
 //! 2. The message has the ticket of such a message, as a hedged read or a write to a fallback node does.
 //! 3. The message has the request's operation ID.
@@ -25,8 +25,8 @@ const OPEN_MAX: usize = 1_024;
 const CALL_US_MAX: u64 = 10_000_000;
 const SERVED_US_MAX: u64 = 60_000_000;
 const SWEEP_US: u64 = 1_000_000;
-/// A request gets a breakdown into phases only if it takes at least `1 / TIMED_DIVISOR` of the slow log's threshold. If
-/// a faster request belongs to a slow command, nearly all of the time was spent in the frontend.
+/// A request gets a breakdown into phases only if it takes at least `1 / TIMED_DIVISOR` of the slow log's threshold. A
+/// faster request cannot explain why its command was slow: nearly all of that time was spent in the frontend.
 const TIMED_DIVISOR: u64 = 8;
 
 /// Identifies a request that this lane serves.

@@ -132,7 +132,8 @@ impl Lane {
         Ok(encoded.len())
     }
 
-    /// Sends one frame. If it is too large, adds to `retries` a frame per message, or a size error for a lone reply.
+    /// Sends one frame. If it is too large, each of its messages goes to `retries` in a frame of its own. A reply that
+    /// is too large by itself is replaced there by a size error.
     fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
         let Frame { to, route, messages, .. } = frame;
         let (epoch, traced) = (self.shard.epoch(), self.observer.as_mut().and_then(|it| it.send(to, &messages)));

@@ -16,7 +16,7 @@ use crate::storage::Storage;
 /// The thread's nice value. The operating system then runs the lanes first, when the machine has no idle core.
 const NICE: libc::c_int = 10;
 
-/// Starts the thread, which ends with the lane. Returns its job queue, bounded by the number of running transfers.
+/// Starts the thread, which ends with the lane. Returns its job queue, which is short as few transfers run at once.
 pub(super) fn start(
     shared: Arc<LaneShared>,
     scheduler: Scheduler,

@@ -44,7 +44,7 @@ impl Layouts {
     }
 }
 
-/// Returns true unless this node and the members with the same layout outnumber the members with a different one.
+/// Returns true if the members with a different layout are at least as many as those with this one, counting this node.
 ///
 /// One misconfigured member cannot stop a node that has ever contacted a matching one. It does stop a node that has
 /// contacted no other member, as in a two-node cluster; this costs little, because a single node rarely forms a quorum.

@@ -72,8 +72,8 @@ impl Inner {
         self.report_change(peer, why);
     }
 
-    /// Reports to `Inbound` any change since the last report. Comparing states keeps up and down alternating,
-    /// regardless of which task runs first.
+    /// Tells `Inbound` if the link to `peer` went up or down since the last report. It compares the current state with
+    /// the reported one, so `on_up` and `on_down` alternate regardless of which task calls this first.
     fn report_change(&self, peer: &Peer, why: &str) {
         let mut reported = lock(&peer.reported);
         let links = lock(&peer.links);
@@ -98,8 +98,9 @@ impl Inner {
         *reported = now;
     }
 
-    /// Records that a member has a different layout. Does nothing once the upgrade is finalized, or while a link to the
-    /// member exists: then either the observation is stale, or the link closes soon and the next dial repeats it.
+    /// Records that a member has a different layout, unless the upgrade from the first release is finalized. Also does
+    /// nothing while a link to the member exists: either the mismatch is stale, or that link closes soon and the next
+    /// dial finds the mismatch again.
     pub(super) fn note_other_layout(&self, peer: &Peer) {
         if peer.current().is_none() && !self.endpoint.identity().refuses(Protocol::PeerV5) {
             self.layouts.meet(peer.member.id, false);

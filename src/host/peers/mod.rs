@@ -75,8 +75,8 @@ pub struct PeersOptions {
     pub stalled_ms: u64,
     /// How long the node with the larger ID waits for the other to dial first.
     pub courtesy_ms: u64,
-    /// When a peer's link arrives, this node closes its own outgoing link to that peer if it is at least this old. A
-    /// node dials only when it has no link, so the peer must have lost the old one, for example by restarting. A
+    /// When a peer dials this node, this node closes its own outgoing link to that peer if that link is at least this
+    /// old. A node dials only when it has no link, so the peer must have lost the old one, for example by restarting. A
     /// younger link may stem from simultaneous dials and is kept. Must exceed the time a dial takes.
     pub settle_ms: u64,
     /// The most concurrent native client links.
@@ -196,7 +196,7 @@ impl Peers {
         link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
     }
 
-    /// Returns true if the link to a member has version 5, so that the member runs the first release.
+    /// Returns true if the link to a member uses protocol version 5, which means that it runs the first release.
     pub(super) fn has_v5_link(&self, to: NodeId) -> bool {
         self.0.peer(to).and_then(|peer| peer.current()).is_some_and(|link| !link.protocol().is_v6())
     }

@@ -75,7 +75,7 @@ pub(super) struct Peer {
     /// True if this node's ID is smaller than the peer's.
     pub dials_first: bool,
     pub links: Mutex<Links>,
-    /// The link used for sending. It is a copy from `links` under its own lock, because every send reads it.
+    /// The link used for sending, copied from `links`. It has a separate lock, because every send reads it.
     current: RwLock<Option<Link>>,
     /// The state last reported to `Inbound`: `None` for down, or the value of `Links::ended` when reported up.
     pub reported: Mutex<Option<u64>>,

@@ -130,7 +130,7 @@ struct Series {
     access: Option<Access>,
     /// Successes without a receipt.
     succeeded: AtomicU64,
-    /// Successes with a receipt, indexed by whether too few in-sync owners answered (degraded), then by how many did.
+    /// Successes with a receipt, as `[is degraded][in-sync owners that answered]`. Degraded means that too few did.
     achieved: [[AtomicU64; OWNERS_MAX as usize + 1]; 2],
     /// Failures, in the order of [`error_codes`].
     failed: [AtomicU64; ERRORS],

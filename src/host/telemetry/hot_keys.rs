@@ -13,16 +13,16 @@ use crate::data::op::Key;
 
 /// One request in this many is sampled.
 const SAMPLE_EVERY: u64 = 64;
-/// The table's size. A key that gets more than one request in this many is always in the table.
+/// The table's size. A key that gets more than `1 / ENTRIES_MAX` of the sampled requests is always in the table.
 const ENTRIES_MAX: usize = 64;
-/// The estimate covers the current window and the previous one.
+/// The length of a counting window. The estimate covers the current window and the previous one.
 const WINDOW_US: u64 = 30_000_000;
 /// A key with fewer samples may be in the table by chance, and is not reported.
 const SAMPLES_MIN: u64 = 3;
 const REPORTED_MAX: usize = 10;
 
-/// Returns true if a lane's request number `sequence` is in the sample. Hashing keeps the sample from falling into step
-/// with a periodic workload.
+/// Returns true if a lane's `sequence`-th request is sampled. Hashing the number keeps the sample from falling into
+/// step with a periodic workload.
 #[inline]
 pub(super) fn is_sampled(sequence: u64) -> bool {
     mix64(sequence).is_multiple_of(SAMPLE_EVERY)
@@ -31,7 +31,7 @@ pub(super) fn is_sampled(sequence: u64) -> bool {
 /// A frequently requested key.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct HotKey {
-    /// The key. A long one is cut off one byte after the part that [`key_text`](super::key_text) shows.
+    /// The key, truncated to one byte more than [`key_text`](super::key_text) shows, so that it still appends `...`.
     pub key: Key,
     pub per_second: f64,
 }

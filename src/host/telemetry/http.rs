@@ -45,7 +45,7 @@ impl HttpObservation {
         self.record(Some(status));
     }
 
-    /// Ends the observation without a record, because another node has recorded the request.
+    /// Ends the observation without recording the request, because it was relayed to another node, which recorded it.
     pub(crate) fn dismiss(mut self) {
         self.is_done = true;
     }

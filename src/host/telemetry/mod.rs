@@ -215,7 +215,7 @@ impl Telemetry {
         }
     }
 
-    /// Offers a lane's request number `sequence` to the sample from which the hottest keys are estimated.
+    /// Counts `key` toward the hottest keys if this request, the lane's `sequence`-th, is one of those sampled.
     #[inline]
     pub(super) fn sample_key(&self, sequence: u64, key: &Key, now_us: u64) {
         if hot_keys::is_sampled(sequence) {

@@ -31,7 +31,7 @@ pub(crate) struct Scope {
 pub(super) struct Summary {
     /// The key of the first request.
     pub key: Option<Bytes>,
-    /// The level of the first write, or else of the first read.
+    /// The kind and consistency level of the first write or, if there was no write, of the first read.
     pub access: Option<Access>,
     /// The weakest receipt of the requests that succeeded.
     pub receipt: Option<Receipt>,

@@ -26,7 +26,7 @@ const NAME_CHARS_MAX: usize = 128;
 /// One slow command.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowEntry {
-    /// Counts the entries since the node started.
+    /// The entry's sequence number since the node started.
     pub id: u64,
     /// The Unix time in milliseconds at which the command was answered.
     pub wall_ms: u64,
@@ -61,7 +61,8 @@ impl SlowEntry {
         }
     }
 
-    /// The command's duration minus that of its slowest request: time behind earlier commands or in its other requests.
+    /// Returns the command's duration minus that of its slowest request. This is the time that it spent waiting for
+    /// earlier commands or running its other requests.
     pub(crate) fn frontend_us(&self) -> u64 {
         self.took_us.saturating_sub(self.phases.total_us())
     }
@@ -90,7 +91,7 @@ impl SlowEntry {
     }
 }
 
-/// Copies the start of a command for the slow log, and says how much was left out in the words that Redis uses.
+/// Copies a command's arguments for the slow log, truncated as in Redis, with notes such as `... (5 more bytes)`.
 pub(crate) fn shorten_arguments(arguments: &[Bytes]) -> Vec<Bytes> {
     let kept = if arguments.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { arguments.len() };
     let shorten = |argument: &Bytes| match argument.split_at_checked(ARGUMENT_BYTES_MAX) {

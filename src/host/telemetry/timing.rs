@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-/// A batch shorter than this is not remembered. Its time counts as waiting for replicas.
+/// A lane forgets batches shorter than this. If one started a request, its time counts as `Phases::replicas_us`.
 const NOTABLE_US: u64 = 200;
 /// The most batches that a lane remembers.
 const BATCHES_MAX: usize = 2_048;
@@ -12,13 +12,13 @@ const BATCHES_MAX: usize = 2_048;
 /// Where one request spent its time on one node, in microseconds.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Phases {
-    /// Waiting in the lane's inbox and for admission.
+    /// The time spent waiting in the lane's inbox and for admission.
     pub(crate) queue_us: u32,
-    /// Running the request's first and last batch, which includes reads from the store.
+    /// The total time spent running the batches that started and finished the request, including reads from the store.
     pub(crate) execute_us: u32,
-    /// Committing those batches, which includes write stalls and any fsync.
+    /// The total time spent committing the request's first and last batch, including write stalls and any fsync.
     pub(crate) commit_us: u32,
-    /// The time between those batches: waiting for other nodes, or for an earlier request on the same key.
+    /// The time between the request's first and last batch, spent waiting for peers or an earlier request on its key.
     pub(crate) replicas_us: u32,
 }
 
