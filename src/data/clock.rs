@@ -101,14 +101,14 @@ impl HybridClock {
         given
     }
 
-    /// Returns the next timestamp without advancing the clock. A caller that picks a later timestamp must ensure that
-    /// it is unique, because [`tick`](Self::tick) does not always advance the clock to the timestamp that it returns.
+    /// Returns the next timestamp without advancing the clock. A caller that uses a later timestamp instead must make
+    /// it unique itself: [`tick`](Self::tick) does not remember timestamps that it issued far ahead of the wall clock.
     pub fn next(&self, now: Now) -> Hlc {
         Hlc(Hlc::from_wall_ms(now.wall_ms).0.max(self.last.0 + 1))
     }
 
     /// Resets the clock, as a restart would, if the wall clock was set back so far that replicas would reject this
-    /// clock's timestamps. `bound_ms` is the lead that replicas tolerate. Returns true if the clock was reset.
+    /// clock's timestamps. Replicas accept timestamps up to `bound_ms` ahead. Returns true if the clock was reset.
     pub fn begins_anew(&mut self, now: Now, bound_ms: u64) -> bool {
         let is_ahead = self.last.wall_ms() > now.wall_ms.saturating_add(bound_ms.max(NEAR_MS));
         if is_ahead {

@@ -187,8 +187,8 @@ pub struct Receipt {
     pub stamped_again: bool,
     /// The operation ID was already known, so the operation was not applied again.
     pub duplicate: bool,
-    /// True if the write had no effect and was not replicated. `acks` then lists the nodes that answered the read with
-    /// which the coordinator found that out.
+    /// True if the coordinator's pre-read showed that the write would change nothing, so it was not replicated. `acks`
+    /// then lists the nodes that answered the pre-read.
     pub unchanged: bool,
     /// Reads: the number of retried increments that the result may count twice, because an owner that may have counted
     /// an earlier attempt was not asked or did not answer.

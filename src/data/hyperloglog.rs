@@ -139,7 +139,7 @@ pub(crate) fn stored_block(object: &Object, number: u8, wall_ms: u64) -> Option<
     live.filter_map(|entry| entry.payload.as_deref()).map(decode_block).reduce(|one, two| maximum(one, &two))
 }
 
-/// Returns the larger value of each register.
+/// Merges two blocks, keeping the larger of the two values for each register.
 pub(crate) fn maximum(one: Block, two: &Block) -> Block {
     std::array::from_fn(|at| one[at].max(two[at]))
 }

@@ -137,8 +137,8 @@ impl Delta {
         effects.any(|effect| matches!(effect.put, Some(Put::Register { .. })))
     }
 
-    /// Returns true if the delta's entries take an expiry that other nodes may have set concurrently: they belong to
-    /// the key's initial TTL generation (expiry period), or to one whose expiry this delta also writes.
+    /// Returns true if a concurrent write may have set the expiry of the TTL generation that the delta's entries join.
+    /// This is so for generation 0, in which keys start, and for a generation whose expiry row this delta also writes.
     pub fn shares_life(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
         self.life()
@@ -171,8 +171,8 @@ impl Delta {
         effects.into_iter().find_map(|effect| effect.put.as_ref()?.joined(&effect.path))
     }
 
-    /// Returns the key's `rows` without this delta's writes: drops the entries that the delta wrote, and each node's
-    /// sum of increments that contains only this delta's increment.
+    /// Returns the key's `rows` without this delta's writes. A counter row is dropped only if its running total
+    /// consists solely of this delta's increment; any other total is returned unchanged.
     pub fn left_out(&self, rows: impl IntoIterator<Item = (Path, Row)>) -> impl Iterator<Item = (Path, Row)> {
         let dots: Vec<Dot> = self.mutations.iter().map(|mutation| mutation.dot).collect();
         rows.into_iter().filter_map(move |(path, row)| match row {
@@ -207,8 +207,8 @@ impl Delta {
     }
 }
 
-/// Returns an upper bound on [`Delta::bytes`] for adding or removing `members`. `held` is the number of them that are
-/// already in the set. The bound allows two dots for each of those, because concurrent adds leave one dot each.
+/// Returns an upper bound on [`Delta::bytes`] for adding or removing `members`, of which `held` are already in the set.
+/// The bound assumes that each such member has two dots to remove, because concurrent adds leave one dot each.
 pub fn members_bytes(key: &Bytes, members: &[Bytes], held: usize) -> usize {
     let names: usize = members.iter().map(Bytes::len).sum();
     key.len() + OVERHEAD_BYTES + names + members.len() * (MUTATION_BYTES + EFFECT_BYTES) + held * 2 * DOT_BYTES

@@ -37,7 +37,7 @@ struct RetryState {
 }
 
 impl RetryState {
-    /// Returns how many times the increment must be added to the per-node sums. See [`Object::times`].
+    /// Returns the multiple of `amount` that corrects the counter's running totals. See [`Object::times`].
     fn times(self) -> i64 {
         i64::from(self.is_live) - self.tallied
     }
@@ -53,9 +53,9 @@ impl Object {
         Self { rows: rows.into_iter().collect() }
     }
 
-    /// Moves an expiry back to the current time if the GC watermark in `as_of` has passed it but the wall clock has
-    /// not. Other replicas may have garbage-collected such values, and later evaluation then needs only the wall clock.
-    /// The modified rows must not be stored or replicated.
+    /// Makes values that have expired by the GC watermark in `as_of` expire by the wall clock too, by lowering their
+    /// expiry to the current time. Other replicas may already have garbage-collected them. Callers can then evaluate
+    /// expiry with the wall clock alone, but must not store or replicate the modified rows.
     pub fn end_by(&mut self, as_of: AsOf) {
         if as_of.is_behind() {
             self.rows.values_mut().for_each(|row| row.end_by(as_of));
@@ -182,9 +182,9 @@ impl Object {
             })
     }
 
-    /// Returns how many times a retried increment must be added to the counter's per-node sums to count exactly once
-    /// (or not at all, if it was removed). Only sums that expire together with the increment are considered. The result
-    /// is negative if the sums include the increment too often.
+    /// Returns the multiple of a retried increment to add to the counter's per-node running totals so that it counts
+    /// once (or not at all, if removed). For a live increment this is 1 if no total includes it, 0 if one does, and -1
+    /// if two do. Only totals in the increment's TTL generation are considered.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
         self.retry_state(path, retried).times()
     }
@@ -206,9 +206,9 @@ impl Object {
         retry_state
     }
 
-    /// Groups the retried increments of the hash field `field` (or of the key's string, if `None`) by operation ID.
-    /// Attempts that observed different values are stored in different TTL generations (expiry periods of the key), but
-    /// still count as one increment.
+    /// Returns the state of each retried increment of the hash field `field` (or of the key's string, if `None`) by
+    /// operation ID. Attempts of one increment may be stored in different TTL generations; they are combined here so
+    /// that the increment counts once.
     fn repeated(&self, field: Option<&[u8]>, wall_ms: u64) -> BTreeMap<OpId, RetryState> {
         let mut all = BTreeMap::new();
         for (path, retried) in self.retries(field, wall_ms) {
@@ -221,8 +221,9 @@ impl Object {
         all
     }
 
-    /// Returns the operation ID and path of each retried increment that may be counted twice: it is added on top of the
-    /// nodes' sums of their own increments, and none of those sums is known to include it.
+    /// Returns the operation ID and path of each retried increment that may be counted twice. Such an increment counts
+    /// through its own row, but another attempt may have added it to a node's running total without this being
+    /// recorded.
     pub fn counted_beside(&self) -> Vec<(OpId, Path)> {
         let rows = [Component::Retry, Component::FieldRetry].into_iter().flat_map(|component| self.of(component));
         let fields: BTreeSet<Option<Bytes>> = rows.map(|(path, _)| path.field()).collect();

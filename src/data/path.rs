@@ -187,8 +187,8 @@ const PLACE_SHIFT: u32 = 11;
 /// The number of distinct cursor positions in a scan of a set or hash.
 pub const PLACES: u64 = 1 << (64 - PLACE_SHIFT);
 
-/// Returns the smallest hash of a set member or field name, as on-disk bytes, that has scan cursor position `place`.
-/// `None` if `place` is out of range.
+/// Returns the smallest name hash (of a set member or hash field) at the scan cursor position `place`, in its
+/// big-endian on-disk form. Returns `None` if `place` is out of range.
 pub fn place_start(place: u64) -> Option<[u8; 8]> {
     (place < PLACES).then(|| (place << PLACE_SHIFT).to_be_bytes())
 }

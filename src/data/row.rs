@@ -39,8 +39,8 @@ pub struct Register {
     pub stamp: Stamp,
     /// The value's TTL generation: the part of the key's history with which it expires.
     pub life: Generation,
-    /// The expiry in Unix milliseconds, if this write started a new TTL generation (expiry period of the key) with one.
-    /// Generation 0, that of keys that never had an expiry, starts without one.
+    /// The expiry in Unix milliseconds, if this write both started a new TTL generation and gave it an expiry. Always
+    /// `None` in generation 0, which holds the keys that never had an expiry.
     pub deadline_ms: Option<u64>,
     /// The value, or `None` for a tombstone.
     pub payload: Option<Bytes>,
@@ -112,7 +112,7 @@ pub struct ResetBaseline {
     pub dot: Dot,
     /// The delete or overwrite covers the writer's increments up to and including this dot counter.
     pub upto: u64,
-    /// The writer's sum of increments at the last removed one. It is subtracted from later values of that sum.
+    /// The writer's running total just after increment `upto`. Readers subtract it from the current total.
     pub total: Decimal,
 }
 
@@ -126,8 +126,8 @@ pub struct Retried {
     pub dots: Vec<Dot>,
     /// The amount of the increment.
     pub amount: Decimal,
-    /// The dots with which other attempts also added this increment to a node's sum of its own increments ([`Tally`]),
-    /// sorted. Usually empty. Readers subtract these duplicates.
+    /// The sorted dots of the other attempts that added this same increment to a node's running total ([`Tally`]).
+    /// Usually empty. Readers subtract these duplicates.
     pub tallies: Vec<Dot>,
     /// True once a delete or overwrite has removed the increment.
     pub removed: bool,
@@ -219,7 +219,7 @@ pub enum Put {
     Floor {
         /// The dot counter of the last increment removed.
         upto: u64,
-        /// The writer's sum of increments at the last removed one. It is subtracted from later values of that sum.
+        /// The writer's running total just after increment `upto`. Readers subtract it from the current total.
         total: Decimal,
     },
     /// Records an attempt of a [`Retried`] increment.
@@ -276,8 +276,8 @@ impl Put {
 }
 
 impl Row {
-    /// Moves this row's expiry back to the current time if the GC watermark in `as_of` has passed it but the wall clock
-    /// has not. See [`Object::end_by`](super::object::Object::end_by).
+    /// Lowers this row's expiry to the current time if it has passed by the GC watermark in `as_of` but not yet by the
+    /// wall clock. See [`Object::end_by`](super::object::Object::end_by).
     pub fn end_by(&mut self, as_of: AsOf) {
         let (stamp, at_ms) = match self {
             Self::Register(register) => (register.stamp, &mut register.deadline_ms),
@@ -418,9 +418,9 @@ impl Row {
         }
     }
 
-    /// Does one direction of a merge. `other` is another replica's version of this row, and `seen` tests whether a dot
-    /// is in that replica's causal context. Keeps the entries that the replica also stores or has not seen; it has
-    /// superseded, removed or garbage-collected the rest. Returns `None` if no entry remains.
+    /// Returns this row without the entries that another replica has dropped, or `None` if none remains. An entry was
+    /// dropped (superseded, removed or garbage-collected) if its dot is in that replica's causal context, which `seen`
+    /// tests, but not in `other`, that replica's version of the row. A merge does this in both directions.
     pub fn not_gone(self, other: Option<&Row>, seen: impl Fn(Dot) -> bool) -> Option<Row> {
         match self {
             Row::Counter { tally, floor } => {

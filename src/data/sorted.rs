@@ -170,7 +170,7 @@ impl SortedOp {
         }
     }
 
-    /// Returns the members that the operation reads by name, or `None` if it reads other members too.
+    /// Returns the members that the operation names, or `None` if it selects members by range, rank, page or at random.
     pub(crate) fn named(&self) -> Option<Vec<&Bytes>> {
         match self {
             SortedOp::Add { members, .. } => Some(members.iter().map(|(member, _)| member).collect()),
@@ -243,7 +243,7 @@ pub(crate) fn score(object: &Object, field: &[u8], wall_ms: u64) -> Option<f64> 
     score_with(object, field, object.count(Some(field), wall_ms), wall_ms)
 }
 
-/// Returns the score that the member stored under `field` has if `increments` is the sum of its increments.
+/// Like [`score`], but adds the given `increments` to the last written score instead of the stored increments.
 pub(crate) fn score_with(object: &Object, field: &[u8], increments: Option<Decimal>, wall_ms: u64) -> Option<f64> {
     let written = object.register(Some(field), wall_ms).and_then(|register| register.payload.as_ref());
     let written = written.map(|payload| decode_score(payload).unwrap_or(0.0));

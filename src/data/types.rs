@@ -55,8 +55,7 @@ impl Type {
         (Type::Flag, b'f'),
     ];
 
-    /// Returns the [`Kind`] as which this type is stored and listed by key scans. Sorted sets and HyperLogLogs are
-    /// stored as hashes.
+    /// Returns the [`Kind`] that storage and key scans use for this type: `Hash` for sorted sets and HyperLogLogs.
     pub fn kind(self) -> Kind {
         match self {
             Type::String => Kind::String,

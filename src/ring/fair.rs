@@ -102,19 +102,19 @@ pub(super) fn shares(weights: &[u32], zones: &[u16], spread: &Spread, partitions
     weights.iter().zip(zones).map(share).collect()
 }
 
-/// The fixed-point scale of the water-filling level: the number of partitions that a member gets per unit of weight.
+/// The fixed-point scale of the water-filling level. The level is a member's number of partitions per unit of weight.
 const FINE: u128 = 1 << 40;
 const ROUND: u128 = FINE / UNIT as u128;
 
-/// Returns the total share of the partitions for members with these weights, if each gets `level` per unit of weight
-/// but at most all partitions. `level` and the result are scaled by [`FINE`].
+/// Returns the sum of the shares of members with these weights. Each member's share is `level` times its weight, capped
+/// at `partitions`. `level` and the result are scaled by [`FINE`].
 fn filled(weights: &[u32], level: u128, partitions: u16) -> u128 {
     let full = u128::from(partitions) * FINE;
     weights.iter().map(|weight| full.min(level * u128::from(*weight))).sum()
 }
 
-/// Binary-searches for the lowest level (partitions per unit of weight, scaled by [`FINE`]) that is `enough`. At the
-/// upper bound every member owns all partitions.
+/// Binary-searches for the lowest level (partitions per unit of weight, scaled by [`FINE`]) for which `enough` returns
+/// true. If there is none, returns the level at which every member owns all partitions.
 fn lowest(partitions: u16, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0, u128::from(partitions) * FINE);
     while low < high {

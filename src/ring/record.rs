@@ -226,8 +226,8 @@ impl Record {
     }
 
     /// Refreshes the members' addresses if reads still use the cluster's first layout. Operators change that layout's
-    /// addresses in the configuration files, so the record may have outdated ones. The addresses come from
-    /// `configured`, this node's `[layout]` section, or else from the other layout of the change in progress.
+    /// addresses in the configuration files, so the record may have outdated ones. Copies them from `configured` (this
+    /// node's `[layout]` section) or, if that is `None`, from [`Change::other`].
     pub(crate) fn with_current_addresses(mut self, configured: Option<&Layout>) -> Self {
         let source = configured.or(self.change.as_ref().map(|change| &change.other));
         for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1) {

@@ -91,8 +91,8 @@ impl Table {
     }
 }
 
-/// Returns the most partitions allowed for a member whose fair share is `share` [`UNIT`]s: `percent` more than the
-/// share, rounded down, but at least the share rounded up so that every partition fits.
+/// Returns the maximum number of partitions for a member whose fair share is `share` (in [`UNIT`]s): the share plus
+/// `percent` percent, rounded down. It is at least the share rounded up, so that the caps leave no partition unowned.
 fn cap(share: u64, percent: u64) -> usize {
     let bounded = share * (100 + percent) / 100 / UNIT;
     bounded.max(share.div_ceil(UNIT)) as usize
@@ -116,8 +116,8 @@ fn balance_first_owners(owners: Vec<Vec<u16>>, distances: &[u64], fair: &[u64], 
     owners.into_iter().zip(firsts).map(lead).collect()
 }
 
-/// Builds a partition's preference list: the owners, then the other members, ordered by how many members of their zone
-/// precede them and then by their order in `walk` (all members, nearest on the hash ring first).
+/// Builds a partition's preference list: the owners, then the fallback nodes. Each next fallback node comes from a zone
+/// with the fewest members listed so far; ties follow `walk` (all members, nearest on the hash ring first).
 fn preference(walk: &[u16], owners: &[u16], zones: &[u16]) -> Vec<u16> {
     let zone = |member: u16| usize::from(zones[usize::from(member)]);
     let mut counts = vec![0_usize; zones.iter().max().map_or(0, |zone| usize::from(*zone) + 1)];

@@ -110,9 +110,9 @@ impl View {
         self.member(node).is_some() && !self.is_evicted(node)
     }
 
-    /// Returns true if `node` may coordinate requests and accept hints. It must be a member that is not evicted. A
-    /// joining node may from [`Phase::CatchUp`] on, because its peers may then already use the new layout. A departing
-    /// node may until [`Phase::Release`] begins, in which it must hand over its hints.
+    /// Returns true if `node` may coordinate requests and accept hints, which needs a member that is not evicted. A
+    /// joining node qualifies from [`Phase::CatchUp`] on, because its peers may then already use the new layout. A
+    /// departing node stops qualifying at [`Phase::Release`], in which it must hand over its hints.
     pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
         let is_in_between = matches!(self.phase(), Some(Phase::CatchUp | Phase::Switch | Phase::Drain));
         self.is_active(node) && (is_in_between || !self.epoch.extra_members.iter().any(|member| member.id == node))
@@ -150,8 +150,8 @@ impl View {
         self.holders(partition).take(if self.counts_co_owners() { usize::MAX } else { self.owner_count() })
     }
 
-    /// Returns the number of `node`'s zone in the layout that does not serve reads during a change, in the numbering of
-    /// [`View::zone_of`]. Returns `u16::MAX` if there is no change or that layout does not list `node`.
+    /// Returns the zone that `node` has in the second layout of a change (the one that does not serve reads), numbered
+    /// as in [`View::zone_of`]. Returns `u16::MAX` if there is no change or that layout does not list `node`.
     pub(crate) fn co_owner_zone(&self, node: NodeId) -> u16 {
         let Some((_, other)) = &self.epoch.change else { return u16::MAX };
         let mut zones = self.zone_names().iter().chain(&self.epoch.extra_zones);

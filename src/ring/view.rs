@@ -16,8 +16,8 @@ pub struct View {
     pub layout: Arc<Layout>,
     lookup: Arc<Lookup>,
     pub(super) epoch: Arc<Epoch>,
-    /// `up[i]` is the liveness of `layout.members[i]`. During a layout change, the joining or departing members that
-    /// `layout` does not list follow.
+    /// The liveness of each member: first those of `layout.members`, in order, then any joining or departing members
+    /// that `layout` does not list.
     up: Vec<bool>,
     /// The ID of each member's data directory, which changes when it is wiped, or 0 if it is unknown.
     stores: Vec<StoreId>,

@@ -70,14 +70,14 @@ pub(crate) struct ControlStatus {
     pub is_retired: bool,
     /// True if the node's configuration has a `[layout]` whose placement differs from the record's.
     pub has_outdated_layout: bool,
-    /// The number of partitions on which the node must catch up in this phase, and the number that remain.
+    /// The total number of partitions on which the node must catch up in this phase, including those already done.
     pub partitions: u32,
     pub partitions_left: u32,
     /// The finished share of this phase's catch-up, in thousandths. It includes partly copied partitions.
     pub permille: u32,
     /// The number of partitions that the node no longer owns and has not deleted yet.
     pub copies_left: u32,
-    /// The bytes of rows, log entries and operation IDs that the node has received in pages since it started.
+    /// The bytes of rows, log entries and operation IDs that the node has received in paged transfers since it started.
     pub bytes_received: u64,
     /// The node's receive rate in this phase of the layout change. `time_left_ms` estimates when it will finish.
     pub bytes_per_second: u64,

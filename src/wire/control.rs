@@ -93,7 +93,7 @@ pub(crate) struct OperationDigests {
     pub ranges: Vec<(Option<OpId>, u64)>,
 }
 
-/// The state of a partition that anti-entropy does not transfer, together with the causal context.
+/// A partition's causal context, plus the state that anti-entropy does not transfer: GC progress and operation IDs.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct HandoverState {
     /// The sender's causal context for the partition.
@@ -105,8 +105,8 @@ pub(crate) struct HandoverState {
     pub agreed: Hlc,
     /// The newest timestamp of a last-writer-wins value that the sender has garbage-collected.
     pub dropped: Hlc,
-    /// One page of the stored operation IDs. Each comes with its dot, and with true if it is an increment that a node's
-    /// sum of its own increments contains.
+    /// One page of the stored operation IDs, as `(ID, dot, is_tallied)`. `is_tallied` is true if the operation is an
+    /// increment that was added to a node's running total for a counter.
     pub operations: Vec<(OpId, Dot, bool)>,
     /// The first operation ID of the next page of stored operation IDs, if there is one.
     pub next_operation: Option<OpId>,

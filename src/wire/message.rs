@@ -58,8 +58,8 @@ pub enum Body {
         ticket: Option<Ticket>,
         key: Key,
         rows: Vec<RepairRow>,
-        /// For a retried operation that was already applied, but at too few replicas for its consistency level: the
-        /// operation's log entries.
+        /// The log entries of a retried operation. Sent if an earlier attempt was applied, but at too few replicas to
+        /// satisfy the consistency level.
         entries: Vec<LogRow>,
         /// A delta, applied after the rows, that records the ID of an operation that completed without any effect.
         note: Option<Delta>,
@@ -120,8 +120,8 @@ pub enum Body {
     Scan { ticket: Ticket, scan: ScanRequest },
     /// The reply to `Scan`.
     ScanReply { ticket: Ticket, page: Result<ToldPage, RequestError> },
-    /// Increment deduplication: asks which of these operations the receiver knows to be included in some node's sum of
-    /// its own increments.
+    /// Increment deduplication: asks which of these increments the receiver knows to have been added to some node's
+    /// running total for a counter.
     AskTallied { ticket: Ticket, op_ids: Vec<OpId> },
     /// The reply to `AskTallied`: those operations, each with the dot that added it. `None` if the request was
     /// rejected.
@@ -169,8 +169,8 @@ pub enum Answer {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Kept {
     pub fsynced: bool,
-    /// The timestamp of a stored row that is later than the delta's. The coordinator must re-timestamp the write to
-    /// follow it.
+    /// Set if the replica stores a row with a later timestamp than the delta's. The coordinator must then re-timestamp
+    /// the write to be later than this.
     pub newer: Option<Stamp>,
     /// Set if the replica suspects that the write joined the wrong TTL generation, and so would get the wrong expiry.
     pub strays: Option<Box<PlacementReport>>,
@@ -178,12 +178,12 @@ pub struct Kept {
     pub counted: Option<Counted>,
 }
 
-/// The increments (and, for a string, entries of other types) that an owner held when a new value arrived to replace
-/// them. The coordinator may not have known of them and must remove them, while keeping increments made after the
-/// value.
+/// An owner's report of the entries that a newly written value replaces: earlier increments and, if the value is a
+/// string, the key's data of other types. The coordinator may not have known of these entries. It must remove them, but
+/// keep any increments made after the value.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Counted {
-    /// The reporting owner. Only its own report is trusted for the increments that it coordinated.
+    /// The reporting owner's writer ID. For increments that this owner coordinated, its report overrides all others.
     pub incarnation: Incarnation,
     pub counts: Vec<Count>,
     /// True if the list was truncated at its size limit.
@@ -221,13 +221,13 @@ pub struct ToldPage {
     pub novice: bool,
 }
 
-/// One entry that a new value replaces, usually a row of increments.
+/// One entry in a [`Counted`] report: a counter row, or data of another type, that a newly written value replaces.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Count {
     /// The last mutation that added to the row.
     pub dot: Dot,
-    /// True if another node made the mutation `dot` with a later timestamp than the new value's. That node may already
-    /// have observed the new value.
+    /// True if `dot` comes from a writer other than the reporting owner and was built later than the new value's delta.
+    /// That writer may already have seen the new value, in which case the entry must not be removed.
     pub later: bool,
     /// The effect that removes the entry.
     pub floor: Effect,
@@ -245,8 +245,8 @@ pub const BESIDE_MAX: usize = 16;
 /// expiry). Either the owner or the coordinator is out of date, and the coordinator uses this report to find out which.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct PlacementReport {
-    /// The timestamp of the write that set the TTL generation's expiry at the owner, if it is later than the timestamp
-    /// that the coordinator assumed.
+    /// Set if the owner has a newer expiry for the write's TTL generation than the coordinator knew of. Holds the
+    /// timestamp of the write that set this expiry.
     pub news: Option<Stamp>,
     /// True if `news` is set and, by that newer expiry, the write's TTL generation has already expired.
     pub ended: bool,
@@ -379,8 +379,8 @@ pub enum Scope {
     AllFields,
     Members(Vec<Bytes>),
     AllMembers,
-    /// One page of a set or hash: the rows at the first `limit` occupied cursor positions (see [`Path::place`]) in the
-    /// range `from..upto`. The page ends early once it holds [`PAGE_BYTES`].
+    /// One page of a set or hash. Rows are ordered by cursor position ([`Path::place`], a hash of the member or field).
+    /// The page covers `from..upto`, but ends after `limit` members or fields (by position) or at [`PAGE_BYTES`].
     Page {
         of: Collection,
         from: u64,
@@ -431,8 +431,9 @@ impl Scope {
         }
     }
 
-    /// Returns the cursor position just past the page that `rows` fill, or `None` if the page reaches the end of the
-    /// collection. The page carries no information about rows from that position on.
+    /// Returns the exclusive cursor position at which this page ends, given its `rows`. The page says nothing about
+    /// rows from there on. Returns `None` if the page reaches the end of the collection, or if this scope is not a
+    /// page.
     pub fn end<'a>(&self, rows: impl Iterator<Item = (&'a Path, &'a Row)>) -> Option<u64> {
         let Scope::Page { upto, limit, .. } = self else { return None };
         let rows = rows.filter_map(|(path, row)| Some((path.place()?, row_bytes(path, row))));

@@ -11,7 +11,7 @@ pub struct TraceContext {
     pub(crate) span_id: [u8; 8],
 }
 
-/// Marks the request with this ticket, in the same frame, as part of a trace.
+/// Attaches a trace to one request in a peer frame. `ticket` identifies the request among the frame's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct TracedTicket {
     pub ticket: Ticket,

@@ -19,8 +19,8 @@ const MARKER: u64 = 0xd7;
 const TIME_BITS: u32 = 36;
 const SEQUENCE_BITS: u32 = 20;
 
-/// A client's and a node's monotonic clocks may drift apart by one part in this many (200 ppm) without the drift being
-/// taken for a request's transit delay.
+/// The allowed drift between a client's and a node's monotonic clocks, as a divisor of elapsed time (200 ppm). Drift up
+/// to this rate is not counted as transit delay.
 const DRIFT_DIVISOR: u64 = 5_000;
 
 /// Builds the ticket (the ID that matches a reply to its request) for a connection's request number `sequence`. The

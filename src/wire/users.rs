@@ -7,9 +7,9 @@ use crate::data::acl::table::Entry;
 /// A message about users. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum UsersMessage {
-    /// The hash of the sender's table of users. `is_complete` is false while the sender, which started empty, may lack
-    /// users. Unless `is_reply` is set, the receiver sends its entries if the hashes differ, and then its own summary
-    /// if the hashes differ or `is_complete` is false.
+    /// The hash of the sender's table of users. `is_complete` is false if the sender started empty and may still lack
+    /// users. If the hashes differ, the receiver replies with its entries and its own summary; if they match but
+    /// `is_complete` is false, with its summary alone. A summary with `is_reply` set gets no reply.
     Summary { digest: u64, is_complete: bool, is_reply: bool },
     /// Entries to merge. If there is a ticket, the receiver answers with [`UsersMessage::Stored`].
     Entries { ticket: Option<u64>, entries: Vec<(String, Entry)> },

@@ -84,14 +84,14 @@ pub(crate) enum Action<'a> {
     Channel(&'a [u8]),
     /// Subscribes to a pattern of channels.
     ChannelPattern(&'a [u8]),
-    /// Starts a scrub or injects a fault. Unlike [`Action::Admin`], a certificate that names no user may do so.
+    /// Starts a scrub or injects a fault. This needs the admin right, or any client certificate that names no user.
     Maintain,
     Admin,
 }
 
 impl<'a> Action<'a> {
-    /// Returns the action that a user must be permitted in order to run `op` on `key`. A write also needs the read
-    /// right, unless its reply is known to contain no stored data.
+    /// Returns the action to authorize before running `op` on `key`. A write also needs the right to read the key,
+    /// unless its reply is known to contain no stored data.
     pub(crate) fn of(key: &'a Key, op: &Op) -> Self {
         match op {
             op if op.is_read() => Self::Read(&key.bytes),

@@ -59,8 +59,8 @@ pub(crate) struct Salt {
 }
 
 impl Salt {
-    /// Returns the salt of a new user. It is not random, because tools send one `ACL SETUSER` to all nodes at once, and
-    /// the merge keeps a password only if those nodes computed the same hash.
+    /// Derives a new user's salt from the cluster and the user name. A random salt would not do: tools send the same
+    /// `ACL SETUSER` to all nodes at once, and a password survives the merge only if those nodes computed equal hashes.
     pub(crate) fn new(cluster: &str, origin: u64, user: &str) -> Self {
         let hash = sha256(format!("tidewater {cluster} {origin:016x} {user}").as_bytes());
         Self { bytes: std::array::from_fn(|at| hash[at]), rounds: ROUNDS }

@@ -11,8 +11,8 @@ use super::{Category, printable};
 
 /// Maximum number of rules in one change.
 const RULES_MAX: usize = 256;
-/// Maximum number of passwords of one user. Each password in a rule costs a slow hash, so one change may add or remove
-/// at most twice this many.
+/// Maximum number of passwords of one user. One `ACL SETUSER` may give at most twice this many passwords to add or
+/// remove, because each costs a slow hash. Removals by fingerprint do not count.
 const PASSWORDS_MAX: usize = 8;
 const PASSWORD_BYTES_MAX: usize = 512;
 const PATTERN_BYTES_MAX: usize = 256;

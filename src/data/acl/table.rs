@@ -20,7 +20,7 @@ pub(crate) type Writer = u64;
 pub(crate) struct Entry {
     /// The number of changes applied from each writer.
     context: BTreeMap<Writer, u64>,
-    /// The versions that no change has replaced. Each is the latest change of its writer in `context`.
+    /// The versions that no change has replaced, by writer. Each comes from that writer's latest change in `context`.
     siblings: BTreeMap<Writer, User>,
 }
 

@@ -8,7 +8,7 @@ use crate::data::op::{Key, ScanRequest};
 
 /// The top byte of a `limit` whose next byte selects namespaces.
 const SELECTS: u8 = 0xdb;
-/// The value of the second-highest byte of `limit` that selects every namespace.
+/// In the second-highest byte of `limit`, this value selects all namespaces instead of one.
 const EVERY: u8 = 0xff;
 /// The most keys in one page of a key scan.
 const PAGE_KEYS_MAX: u32 = 10_000;

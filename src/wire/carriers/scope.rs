@@ -59,7 +59,7 @@ impl Window {
             && end.is_none_or(|end| !end.precedes(position, self.reverse))
     }
 
-    /// Returns the position among `ends` that comes first in the window's order.
+    /// Returns the first of the positions `ends` in the read's direction: the highest if `reverse`, else the lowest.
     pub fn earliest(&self, ends: impl Iterator<Item = Position>) -> Option<Position> {
         if self.reverse { ends.max() } else { ends.min() }
     }
